@@ -475,18 +475,18 @@ def local_proposer() -> Proposer:
         return _host
 
 
-_forking = threading.local()  # .host: the HostProposer that waits for this thread's fork
-
-
 def _before_fork() -> None:
-    _forking.host = _host
+    _guard.acquire()  # without a host it stays held, so that no first write starts the node during the fork
     if _host is not None:
+        _guard.release()
         _host.before_fork()
 
 
 def _after_fork() -> None:
-    if _forking.host is not None:
-        _forking.host.after_fork()
+    if _host is None:
+        _guard.release()
+    else:
+        _host.after_fork()
 
 
 def _forked() -> None:

@@ -167,7 +167,9 @@ def write():
     writer.start()
     loads.wait(1)
     time.sleep(0.1)  # the module is among sys.modules now, and is not loaded
+    nodes.extend(thread for thread in threading.enumerate() if thread.name == "raftlog-host")
 
+nodes = []
 if IN_THE_LAST_MOMENT:
     at_fork.append(write)
 else:
@@ -175,6 +177,7 @@ else:
 child = os.fork()
 if child == 0:
     signal.alarm(20)  # one that hangs does not stay behind
+    assert not (IN_THE_LAST_MOMENT and nodes), "the node was started during the fork"
     add.propose(key="child")
     os._exit(0)
 assert os.waitpid(child, 0)[1] == 0, "the child could not write"
@@ -184,7 +187,7 @@ print("rows:", Sequence.objects.count())
 
 
 @pytest.mark.parametrize("in_the_last_moment", [False, True])
-def test_no_thread_loads_the_node_during_a_fork(migrated, tmp_path, in_the_last_moment):
+def test_no_thread_loads_or_starts_the_node_during_a_fork(migrated, tmp_path, in_the_last_moment):
     shutil.copytree(migrated, tmp_path, dirs_exist_ok=True)
     script = f"IN_THE_LAST_MOMENT = {in_the_last_moment}\n{BESIDE_A_FIRST_WRITE}"
     done = run_alone(tmp_path, script, apps=["raftlog.contrib.sequences"])
