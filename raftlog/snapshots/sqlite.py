@@ -165,7 +165,7 @@ def _with_pages_of(
     schema = Schema(made)
     for table in schema.supported_tables():
         # A search index knows rows by them, even where the table has another key.
-        is_indexed = schema.derived.events_of(table.name) and "WITHOUT ROWID" not in schema.definition(table.name)
+        is_indexed = table.watched is not None and "WITHOUT ROWID" not in schema.definition(table.name)
         if (table.hidden_key or is_indexed) and _has_other_rowids(made, table):
             raise SnapshotError(
                 f"this host's file has pages of {wanted} bytes, the snapshot has others. SQLite "

@@ -14,18 +14,26 @@ Rule: derived tables.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from raftlog.state_machine.tokens import Kind, Token, Words, sqlite_tokens
 
 COPY_PREFIX: Final = "raftlog_f_"  # of the copies' names
+# Name, table and text of each trigger, in the order in which SQLite fires them. A trigger's own `tbl_name` is spelled
+# as its author typed it, so the name comes from the table.
+TRIGGERS: Final = (
+    "SELECT own.name, its.name, own.sql FROM main.sqlite_master own JOIN main.sqlite_master its "
+    "ON its.name = own.tbl_name COLLATE NOCASE AND its.type <> 'trigger' WHERE own.type = 'trigger' "
+    "ORDER BY own.rowid DESC"
+)
 
 # Words and functions whose value depends on the host or the connection.
 _CLOCK: Final = frozenset({"CURRENT_DATE", "CURRENT_TIME", "CURRENT_TIMESTAMP"})
 _VARYING: Final = frozenset({"CHANGES", "LAST_INSERT_ROWID", "TOTAL_CHANGES", "RANDOM", "RANDOMBLOB", "RAND"})
-# Functions that read the clock, if they are called with 'now' or without arguments.
+# Functions that read the host's clock or time zone, if they get one of these texts or no argument.
+_OF_THE_HOST: Final = frozenset({"now", "localtime", "utc"})
 _DATES: Final = frozenset({"DATE", "TIME", "DATETIME", "JULIANDAY", "STRFTIME", "UNIXEPOCH"})
 _EVENTS: Final = ("INSERT", "UPDATE", "DELETE")
 
@@ -35,6 +43,7 @@ class Copy(NamedTuple):
 
     table: str
     event: str  # INSERT, UPDATE or DELETE
+    columns: frozenset[str]  # of UPDATE OF, in lower case
     sql: str
 
 
@@ -55,6 +64,8 @@ class Derived:
     pure: frozenset[str] = frozenset()
     # Table -> why its triggers cannot be copied.
     refused: dict[str, str] = field(default_factory=dict)
+    # View in lower case -> its tokens.
+    views: dict[str, list[Token]] = field(default_factory=dict)
 
     def __contains__(self, name: str) -> bool:
         return name in self.modules or name in self.shadows
@@ -63,9 +74,11 @@ class Derived:
         """The derived table that a statement calls so; "": there is none."""
         return next((table for table in self.modules if table.lower() == name), "")
 
-    def events_of(self, table: str) -> set[str]:
-        """After which changes of its rows a derived table follows."""
-        return {copy.event for copy in self.copies if copy.table == table}
+    def watched(self, table: str, columns: Sequence[str]) -> frozenset[int] | None:
+        """See TableShape.watched."""
+        named = [copy.columns for copy in self.copies if copy.table == table]
+        places = (place for place, column in enumerate(columns) if any(column.lower() in each for each in named))
+        return frozenset(places) if named else None
 
     def read_with(self, tables: Iterable[str]) -> set[str]:
         """These tables. A derived one stands for itself and for its sources."""
@@ -87,24 +100,26 @@ def read_derived(rows: Callable[[str], list[tuple[Any, ...]]]) -> Derived:
     virtual = {name: sql for name, sql in tables.items() if (sql or "").startswith("CREATE VIRTUAL TABLE")}
     if not virtual:
         return NONE
+    texts = rows("SELECT name, sql FROM main.sqlite_master WHERE type = 'view'")
+    views = {name.lower(): sqlite_tokens(sql) for name, sql in texts}
     # A module's arguments may name other tables: FTS has content=…
     spelled = {name.lower(): name for name in tables}
     sources = {
-        name: {spelled[token.text.lower()] for token in sqlite_tokens(sql) if token.text.lower() in spelled}
+        name: {spelled[text] for text in _texts(_with_views(sqlite_tokens(sql), views)) if text in spelled}
         for name, sql in virtual.items()
     }
     shadows = frozenset(row[1] for row in rows("PRAGMA main.table_list") if row[0] == "main" and row[2] == "shadow")
     copies: list[Copy] = []
     refused: dict[str, str] = {}
     own_rows, pure = set(), set()
-    for name, table, sql in rows("SELECT name, tbl_name, sql FROM main.sqlite_master WHERE type = 'trigger'"):
-        trigger = Trigger(sql, virtual)
+    for name, table, sql in rows(TRIGGERS):
+        trigger = Trigger(sql, virtual, views)
         if not trigger.names(table):
             own_rows.add((name, table))
         if reason := trigger.refusal():
             refused[table] = f"trigger {name!r} of {table} {reason}"
         elif trigger.targets:
-            copies.append(Copy(table, trigger.event, trigger.copy(f"{COPY_PREFIX}{len(copies)}", table)))
+            copies.append(trigger.copy(f"{COPY_PREFIX}{len(copies)}", table))
             if trigger.is_pure:
                 pure.add(name)
         for target in trigger.targets:
@@ -117,6 +132,7 @@ def read_derived(rows: Callable[[str], list[tuple[Any, ...]]]) -> Derived:
         frozenset(own_rows),
         frozenset(pure),
         refused,
+        views,
     )
 
 
@@ -125,15 +141,29 @@ def _module_of(sql: str) -> str:
     return words.text(words.find(("USING",)) + 1)
 
 
-def varying(tokens: Sequence[Token]) -> str:
+def _texts(tokens: Iterable[Token]) -> set[str]:
+    return {token.text.lower() for token in tokens}
+
+
+def _with_views(tokens: Sequence[Token], views: Mapping[str, list[Token]]) -> list[Token]:
+    """The tokens, and those of each view that they name, directly or through other views."""
+    found, others = list(tokens), dict(views)
+    while named := _texts(found) & others.keys():
+        found += others.pop(min(named))
+    return found
+
+
+def varying(tokens: Sequence[Token], views: Mapping[str, list[Token]], parameters: Iterable[Any] = ()) -> str:
     """The word by which a statement gets another value on each host; "": there is none."""
-    says_now = any(token.kind == Kind.STRING and token.text.lower() == "now" for token in tokens)
+    tokens = _with_views(tokens, views)
+    values = [*parameters, *(token.text for token in tokens if token.kind in (Kind.STRING, Kind.NAME))]
+    says_now = any(isinstance(value, str) and value.lower() in _OF_THE_HOST for value in values)
     words = Words(tokens)
     for place, token in enumerate(tokens):
-        is_called = token.kind == Kind.WORD and words[place + 1] == "("
-        arguments = place + (3 if token.text == "STRFTIME" else 2)  # behind the format
-        reads_clock = token.text in _DATES and (says_now or words[arguments] == ")")
-        if words[place] in _CLOCK or (is_called and (token.text in _VARYING or reads_clock)):
+        called = token.text.upper() if words[place + 1] == "(" else ""
+        arguments = place + (3 if called == "STRFTIME" else 2)  # behind the format
+        reads_clock = called in _DATES and (says_now or words[arguments] == ")")
+        if words[place] in _CLOCK or called in _VARYING or reads_clock:
             return token.text.lower()
     return ""
 
@@ -141,8 +171,9 @@ def varying(tokens: Sequence[Token]) -> str:
 class Trigger:
     """One trigger of the schema, by its text in sqlite_master."""
 
-    def __init__(self, sql: str, derived: Iterable[str]) -> None:
+    def __init__(self, sql: str, derived: Iterable[str], views: Mapping[str, list[Token]]) -> None:
         self._sql = sql
+        self._views = views
         self._words = words = Words(sqlite_tokens(sql))
         self._on = words.find(("ON",))
         self._begin = next(
@@ -153,7 +184,7 @@ class Trigger:
         # CREATE TRIGGER name, then the time and the event, or the event alone.
         self._is_instead = words[3] == "INSTEAD"
         self._is_after = words[3] == "AFTER"
-        self.event = next(words[place] for place in range(3, self._on) if words[place] in _EVENTS)
+        self._event = next(place for place in range(3, self._on) if words[place] in _EVENTS)
         self._names = {name.lower(): name for name in derived}
         # Derived tables that it writes to, and the statements that do so.
         self.targets: set[str] = set()
@@ -185,19 +216,17 @@ class Trigger:
             self._written.add(target)
             return
         # A SELECT may call a function that writes to the table whose name it gets.
-        names = {target} if target else {token.text.lower() for token in statement} & self._names.keys()
+        names = {target} if target else _texts(statement) & self._names.keys()
         if not names:
             return
         self.targets |= {self._names[name] for name in names}
         self._kept.append(statement)
-        if read := self._written & {token.text.lower() for token in statement}:
+        if read := self._written & _texts(_with_views(statement, self._views)):
             self._reason = self._reason or f"reads {min(read)} after it has written there"
-        if function := varying(statement):
-            self._reason = self._reason or f"uses {function}"
 
     def names(self, table: str) -> bool:
         """Whether it names a table after its header."""
-        return any(token.text.lower() == table.lower() for token in self._words.tokens[self._behind :])
+        return table.lower() in _texts(self._words.tokens[self._behind :])
 
     def refusal(self) -> str:
         """Why hosts could not follow the trigger; "": they can."""
@@ -205,16 +234,20 @@ class Trigger:
             return ""
         if self._is_instead:
             return f"writes to {min(self.targets)}, and belongs to a view"
+        for part in (self._words.tokens[self._behind : self._begin], *self._kept):  # WHEN, and the statements
+            if function := varying(part, self._views):
+                return f"fills {min(self.targets)}, and uses {function}"
         return f"fills {min(self.targets)}, and {self._reason}" if self._reason else ""
 
-    def copy(self, name: str, table: str) -> str:
+    def copy(self, name: str, table: str) -> Copy:
         """CREATE TEMP TRIGGER with the statements for derived tables."""
         tokens = self._words.tokens
         header = self._sql[tokens[3].start : tokens[self._on].start]
         when = self._sql[tokens[self._behind].start : tokens[self._begin].stop]
         body = "".join(f" {self._sql[part[0].start : part[-1].stop]};" for part in self._kept)
         quoted = table.replace('"', '""')
-        return f'CREATE TEMP TRIGGER "{name}" {header}ON main."{quoted}" {when}{body} END'
+        sql = f'CREATE TEMP TRIGGER "{name}" {header}ON main."{quoted}" {when}{body} END'
+        return Copy(table, self._words[self._event], frozenset(_texts(tokens[self._event + 2 : self._on : 2])), sql)
 
 
 class Copies:

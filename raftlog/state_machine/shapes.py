@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftlog.state_machine.derived import Derived, read_derived
+from raftlog.state_machine.derived import TRIGGERS, Derived, read_derived
 from raftlog.state_machine.slots import first_slot
 from raftlog.state_machine.sqlite_settings import can_switch_triggers_off
 
@@ -106,8 +106,8 @@ class TableShape:
     positions: dict[str, int] = field(repr=False)
     # Without the column of a key that has one column, since its rows are certified by key.
     lookups: tuple[Lookup, ...]
-    # A derived table follows updates of its rows, even those that change nothing (derived.py).
-    is_followed: bool = field(default=False, kw_only=True)
+    # Columns that a trigger of a derived table names in UPDATE OF (derived.py). None: the table has no such triggers.
+    watched: frozenset[int] | None = field(default=None, kw_only=True)
 
     def key_of(self, image: Sequence[object]) -> tuple[object, ...]:
         key = self.key
@@ -260,8 +260,7 @@ class Schema:
     def triggered(self) -> set[str]:
         """Tables whose triggers may write to ordinary tables, or refuse rows."""
         if self._triggered is None:
-            rows = self._rows("SELECT name, tbl_name FROM main.sqlite_master WHERE type = 'trigger'")
-            self._triggered = {table for name, table in rows if name not in self.derived.pure}
+            self._triggered = {table for name, table, _ in self._rows(TRIGGERS) if name not in self.derived.pure}
         return self._triggered
 
     def is_view(self, name: str) -> bool:
@@ -279,7 +278,9 @@ class Schema:
         """Table -> text and place of the table, of its indexes and of its triggers, joined."""
         found: dict[str, str] = {}
         rows = self._rows("SELECT tbl_name, name, rootpage, sql FROM main.sqlite_master ORDER BY tbl_name, type, name")
-        for table, name, place, sql in rows:
+        spelled = {sql: table for _, table, sql in self._rows(TRIGGERS)}
+        for typed, name, place, sql in rows:
+            table = spelled.get(sql, typed)
             if is_replicated(table) and table not in self.derived.shadows:
                 found[table] = f"{found.get(table, '')}{name}\0{place}\0{sql}\0"
         return found
@@ -338,7 +339,7 @@ class Schema:
             digest=hashlib.blake2b(msgspec.msgpack.encode(described), digest_size=8).digest(),
             positions=positions,
             lookups=self._lookups(name, sql, positions, {row[1]: row[2] for row in stored}, key),
-            is_followed="UPDATE" in self.derived.events_of(name),
+            watched=self.derived.watched(name, columns),
         )
 
     def _has_index_of_key(self, name: str) -> bool:
@@ -367,9 +368,8 @@ class Schema:
                 f"table {name!r} declares {match.group(0)}, which leaves part of a failed statement behind. "
                 "Declare ON CONFLICT ABORT, IGNORE or REPLACE."
             )
-        triggers = self._rows("SELECT name FROM main.sqlite_master WHERE type = 'trigger' AND tbl_name = ?", name)
-        if triggers and not can_switch_triggers_off():
-            names = ", ".join(repr(row[0]) for row in triggers)
+        if not can_switch_triggers_off() and name in self.triggered:
+            names = ", ".join(repr(trigger) for trigger, table, _ in self._rows(TRIGGERS) if table == name)
             raise UnsupportedTable(
                 f"table {name!r} has triggers of its own ({names}), which would fire again on every node, and this "
                 "Python cannot switch them off. Use Python 3.12 or newer, or do their work in the application."

@@ -19,12 +19,14 @@ _DEFAULTS: Final = {
     "full_column_names": "0",
     "short_column_names": "1",
     "reverse_unordered_selects": "0",
+    "case_sensitive_like": "0",
 }
+_QUESTIONS: Final = {"case_sensitive_like": "SELECT 'a' NOT LIKE 'A'"}  # for pragmas that can only be set
 
 
 def read_pragmas(cursor: sqlite3.Cursor) -> dict[str, str]:
     """Those that are not what SQLite begins with."""
-    found = {name: str(cursor.execute(f"PRAGMA {name}").fetchone()[0]) for name in _DEFAULTS}
+    found = {name: str(cursor.execute(_QUESTIONS.get(name, f"PRAGMA {name}")).fetchone()[0]) for name in _DEFAULTS}
     return {name: value for name, value in found.items() if value != _DEFAULTS[name]}
 
 

@@ -8,6 +8,7 @@ Rule: words prove nothing.
 from __future__ import annotations
 
 import re
+import string
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
@@ -48,6 +49,7 @@ _POSTGRESQL: Final = re.compile(
     rf"|{_WORD}|{_NUMBER}|(?P<other>%s|%\(\w+\)s|.)",
     re.DOTALL,
 )
+_UPPER: Final = str.maketrans(string.ascii_lowercase, string.ascii_uppercase)  # str.upper() would make SS of ß
 _COMMENT_EDGE: Final = re.compile(r"/\*|\*/")
 
 
@@ -67,7 +69,7 @@ def _tokens(sql: str, pattern: re.Pattern[str]) -> Iterator[Token]:
         if kind == "comment":
             position = _end_of_comment(sql, position)
         elif kind == "word":
-            yield Token(Kind.WORD, match.group().upper(), start, position)
+            yield Token(Kind.WORD, match.group().translate(_UPPER), start, position)
         elif kind == "name":
             yield Token(Kind.NAME, _unquoted(match.group()), start, position)
         elif kind in ("string", "tag"):

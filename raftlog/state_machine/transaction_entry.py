@@ -292,8 +292,9 @@ class TransactionEntry:
         self.references.forget()
 
     def derive(self, step: Derive) -> None:
-        for parameters in step.runs:
-            self.cursor.execute(step.sql, parameters)
+        with pragmas_set(self.cursor, step.settings):
+            for parameters in step.runs:
+                self.cursor.execute(step.sql, parameters).fetchall()
         self.derived(step)
 
     def derived(self, step: Derive) -> None:

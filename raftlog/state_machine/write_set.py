@@ -50,6 +50,12 @@ class RowChange(NamedTuple):
     values: tuple[Any, ...]
 
 
+class Assigned(tuple[Any, ...]):
+    """Both images of an update that has set some of TableShape.watched, perhaps to the values that they had."""
+
+    columns: set[int]
+
+
 INSERT: Final = 0
 UPDATE: Final = 1
 DELETE: Final = 2
@@ -84,6 +90,7 @@ class Derive(msgspec.Struct, array_like=True, tag=6):
     table: str
     sql: str
     runs: list[Any]  # parameters
+    settings: dict[str, str] = {}  # as those of a Statement
 
 
 Captured = RowChange | tuple[Any, ...] | Statement | SequenceSet | Derive
@@ -202,6 +209,17 @@ def is_same(left: Value, right: Value) -> bool:
     return left != 0 or type(left) is not float or repr(left) == repr(right)
 
 
+def columns_to_set(shape: TableShape, values: Sequence[Any]) -> tuple[int, ...]:
+    """The columns by which an update is made again: the changed ones, and those that fire the same triggers."""
+    width = len(shape.columns)
+    changed = {position for position in range(width) if not is_same(values[position], values[width + position])}
+    if isinstance(values, Assigned):
+        changed |= values.columns
+    if not changed and shape.watched is not None:  # `UPDATE … SET a = a` is how an index is filled again
+        changed = {max(set(range(width)) - shape.watched, default=0)}
+    return tuple(sorted(changed))
+
+
 class StepBuilder:
     """Turns captured changes into steps. It groups neighbours, hashes old rows, and merges updates.
 
@@ -240,16 +258,18 @@ class StepBuilder:
                 self._delete(table, shape, values)
             else:
                 self._update(table, shape, values)
+            if shape.watched is not None:  # a trigger has seen all rows as they are now
+                self._mergeable.clear()
 
     def _derive(self, change: Derive) -> None:
         """The statement may read rows of this write set. So they must be as they were when it ran."""
         self._mergeable.clear()
         self.changes_anything = True
         last = self.steps[-1] if self.steps else None
-        if isinstance(last, Derive) and last.sql == change.sql:
+        if isinstance(last, Derive) and (last.sql, last.settings) == (change.sql, change.settings):
             last.runs += change.runs
             return
-        self.steps.append(Derive(change.table, change.sql, list(change.runs)))
+        self.steps.append(Derive(change.table, change.sql, list(change.runs), change.settings))
         if (change.table, b"") not in self.tables:  # certification looks whether its schema has changed
             self.tables.append((change.table, b""))
 
@@ -299,9 +319,7 @@ class StepBuilder:
     def _update(self, table: int, shape: TableShape, values: Sequence[Any]) -> None:
         width = len(shape.columns)
         old, new = values[:width], values[width:]
-        changed = tuple(position for position in range(width) if not is_same(old[position], new[position]))
-        if not changed and shape.is_followed:  # `UPDATE … SET a = a` is how an index is filled again
-            changed = tuple(position for position in range(width) if position not in shape.unique)
+        changed = columns_to_set(shape, values)
         if changed:
             self.changes_anything = True
         key = shape.key_of(old)

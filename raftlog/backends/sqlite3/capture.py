@@ -20,11 +20,12 @@ import msgspec
 
 from raftlog.backends.sqlite3.replaced import MAX_ARGUMENTS, replacing_triggers
 from raftlog.client.exceptions import NotReplicable, TransactionTooLarge
-from raftlog.state_machine.shapes import Schema, TableShape, quoted
+from raftlog.state_machine.shapes import Schema, TableShape, UnsupportedTable, quoted
 from raftlog.state_machine.write_set import (
     DELETE,
     INSERT,
     UPDATE,
+    Assigned,
     Captured,
     Derive,
     SequenceSet,
@@ -36,7 +37,7 @@ from raftlog.state_machine.write_set import (
 _MEASURED: Final = 256
 _ON_INSERT, _ON_UPDATE, _ON_DELETE = "raftlog_i", "raftlog_u", "raftlog_d"
 _REPLACING: Final = ("raftlog_bi", "raftlog_bu")
-_NAMES: Final = (_ON_INSERT, _ON_UPDATE, _ON_DELETE, *_REPLACING)
+_TRIGGERS_LIKE: Final = "SELECT name FROM sqlite_temp_master WHERE type = 'trigger' AND name GLOB ?"
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -63,6 +64,11 @@ def trigger_statements(number: int, shape: TableShape) -> list[str]:
         made.append(
             f'CREATE TEMP TRIGGER "{name}_{number}" AFTER {event} ON main.{table} FOR EACH ROW BEGIN '
             f"{' '.join(calls)} END"
+        )
+    for position in shape.watched or ():
+        made.append(
+            f'CREATE TEMP TRIGGER "raftlog_s{position}_{number}" BEFORE UPDATE OF {quoted(shape.columns[position])} '
+            f"ON main.{table} FOR EACH ROW BEGIN SELECT raftlog_sets({number}, {position}); END"
         )
     return made
 
@@ -108,6 +114,8 @@ class RowSink:
         self._parts: tuple[Any, ...] = ()
         # Number of a table's triggers -> the rows that the next written row would replace.
         self._met: dict[int, list[tuple[Any, ...]]] = {}
+        # Number of a table's triggers -> the watched columns that its next update sets.
+        self._assigned: dict[int, set[int]] = {}
         # How many of `changes` were measured, from the first on.
         self._measured = 0
         # The size of all that were measured, also of those that were undone since.
@@ -122,6 +130,9 @@ class RowSink:
         changes = self.changes
         if self._met and operation != DELETE:
             changes += [(DELETE, table, met) for met in self._met.pop(table, ())]
+        if operation == UPDATE and table in self._assigned:
+            values = Assigned(values)
+            values.columns = self._assigned.pop(table)
         changes.append((operation, table, values))
         if len(changes) - self._measured >= _MEASURED:
             self._measure(table)
@@ -129,6 +140,10 @@ class RowSink:
 
     def on_part(self, *values: Any) -> None:
         self._parts += values
+
+    def on_sets(self, table: int, position: int) -> None:
+        if self.enabled:
+            self._assigned.setdefault(table, set()).add(position)
 
     def on_writing(self, table: int) -> None:
         """The next row of the table may be written. The row before it was not, so it replaced nothing."""
@@ -167,6 +182,7 @@ class RowSink:
         self.error = None
         self._parts = ()
         self._met.clear()
+        self._assigned.clear()
         self._bytes = self._measured = 0
 
     def cut(self, length: int) -> None:
@@ -174,6 +190,7 @@ class RowSink:
         del self.changes[length:]
         self._parts = ()
         self._met.clear()
+        self._assigned.clear()
         self._measured = min(self._measured, length)
 
 
@@ -197,6 +214,7 @@ class Capture:
         connection.create_function("raftlog_capture", -1, self.sink.on_row)
         connection.create_function("raftlog_part", -1, self.sink.on_part)
         connection.create_function("raftlog_writing", 1, self.sink.on_writing)
+        connection.create_function("raftlog_sets", 2, self.sink.on_sets)
         connection.create_function("raftlog_met", -1, self.sink.on_met)
         self._is_recursive: bool | None = None  # PRAGMA recursive_triggers, as set last
         # Whether install() makes the triggers of replaced.py, too.
@@ -257,8 +275,8 @@ class Capture:
     def drop(self) -> None:
         """Drop all triggers, and forget the shapes of tables: the schema has changed, or will now."""
         for number in self.installed.values():
-            for name in _NAMES:
-                self._cursor.execute(f'DROP TRIGGER IF EXISTS temp."{name}_{number}"')
+            for (name,) in self._cursor.execute(_TRIGGERS_LIKE, (f"raftlog_*_{number}",)).fetchall():
+                self._cursor.execute(f'DROP TRIGGER IF EXISTS temp."{name}"')
         self.installed = {}
         self.schema.forget()
         self._dirty = True
@@ -268,9 +286,8 @@ class Capture:
         """Find out which triggers exist after a rollback to a savepoint."""
         if not self._dirty:
             return
-        pattern = f"{_ON_DELETE}_*"
-        sql = "SELECT name FROM sqlite_temp_master WHERE type = 'trigger' AND name GLOB ?"
-        numbers = [int(name.rpartition("_")[2]) for (name,) in self._cursor.execute(sql, (pattern,)).fetchall()]
+        names = self._cursor.execute(_TRIGGERS_LIKE, (f"{_ON_DELETE}_*",)).fetchall()
+        numbers = [int(name.rpartition("_")[2]) for (name,) in names]
         self.installed = {self.sink.shapes[number].name: number for number in numbers}
         self.schema.forget()
 
@@ -284,7 +301,7 @@ class Capture:
         for table in sorted(wanted - set(self.installed)):
             try:
                 self.install(table)
-            except KeyError:  # the transaction had made the table
+            except (KeyError, UnsupportedTable):  # the transaction had made the table, or made it anew
                 continue
         self._forget_old_shapes()
         self._dirty = False

@@ -14,7 +14,7 @@ from typing import Any, Final
 from django.db.utils import OperationalError
 
 from raftlog.backends.sqlite3.connection import GuardedCursor
-from raftlog.backends.sqlite3.derive import target_of, travelling
+from raftlog.backends.sqlite3.derive import travelling
 from raftlog.backends.sqlite3.keys import TransactionKeys
 from raftlog.backends.sqlite3.statements import StatementInfo, describe, savepoint_name
 from raftlog.backends.sqlite3.transaction import Transaction
@@ -25,7 +25,7 @@ from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.derived import read_derived
 from raftlog.state_machine.shapes import FILL_OTHERWISE, UnsupportedTable, quoted
 from raftlog.state_machine.sqlite_settings import read_pragmas
-from raftlog.state_machine.write_set import SequenceSet, Statement
+from raftlog.state_machine.write_set import Derive, SequenceSet, Statement
 
 MAX_STATEMENTS: Final = 4096  # whose descriptions are kept
 MAX_REDONE: Final = 64  # changes that a transaction makes again to get the cluster's write lock
@@ -96,22 +96,24 @@ class Control(Transaction):
 
     def _one_by_one(self, info: StatementInfo, sql: str, rows: list[Any]) -> Iterator[Any]:
         # SQLite undoes only the row that failed. The rows before it stay captured.
-        derived = target_of(info, self.capture.schema)
         for row in rows:
             self._undone_to = len(self.capture.sink.changes)
+            steps = self._derive_steps(info, sql, row)
             yield row
-            if derived:
-                self._add_derive(derived, sql, row)
+            self.capture.sink.changes += steps
 
     def _execute_write(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
-        derived = target_of(info, self.capture.schema)
+        steps = self._derive_steps(info, sql, parameters)
         _execute(cursor, sql, parameters)
-        if derived:
-            self._add_derive(derived, sql, parameters)
+        self.capture.sink.changes += steps
 
-    def _add_derive(self, table: str, sql: str, parameters: Any) -> None:
+    def _derive_steps(self, info: StatementInfo, sql: str, parameters: Any) -> list[Derive]:
+        """The statement as a step of the entry, if it writes to a derived table. Raises NotReplicable."""
+        derived = self.capture.schema.derived
+        if not derived.named(info.target):
+            return []
         with self.internal():
-            self.capture.sink.changes.append(travelling(self._cursor, table, sql, parameters))
+            return [travelling(self._cursor, derived, info, sql, parameters)]
 
     def _describe(self, sql: str) -> StatementInfo:
         try:
@@ -213,7 +215,7 @@ class Control(Transaction):
             return True
         table, columns = info.inserts_into
         with self.internal():
-            if self.capture.schema.has_triggers():
+            if self.capture.schema.has_triggers() or self.capture.schema.derived.named(table):
                 return True
             try:
                 key = self.capture.schema.table(table).autoincrement

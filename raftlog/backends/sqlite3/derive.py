@@ -8,26 +8,29 @@ from typing import Any, Final
 
 from raftlog.backends.sqlite3.statements import StatementInfo
 from raftlog.client.exceptions import NotReplicable
-from raftlog.state_machine.shapes import Schema
+from raftlog.state_machine.derived import Derived, varying
+from raftlog.state_machine.sqlite_settings import read_pragmas
+from raftlog.state_machine.tokens import sqlite_tokens
 from raftlog.state_machine.write_set import Derive
 
 _STORED: Final = (type(None), int, float, str, bytes)
 
 
-def target_of(info: StatementInfo, schema: Schema) -> str:
-    """The derived table to which a statement writes; "": none. Raises NotReplicable."""
-    table = schema.derived.named(info.target) if info.target else ""
-    if table and info.varying:
-        raise NotReplicable(
-            f"{info.varying} in a statement on {table} gives another value on each host; pass the value as a parameter"
-        )
-    return table
+def travelling(cursor: sqlite3.Cursor, derived: Derived, info: StatementInfo, sql: str, parameters: Any) -> Derive:
+    """The statement as it travels, with its parameters as SQLite stores them. Raises NotReplicable.
 
-
-def travelling(cursor: sqlite3.Cursor, table: str, sql: str, parameters: Any) -> Derive:
-    """The statement as it travels, with its parameters as SQLite stores them. `cursor`: one of raftlog's own."""
+    The statement counts as a read of its table. Else another entry could change which rows it meets, or take its rowid.
+    `cursor`: one of raftlog's own.
+    """
+    table = derived.named(info.target)
     is_named = isinstance(parameters, Mapping)
     values = list(parameters.values() if is_named else parameters)
+    if function := varying(sqlite_tokens(sql), derived.views, values):
+        raise NotReplicable(
+            f"{function} in a statement on {table} gives another value on each host; pass the value as a parameter"
+        )
+    info.trigger_reads.add(table)
     if any(type(value) not in _STORED for value in values):
         values = cursor.execute(f"SELECT {', '.join('?' * len(values))}", values).fetchone()
-    return Derive(table, sql, [dict(zip(parameters, values, strict=True)) if is_named else list(values)])
+    run = dict(zip(parameters, values, strict=True)) if is_named else list(values)
+    return Derive(table, sql, [run], read_pragmas(cursor))

@@ -11,7 +11,7 @@ import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from raftlog.backends.sqlite3.capture import changed_columns, changed_rows
+from raftlog.backends.sqlite3.capture import changed_rows
 from raftlog.backends.sqlite3.observed import Observed
 from raftlog.client.exceptions import TransactionConflict, UniqueConflict
 from raftlog.state_machine.certify import Refused, check_unchanged_since
@@ -19,7 +19,7 @@ from raftlog.state_machine.derived import Copies
 from raftlog.state_machine.marks import LastChanged
 from raftlog.state_machine.shapes import Schema, TableShape, quoted
 from raftlog.state_machine.sqlite_settings import switch_triggers
-from raftlog.state_machine.write_set import Captured, Derive, SequenceSet
+from raftlog.state_machine.write_set import Captured, Derive, SequenceSet, Statement, columns_to_set
 
 
 def check_since(
@@ -51,19 +51,20 @@ def redo(
 
     The effects of the schema's own triggers are among the changes, so only the copies for derived tables fire.
     """
-    waiting = list(savepoints)
     has_triggers, copies = schema.has_triggers(), Copies(cursor)
     if has_triggers:
         switch_triggers(cursor.connection, on=False)
-        copies.make(schema.derived)
     try:
-        for position, change in enumerate(changes):
-            while waiting and waiting[0][1] <= position:
-                cursor.execute(f"SAVEPOINT {quoted(waiting.pop(0)[0])}")
-            for sql, parameters in _statements(change, shapes):
-                cursor.execute(sql, parameters)
-        for name, _ in waiting:
-            cursor.execute(f"SAVEPOINT {quoted(name)}")
+        start = 0
+        for name, stop in [*savepoints, (None, len(changes))]:
+            copies.make(schema.derived)
+            for change in changes[start:stop]:
+                for sql, parameters in _statements(change, shapes):
+                    cursor.execute(sql, parameters)
+            copies.drop()  # before the savepoint, or a rollback to it would bring them back
+            if name is not None:
+                cursor.execute(f"SAVEPOINT {quoted(name)}")
+            start = stop
     except sqlite3.IntegrityError as error:
         raise UniqueConflict(f"{error}, by another, while the write lock was given back") from error
     finally:
@@ -81,10 +82,11 @@ def _statements(change: Captured, shapes: Mapping[int, TableShape]) -> Iterator[
     if isinstance(change, Derive):
         yield from ((change.sql, parameters) for parameters in change.runs)
         return
+    assert not isinstance(change, Statement), "Transaction.can_pause()"
     for shape, old, new in changed_rows([change], shapes):
         if new is None:
             yield shape.delete_by_key(), shape.key_of(old)
         elif old is None:
             yield shape.insert(), new
-        elif changed := changed_columns(old, new):
+        elif changed := columns_to_set(shape, change[2]):
             yield shape.update_by_key(changed), [*(new[column] for column in changed), *shape.key_of(old)]

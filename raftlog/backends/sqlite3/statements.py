@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from raftlog.backends.statements import KINDS, Kind
-from raftlog.state_machine.derived import varying
 from raftlog.state_machine.tokens import Kind as TokenKind
 from raftlog.state_machine.tokens import Token, Words, sqlite_tokens, without_comments
 
@@ -66,14 +65,13 @@ class StatementInfo:
     by_column: tuple[str, list[Equality]] | None
     reads: set[str] = field(default_factory=set)
     writes: set[str] = field(default_factory=set)
-    # Tables that the project's own triggers read or write.
+    # Tables that the project's own triggers read or write, and the derived table that the statement writes to.
     trigger_reads: set[str] = field(default_factory=set)
     prepared: bool = False  # SQLite has asked the authorizer
     sets_sequence: bool = False
     replaces: bool = False  # REPLACE, OR REPLACE
     target: str = ""  # the table that it writes to, in lower case
     makes_trigger: bool = False  # Changes: the authorizer
-    varying: str = ""  # the word by which it gets another value on each host
     # The table of an INSERT, and the columns for which it has values.
     inserts_into: tuple[str, frozenset[str]] | None = None
 
@@ -128,7 +126,6 @@ def describe(sql: str) -> StatementInfo:
         has_select=has_second_table,
         replaces="REPLACE" in (word, clause),
         target=words.write_target() if kind is Kind.WRITE else "",
-        varying=varying(tokens) if kind is Kind.WRITE else "",
         inserts_into=words.insert_target() if word in ("INSERT", "REPLACE") else None,
         has_conflict_clause=word == "REPLACE" or clause in ("IGNORE", "REPLACE") or words.has(("ON",), ("CONFLICT",)),
         by_column=None if has_second_table else _by_column(word, without_comments(sql, tokens), tokens),

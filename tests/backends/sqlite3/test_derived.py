@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import sqlite3
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 
 import pytest
 from django.db import IntegrityError, OperationalError, transaction
@@ -277,6 +277,100 @@ def test_an_index_survives_a_pause_of_its_transaction(cluster):
         one.connection.connection.control.pause(lambda: [other.run("INSERT INTO seen VALUES (1, 2)"), one.catch_up()])
         assert one.run("SELECT rowid FROM outside WHERE outside MATCH 'tea'") == [(1,)]
     check(cluster, ["outside"])
+
+
+def test_a_savepoint_of_before_a_pause_lets_no_trigger_fire_twice(indexed):
+    one = indexed.hosts[0]
+    with transaction.atomic(one.name):
+        add(one)
+        with transaction.atomic(one.name):
+            one.connection.connection.control.pause(lambda: None)
+            transaction.set_rollback(True, using=one.name)
+        add(one)
+        assert found(one) == [1, 2]
+    check(indexed, ["inside"])
+
+
+OWN = "CREATE VIRTUAL TABLE own USING fts5(body);"
+# Name -> a schema, and statements that run after `note` has got three rows.
+PROGRAMS = {
+    "a trigger spells its table otherwise": (
+        "CREATE TRIGGER t AFTER INSERT ON NOTE BEGIN INSERT INTO OWN VALUES (new.body); "
+        "INSERT INTO seen VALUES (1, 2); END",
+        [],
+    ),
+    "a name has letters without a capital": (
+        "CREATE VIRTUAL TABLE Größe USING fts5(body)",
+        ["INSERT INTO Größe VALUES ('tea')"],
+    ),
+    "a trigger reads rows that change again": (
+        "CREATE TRIGGER t AFTER UPDATE ON note BEGIN INSERT INTO own SELECT group_concat(body) FROM note; END",
+        ["UPDATE note SET body = body || 'x'", "UPDATE note SET body = body || 'y'"],
+    ),
+    "a watched column is set to the value that it has": (
+        "CREATE TRIGGER t AFTER UPDATE OF y, Title ON note BEGIN INSERT INTO own VALUES (new.body); END",
+        ["UPDATE note SET x = 1", "UPDATE note SET x = x", "UPDATE note SET title = title, body = 'new' WHERE id = 1"],
+    ),
+    "two triggers fire for one row": (
+        "CREATE TRIGGER t AFTER INSERT ON note BEGIN INSERT INTO own VALUES ('older'); END;"
+        "CREATE TRIGGER u AFTER INSERT ON note BEGIN INSERT INTO own VALUES ('newer'); DELETE FROM seen; END",
+        [],
+    ),
+    "a pragma decides": (
+        "",
+        ["PRAGMA case_sensitive_like = ON", "INSERT INTO own SELECT body FROM note WHERE body LIKE 'tea'"],
+    ),
+    "an index is renamed": (OUTSIDE[0], ["ALTER TABLE outside RENAME TO renamed", "INSERT INTO note (id) VALUES (9)"]),
+    "an ordinary table takes the name": ("", ["DROP TABLE own", "CREATE TABLE own (a)", "INSERT INTO own VALUES (1)"]),
+}
+
+
+@pytest.mark.parametrize("is_atomic", [False, True])
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_each_host_ends_with_the_tables_of_plain_sqlite(cluster, name, is_atomic):
+    one, other = cluster.hosts
+    schema, statements = PROGRAMS[name]
+    statements = ["INSERT INTO note (id, body) VALUES (1, 'tea'), (2, 'milk'), (3, 'Tea')", *statements]
+    one.script(OWN + schema)
+    with transaction.atomic(one.name) if is_atomic else nullcontext():
+        for sql in statements:
+            one.run(sql)
+    cluster.assert_equal()
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as plain:
+        plain.executescript(";".join([NOTES, OWN, schema, *statements]))
+        expected = {table: rows for table, rows in contents(plain).items() if table}
+    assert {table: rows for table, rows in contents(other.raw).items() if table in expected} == expected
+
+
+def test_two_hosts_never_get_the_same_rowid(cluster):
+    one, other = cluster.hosts
+    one.script(OWN)
+    other.catch_up()
+    rowids = []
+    for host in cluster.hosts:  # neither has applied the row of the other
+        with host.connection.cursor() as cursor:
+            cursor.execute("INSERT INTO own VALUES (%s)", [host.name])
+            rowids.append((cursor.lastrowid, host.name))
+    assert other.run("SELECT rowid, body FROM own") == rowids
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        ["INSERT INTO own SELECT * FROM outer_view"],
+        ['INSERT INTO own VALUES ("random"())'],
+        ["INSERT INTO own VALUES (datetime(%s))", "now"],
+        ["INSERT INTO own VALUES (datetime(0, 'unixepoch', 'localtime'))"],
+        ["CREATE TRIGGER t AFTER INSERT ON note WHEN random() > 0 BEGIN INSERT INTO own VALUES (1); END"],
+        ["CREATE TRIGGER t AFTER INSERT ON note BEGIN INSERT INTO own SELECT * FROM outer_view; END"],
+    ],
+)
+def test_chance_and_clock_are_refused_wherever_they_stand(cluster, statement):
+    one = cluster.hosts[0]
+    one.script(f"{OWN} CREATE VIEW dice AS SELECT random(); CREATE VIEW outer_view AS SELECT * FROM dice")
+    with pytest.raises(NotReplicable, match=r"random|datetime"):
+        one.run(*statement)
+    cluster.assert_equal()
 
 
 def test_a_search_on_a_new_connection_opens_an_index_that_writes_as_it_opens(cluster):
