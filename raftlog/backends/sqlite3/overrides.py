@@ -101,9 +101,7 @@ def _is_watched(connection: Any) -> bool:
 
 def _has_placeholder(field: Any) -> bool:
     """Whether the field writes SQL of its own around its value."""
-    return not isinstance(field, BinaryField) and (
-        hasattr(field, "get_placeholder") or hasattr(field, "get_placeholder_sql")
-    )
+    return not isinstance(field, BinaryField) and any(hasattr(field, name) for name in _PLACEHOLDERS)
 
 
 class SQLInsertCompiler(InsertsWithKeys):
@@ -133,6 +131,7 @@ class SQLInsertCompiler(InsertsWithKeys):
         if any(field is not meta.auto_field for field in returning_fields) or any(map(_has_placeholder, query.fields)):
             return None
         connection.validate_thread_sharing()
+        connection.validate_no_broken_transaction()
         connection.ensure_connection()
         with connection.wrap_database_errors:
             untried = connection.connection.control.untried_rows

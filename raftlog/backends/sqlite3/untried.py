@@ -119,9 +119,10 @@ class UntriedRows:
             assert known is not None
             found = self._images(known, rows)
             if not transaction.in_autocommit:
-                if found is not None:
-                    transaction.hold(self._base, known.shape, *found)
-                return found is not None
+                if found is None or not transaction.may_hold(len(rows)):  # a field's pre_save() may have written
+                    return False
+                transaction.hold(self._base, known.shape, *found)
+                return True
             try:
                 return found is not None and self._propose(known.shape, found[0])
             finally:

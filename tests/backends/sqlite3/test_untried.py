@@ -329,6 +329,27 @@ def test_many_rows_are_run_after_all(cluster):
     assert_whole(cluster)
 
 
+def test_a_broken_transaction_takes_no_row(cluster):
+    host = cluster.hosts[0]
+    with transaction.atomic(host.name):
+        transaction.set_rollback(True, using=host.name)
+        with pytest.raises(transaction.TransactionManagementError):
+            Sort.objects.using(host.name).create(name="green")
+
+
+def test_what_a_field_writes_before_its_row_is_checked_as_ever(cluster, monkeypatch):
+    host = cluster.hosts[0]
+
+    def pre_save(instance, add):
+        host.run("INSERT INTO tests_untried_leaf (sort_id) VALUES (999)")
+        return instance.name
+
+    monkeypatch.setattr(Sort._meta.get_field("name"), "pre_save", pre_save)
+    with pytest.raises(IntegrityError), transaction.atomic(host.name):
+        Sort.objects.using(host.name).create(name="green")
+    assert_whole(cluster)
+
+
 def test_an_uncertain_row_goes_the_ordinary_way(cluster):
     host = cluster.hosts[0]
     host.run("CREATE TABLE kept (name varchar(9) NOT NULL PRIMARY KEY ON CONFLICT IGNORE)")
