@@ -3,6 +3,7 @@
 import signal
 import socket
 import subprocess
+from contextlib import ExitStack
 
 from tests.processes.failures.operator import TIMEOUT
 from tests.processes.failures.provoked import provokes
@@ -111,14 +112,16 @@ def holder_is_stopped(operator):
 from django.db import transaction
 from benchmarks.site.models import Item
 with transaction.atomic():
-    Item.objects.create(name="held")
+    Item.objects.create(name="held").refresh_from_db()  # a new row alone needs no lock
     print("holds it", flush=True)
     input()
 print("done")
 """
-    with subprocess.Popen(
+    holder = subprocess.Popen(
         [*node.command, *SHELL, hold], env=node.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-    ) as holder:
+    )
+    with holder, ExitStack() as stack:
+        stack.callback(holder.kill)  # after a failure, a stopped process would be waited for without end
         assert holder.stdout.readline() == "holds it\n"
         holder.send_signal(signal.SIGSTOP)
         operator.write(operator.cluster["a"])
