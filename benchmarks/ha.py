@@ -27,6 +27,7 @@ OURS = "raftlog"
 STOCK = "stock SQLite, one host"
 PLANS = [
     *(Plan("create()", "create", writers) for writers in (1, 16, 64)),
+    Plan("create(), two indexes and a foreign key", "related", 16),
     *(Plan("atomic(): 10 × create()", "ten", writers) for writers in (1, 16)),
     Plan("page: 20 × get(), 2 × create()", "page", 16),
     Plan("get() by key", "read", 16),

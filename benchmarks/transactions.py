@@ -7,6 +7,7 @@ on the disks of a majority.
 from __future__ import annotations
 
 import dataclasses
+import itertools
 import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -21,7 +22,7 @@ from benchmarks.systems.raftlog import DjangoClient, RaftlogTarget
 from raftlog.runtime import clock
 from raftlog.testing.processes import NodeProcess, ProcessCluster
 
-Kind = Literal["create", "ten", "bulk", "update", "hot", "read", "page"]
+Kind = Literal["create", "ten", "bulk", "update", "hot", "read", "page", "related", "save", "search"]
 
 THREADS_IN_A_PROCESS = 4
 HUGE = 100_000  # rows of the largest bulk_create()
@@ -72,7 +73,6 @@ class TransactionClient(DjangoClient):
 def transaction_of(plan: Plan) -> Callable[[], object]:
     """A function that does one transaction, for one thread. Each thread has a row of its own, except in "hot"."""
     from django.db import transaction
-    from django.db.models import F
 
     from benchmarks.site.models import Item
 
@@ -92,10 +92,28 @@ def transaction_of(plan: Plan) -> Callable[[], object]:
     if plan.kind == "page":
         return page_of(items)
     first = items.order_by("pk").first() if plan.kind == "hot" else None
-    key = (first or items.create(name=VALUE)).pk
-    if plan.kind == "read":
-        return lambda: items.get(pk=key)
-    return lambda: items.filter(pk=key).update(number=F("number") + 1)
+    return transaction_on(first or items.create(name=VALUE), plan.kind)
+
+
+def transaction_on(item: Any, kind: Kind) -> Callable[[], object]:
+    """As transaction_of(), for the kinds that need a row. "search" needs the index that search.py makes."""
+    from django.db.models import F
+
+    from benchmarks.site.models import Item, Sale
+
+    numbers = itertools.count()
+
+    def save() -> None:
+        item.name = f"black coffee x{next(numbers)}"
+        item.save()
+
+    if kind == "read":
+        return lambda: Item.objects.get(pk=item.pk)
+    if kind == "related":
+        return lambda: Sale.objects.create(item=item, name=VALUE, number=next(numbers))
+    if kind == "search":
+        return lambda: list(Item.objects.raw("SELECT rowid AS id, name FROM words('tea 77') ORDER BY rank"))
+    return save if kind == "save" else lambda: Item.objects.filter(pk=item.pk).update(number=F("number") + 1)
 
 
 def page_of(items: Any) -> Callable[[], object]:
