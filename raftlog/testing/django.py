@@ -28,18 +28,8 @@ class RaftInlineMixin:
 
     @classmethod
     def setUpClass(cls) -> None:
-        cls.raft_inline = Inline()
-        cls.raft_inline.__enter__()
-        try:
-            super().setUpClass()  # type: ignore[misc]
-        except BaseException:
-            cls.raft_inline.__exit__()
-            raise
-
-    @classmethod
-    def tearDownClass(cls) -> None:
-        cls.raft_inline.__exit__()
-        super().tearDownClass()  # type: ignore[misc]
+        cls.raft_inline = cls.enterClassContext(Inline())  # type: ignore[attr-defined]
+        super().setUpClass()  # type: ignore[misc]
 
     def setUp(self) -> None:
         self.raft_inline.reset()

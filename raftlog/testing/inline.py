@@ -81,7 +81,7 @@ class Inline:
         # Failures for the next proposals: the exception, and whether the command is applied all the same.
         self._failures: list[tuple[Exception, bool]] = []
         self._commits = CommitWatch(self.alias)
-        self._lock = threading.Lock()  # held while one command is applied
+        self._lock = threading.Lock()  # held while commands are applied
         self._entered = ExitStack()
 
     def __enter__(self) -> Inline:
@@ -146,10 +146,8 @@ class Inline:
 
     def propose(self, payloads: list[bytes], timeout: float, done: Callable[[list[Outcome]], None]) -> None:
         """See ports.Proposer. `done` is called before this returns."""
-        outcomes = []
-        for payload in payloads:
-            with self._lock:
-                outcomes.append(self._outcome(payload))
+        with self._lock:
+            outcomes = [self._outcome(payload) for payload in payloads]
         done(outcomes)
 
     def _outcome(self, payload: bytes) -> Outcome:

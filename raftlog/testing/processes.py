@@ -12,6 +12,7 @@ with the `with` block or with this process. On Linux they end even if this proce
 from __future__ import annotations
 
 import atexit
+import itertools
 import json
 import os
 import secrets
@@ -24,6 +25,7 @@ from pathlib import Path
 from typing import Any
 
 from raftlog import conf
+from raftlog.cluster.ask import connect
 from raftlog.exceptions import NodeUnavailable, RaftlogError
 from raftlog.runtime import clock
 from raftlog.transport.client import NodeClient
@@ -56,15 +58,11 @@ class ProcessTimeout(RaftlogError):
 
 def free_ports(count: int) -> list[int]:
     """Free ports of 127.0.0.1, out of PORTS."""
-    chosen: list[int] = []
-    source = secrets.SystemRandom()
-    for _ in range(200 * count):
-        port = source.choice(PORTS)
-        if port not in chosen and _is_free(port):
-            chosen.append(port)
-        if len(chosen) == count:
-            return chosen
-    raise OSError(f"found only {len(chosen)} of {count} free ports in {PORTS.start} to {PORTS.stop - 1}")
+    shuffled = secrets.SystemRandom().sample(PORTS, min(200 * count, len(PORTS)))
+    chosen = list(itertools.islice(filter(_is_free, shuffled), count))
+    if len(chosen) < count:
+        raise OSError(f"found only {len(chosen)} of {count} free ports in {PORTS.start} to {PORTS.stop - 1}")
+    return chosen
 
 
 def _is_free(port: int) -> bool:
@@ -176,7 +174,7 @@ class NodeProcess:
     def kill(self) -> None:
         """Send SIGKILL, and wait until the process has ended."""
         self.send_signal(signal.SIGKILL)
-        self._reap()
+        self.wait(None)
 
     def pause(self) -> None:
         """Send SIGSTOP. The node does nothing, but its connections stay open."""
@@ -192,16 +190,14 @@ class NodeProcess:
         if self.is_paused:
             self.resume()
         self.send_signal(signal.SIGTERM)
-        try:
-            return self._reap(timeout)
-        except subprocess.TimeoutExpired:
+        if self.wait(timeout) is None:
             self.kill()
-            return self._reap()
+        return self.wait(None)
 
-    def wait(self, timeout: float) -> int | None:
+    def wait(self, timeout: float | None) -> int | None:
         """Wait for the end of the process, and return its exit code. Returns None after `timeout` seconds."""
         try:
-            return self._reap(timeout)
+            return None if self.process is None else self.process.wait(timeout)
         except subprocess.TimeoutExpired:
             return None
 
@@ -211,14 +207,10 @@ class NodeProcess:
             self._client.close()
             self._client = None
 
-    def _reap(self, timeout: float | None = None) -> int | None:
-        return None if self.process is None else self.process.wait(timeout)
-
     def client(self) -> NodeClient:
         """A connection to the node's local socket. It connects at its first use, and again after a restart."""
         if self._client is None:
-            settings = self.settings
-            self._client = NodeClient(f"unix:{settings.socket_path}", settings.secret_keys, settings.cluster)
+            self._client = connect(self.settings)
         return self._client
 
     def status(self, timeout: float = STATUS_TIMEOUT) -> dict[str, Any] | None:

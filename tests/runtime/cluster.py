@@ -62,6 +62,10 @@ class Cluster:
             died = [server.failure for server in self.servers.values() if server.failure]
             assert not died, died
 
+    def isolate(self, node_id):
+        """Cut this node off from all others. Earlier cuts end."""
+        self.network.cut((node_id, other) for other in self.ids)
+
     def make_machine(self, node_id):
         return RecordingMachine()
 

@@ -59,7 +59,7 @@ def test_a_leader_cut_off_steps_down_and_its_callers_get_an_answer():
     """Messages are lost, connections stay: nothing but the timers can notice."""
     with Cluster(3) as cluster:
         leader = cluster.leader()
-        cluster.network.isolate(leader)
+        cluster.isolate(leader)
         cut_off_at = clock.monotonic()
         outcomes = []
         answered = threading.Event()
@@ -77,7 +77,7 @@ def test_a_leader_cut_off_steps_down_and_its_callers_get_an_answer():
         assert {o.status for o in cluster.propose(new_leader, cluster.payloads(3))} == {APPLIED}
         assert answered.wait(8 * ELECTION_TIMEOUT + 5)
         assert outcomes[0].status == UNKNOWN
-        cluster.network.heal()
+        cluster.network.cut([])
         cluster.wait(lambda: cluster.raft(leader).last_applied >= 4, "the old leader catches up")
 
 
@@ -85,9 +85,9 @@ def test_a_follower_that_was_cut_off_catches_up():
     with Cluster(3) as cluster:
         leader = cluster.leader()
         follower = cluster.followers()[0]
-        cluster.network.isolate(follower)
+        cluster.isolate(follower)
         cluster.propose(leader, cluster.payloads(100))
-        cluster.network.heal()
+        cluster.network.cut([])
         cluster.wait(lambda: len(client_entries(cluster.machines[follower])) == 100, "the follower catches up")
 
 
@@ -121,7 +121,7 @@ def test_a_read_through_any_node_sees_all_writes_that_were_answered():
 def test_a_read_on_a_node_that_is_cut_off_is_refused():
     with Cluster(3) as cluster:
         leader = cluster.leader()
-        cluster.network.isolate(leader)
+        cluster.isolate(leader)
         index, reason = cluster.read_index(leader, 1.0)
         assert index == 0
         assert reason

@@ -76,11 +76,11 @@ def test_messages_and_answers_keep_their_order(network: MemoryNetwork, pair: tup
 
 
 def test_a_partition_loses_messages(network: MemoryNetwork, pair: tuple[Service, Any, Answers]) -> None:
-    """The connection stays. After heal(), messages and answers arrive again."""
+    """The connection stays. After the partition, messages and answers arrive again."""
     service, channel, answers = pair
-    network.partition("b", "a")
+    network.cut([("b", "a")])
     channel.send([vote(1)])
-    network.heal()
+    network.cut([])
     channel.send([vote(2)])
     answers.wait(lambda: bool(answers.messages))
     assert [message.term for message in service.received] == [2]
@@ -92,10 +92,10 @@ def test_a_partition_refuses_new_connections(network: MemoryNetwork, pair: tuple
     _, channel, answers = pair
     channel.close()
     answers.wait(lambda: answers.closed == ["closed by this side"])
-    network.isolate("b")
+    network.cut([("a", "b")])
     with pytest.raises(TransportError, match="cannot be reached"):
         channel.connect()
-    network.heal()
+    network.cut([])
     channel.connect()
 
 

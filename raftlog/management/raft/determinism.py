@@ -22,7 +22,6 @@ exit codes:
 
 from __future__ import annotations
 
-import shutil
 from pathlib import Path
 from typing import Any
 
@@ -46,29 +45,20 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> int:
-    from raftlog.testing.cluster.databases import make_folder
-    from raftlog.testing.determinism.cases import NoSuchLabel
-    from raftlog.testing.determinism.checker import DeterminismError
+    from raftlog.testing.cluster.databases import temporary_folder
+    from raftlog.testing.determinism import cases as chosen
+    from raftlog.testing.determinism import report
+    from raftlog.testing.determinism.checker import DeterminismError, check
 
-    folder = make_folder()
     try:
-        return check_project(options, output, folder)
-    except (DeterminismError, NoSuchLabel, LookupError, OSError) as error:
+        commands = chosen.commands(options["labels"])
+        with temporary_folder() as folder:
+            cases = chosen.cases_of(commands, options["fixture"], options["cases"], folder)
+            findings, raised = check(cases, keys=options["keys"])
+    except (DeterminismError, LookupError, OSError) as error:
         output.line(str(error))
         output.result({"error": str(error)})
         return NOT_CHECKED
-    finally:
-        shutil.rmtree(folder, ignore_errors=True)
-
-
-def check_project(options: dict[str, Any], output: Output, folder: Path) -> int:
-    from raftlog.testing.determinism import cases as chosen
-    from raftlog.testing.determinism import report
-    from raftlog.testing.determinism.checker import check
-
-    commands = chosen.commands(options["labels"])
-    cases = chosen.cases_of(commands, options["fixture"], options["cases"], folder)
-    findings, raised = check(cases, keys=options["keys"])
     tried = {case.command for case in cases}
     untried = [command for command in commands if command not in tried]
     output.result(

@@ -15,9 +15,9 @@ with other connections apply the commands.
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack
+from itertools import combinations, product
 from pathlib import Path
 from typing import Any
 
@@ -26,15 +26,15 @@ from django.test.utils import override_settings
 
 from raftlog.client.node_log import NodeLog, log_replaced
 from raftlog.client.propose import limits, proposing_to
+from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime import clock
 from raftlog.testing.cluster.contents import MAX_SHOWN, differences, read_contents
-from raftlog.testing.cluster.databases import NodeDatabases, make_folder
+from raftlog.testing.cluster.databases import NodeDatabases, temporary_folder
 from raftlog.testing.cluster.network import MemoryNetwork
 from raftlog.testing.cluster.node import ClusterNode
 
 START_TIMEOUT = 30.0  # seconds: the machine may be busy
-STOP_TIMEOUT = 10.0
 
 
 class Cluster:
@@ -49,7 +49,7 @@ class Cluster:
         election_timeout: seconds. A new leader follows a killed one after two to three election timeouts.
         engine: ENGINE of the databases. The default is the project's own, or raftlog's for SQLite.
 
-    Raises ValueError.
+    Raises ValueError. Entering it raises SettingsError if a timeout is outside the limits of its key in RAFTLOG.
     """
 
     def __init__(
@@ -60,31 +60,28 @@ class Cluster:
         self.names = [chr(ord("a") + number) for number in range(nodes)]
         self.alias = alias or limits().alias
         self.network = MemoryNetwork()
-        self._folder = make_folder()
-        self._databases = NodeDatabases(self.alias, self.names, self._folder, engine)
-        self._nodes = {
-            name: ClusterNode(name, self.names, self.alias, self.network, election_timeout, self._folder / name)
-            for name in self.names
-        }
         self._timeout = timeout
-        self._cut: list[tuple[set[str], set[str]]] = []  # pairs of groups that do not reach each other
+        self._election_timeout = election_timeout
+        self._databases = NodeDatabases(self.alias, self.names, engine)
+        self._nodes: dict[str, ClusterNode] = {}  # filled by __enter__
+        self._cut: list[tuple[str, str]] = []  # pairs of nodes that partition() has separated
         self._paused: set[str] = set()
         self._entered = ExitStack()  # what __exit__ undoes
 
     def __enter__(self) -> Cluster:
         with ExitStack() as entering:
-            entering.callback(shutil.rmtree, self._folder, ignore_errors=True)
+            folder = entering.enter_context(temporary_folder())
             own = {**getattr(django_settings, "RAFTLOG", {}), "DATABASE": self.alias, "PROPOSAL_TIMEOUT": self._timeout}
             entering.enter_context(override_settings(RAFTLOG=own))
-            self._databases.open()
+            self._databases.open(folder)
             entering.callback(self._databases.close)
             logs = {name: NodeLog() for name in self.names}
             log: Any = OfThisThread(lambda: logs[self._databases.node_here()])
             entering.enter_context(log_replaced(self.alias, log))
-            entering.callback(self._stop)
-            for node in self._nodes.values():
-                node.make()
-            for node in self._nodes.values():
+            entering.callback(self.network.close)
+            self._nodes = {name: ClusterNode(self._settings_of(name, folder), self.network) for name in self.names}
+            for node in reversed(self._nodes.values()):  # they stop from a on, which needs the fewest hand-overs
+                entering.callback(node.stop)
                 node.start()
             proposer: Any = OfThisThread(lambda: self._node_here().server)
             entering.enter_context(proposing_to(proposer))
@@ -98,13 +95,17 @@ class Cluster:
         if failures and kind is None:
             raise AssertionError("; ".join(failures))
 
-    def _stop(self) -> None:
-        try:
-            unfinished = [name for node in self._nodes.values() for name in node.stop(STOP_TIMEOUT)]
-        finally:
-            self.network.close()
-        if unfinished:
-            raise AssertionError(f"these threads did not end within {STOP_TIMEOUT:g} s: {', '.join(unfinished)}")
+    def _settings_of(self, name: str, folder: Path) -> Settings:
+        return load_settings(
+            {
+                "NODE_ID": name,
+                "MEMBERS": {each: f"ws://{each}.invalid:1" for each in self.names},  # the network needs no address
+                "DATA_DIR": folder / name,
+                "DATABASE": self.alias,
+                "ELECTION_TIMEOUT": self._election_timeout,
+                "SEGMENT_BYTES": 1 << 20,
+            }
+        )
 
     # Roles
 
@@ -134,7 +135,7 @@ class Cluster:
 
     def kill(self, name: str) -> None:
         """End a node at once. It keeps its folder and its database."""
-        self._node(name).kill(STOP_TIMEOUT)
+        self._node(name).kill()
         self._paused.discard(name)
         if self.running:
             self._databases.leave(name, self.running[0])
@@ -149,17 +150,14 @@ class Cluster:
         """Start a node. If it runs, it is killed first."""
         if self._node(name).is_running:
             self.kill(name)
-        node = self._node(name)
-        node.make()
-        node.start()
+        self._node(name).start()
         self._connect()
 
     def partition(self, *groups: list[str]) -> None:
         """Cut the network between these groups until heal(): `cluster.partition(["a"], ["b", "c"])`."""
-        for number, one in enumerate(groups):
-            for name in one:
-                self._node(name)
-            self._cut += [(set(one), set(other)) for other in groups[number + 1 :]]
+        known = [[self._node(name).name for name in group] for group in groups]
+        for ones, others in combinations(known, 2):
+            self._cut += product(ones, others)
         self._connect()
 
     def heal(self) -> None:
@@ -179,12 +177,7 @@ class Cluster:
         self._connect()
 
     def _connect(self) -> None:
-        self.network.heal()
-        paused = [({name}, set(self.names) - {name}) for name in self._paused]
-        for ones, others in [*self._cut, *paused]:
-            for one in ones:
-                for other in others:
-                    self.network.partition(one, other)
+        self.network.cut([*self._cut, *product(self._paused, self.names)])
 
     # Comparing
 
@@ -196,12 +189,13 @@ class Cluster:
         """
         nodes = [self._node(name) for name in names or self.running if name not in self._paused]
         leader = self._node(self.leader(*(node.name for node in nodes), timeout=timeout))
-        index = leader.commit_index
+        index = leader.server.state.raft.commit_index
 
         def words() -> str:
-            return f"entry {index} applied on " + ", ".join(f"{node.name} (at {node.last_applied})" for node in nodes)
+            reached = ", ".join(f"{node.name} (at {node.machine.last_applied})" for node in nodes)
+            return f"entry {index} applied on {reached}"
 
-        self._wait(lambda: all(node.last_applied >= index for node in nodes), words, timeout)
+        self._wait(lambda: all(node.machine.last_applied >= index for node in nodes), words, timeout)
         return index
 
     def assert_equal(self, *names: str, timeout: float = 10.0) -> None:
@@ -211,10 +205,6 @@ class Cluster:
         """
         self.wait_applied(*names, timeout=timeout)
         self._compare([name for name in names or self.running if name not in self._paused])
-
-    def path(self, name: str) -> Path:
-        """The path of a node's SQLite file."""
-        return self._databases.paths[self._node(name).name]
 
     def _compare(self, names: list[str]) -> None:
         first, *others = names
@@ -226,6 +216,10 @@ class Cluster:
         if problems:
             more = [f"and {len(problems) - MAX_SHOWN} more"] if len(problems) > MAX_SHOWN else []
             raise AssertionError("the databases differ:\n  " + "\n  ".join(problems[:MAX_SHOWN] + more))
+
+    def path(self, name: str) -> Path:
+        """The path of a node's SQLite file."""
+        return self._databases.paths[self._node(name).name]
 
     def _node(self, name: str) -> ClusterNode:
         if name not in self._nodes:

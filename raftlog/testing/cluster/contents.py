@@ -15,10 +15,9 @@ MAX_SHOWN = 20  # differences that a message names
 
 
 class Table(NamedTuple):
-    """Rows by key. `columns` and `key` are names. Without a primary key, the whole row is the key."""
+    """Rows by primary key, and the names of their columns. Without a primary key, the whole row is the key."""
 
     columns: tuple[str, ...]
-    key: tuple[str, ...]
     rows: dict[tuple[Any, ...], tuple[Any, ...]]
 
 
@@ -53,7 +52,7 @@ def read_contents(path: Path | str) -> dict[str, Table]:
 
 
 def _ask(connection: sqlite3.Connection, derived: Derived, name: str) -> Table:
-    return Table((), (), {row: row for row in answers(connection.execute, derived, name)})
+    return Table((), {row: row for row in answers(connection.execute, derived, name)})
 
 
 def _read(connection: sqlite3.Connection, name: str) -> Table:
@@ -64,7 +63,7 @@ def _read(connection: sqlite3.Connection, name: str) -> Table:
     positions = [columns.index(column) for column in key or columns]
     selected = ", ".join(map(quoted, columns))
     rows = connection.execute(f"SELECT {selected} FROM main.{quoted(name)}")
-    return Table(columns, key, {tuple(row[position] for position in positions): row for row in rows})
+    return Table(columns, {tuple(row[position] for position in positions): row for row in rows})
 
 
 def differences(left: dict[str, Table], right: dict[str, Table]) -> list[Difference]:
@@ -73,7 +72,7 @@ def differences(left: dict[str, Table], right: dict[str, Table]) -> list[Differe
     If each side has a row that the other lacks, the two are shown as one row whose key differs.
     """
     found: list[Difference] = []
-    empty = Table((), (), {})
+    empty = Table((), {})
     for name in sorted(left.keys() | right.keys()):
         one, other = left.get(name, empty), right.get(name, empty)
         for key in sorted(one.rows.keys() & other.rows.keys(), key=repr):

@@ -6,9 +6,7 @@ connects to its database. All databases start as copies of one migrated file.
 
 from __future__ import annotations
 
-import atexit
 import re
-import shutil
 import tempfile
 import threading
 from collections.abc import Iterator
@@ -27,12 +25,21 @@ REPLICATED: Final = "raftlog.backends.sqlite3"
 MEMORY: Final = Path("/dev/shm")  # a folder in memory, on Linux: tests do not wait for a disk
 
 _NODE_THREAD = re.compile(r"raftlog-(\w+)-")
-_templates: dict[str, Path] = {}
-_templates_lock = threading.Lock()
+_templates_lock = threading.Lock()  # protects _templates, and is held while one is migrated
+_templates: dict[str, bytes] = {}  # alias -> the content of its migrated file
 
 
-def make_folder() -> Path:
-    return Path(tempfile.mkdtemp(prefix="raftlog-", dir=MEMORY if MEMORY.is_dir() else None))
+@contextmanager
+def temporary_folder() -> Iterator[Path]:
+    parent = MEMORY if MEMORY.is_dir() else None
+    with tempfile.TemporaryDirectory(prefix="raftlog-", dir=parent, ignore_cleanup_errors=True) as folder:
+        yield Path(folder)
+
+
+class _OfThread(threading.local):
+    def __init__(self) -> None:
+        self.connections: dict[str, BaseDatabaseWrapper] = {}  # by node
+        self.depth = 0  # the number of on() blocks that the thread is in
 
 
 class NodeDatabases:
@@ -42,25 +49,23 @@ class NodeDatabases:
         engine: ENGINE of the databases. By default it is the project's own if that is for SQLite, else raftlog's.
     """
 
-    def __init__(self, alias: str, nodes: list[str], folder: Path, engine: str = "") -> None:
+    def __init__(self, alias: str, nodes: list[str], engine: str = "") -> None:
         self.alias = alias
-        self.paths = {node: folder / f"{node}.sqlite3" for node in nodes}
-        own = connections.settings[alias]
-        self._settings = dict(own)
-        self.engine = engine or (own["ENGINE"] if own["ENGINE"] in (STOCK, REPLICATED) else REPLICATED)
+        self._nodes = nodes
+        own = connections.settings[alias]["ENGINE"]
+        self.engine = engine or (STOCK if own == STOCK else REPLICATED)
         if self.engine not in (STOCK, REPLICATED):
             raise ValueError(f"engine is {engine!r}; a cluster in one process has {REPLICATED!r} or {STOCK!r}")
         # Threads that have not chosen a host with on() work on this one.
         self.default = nodes[0]
-        # Of each thread: `connections` by node, and `depth`, the number of on() blocks that it is in.
-        self._here = threading.local()
+        self._here = _OfThread()
         # Connections of threads that belong to no node. close() closes them.
         self._made: list[BaseDatabaseWrapper] = []
 
-    def open(self) -> None:
-        template = template_for(self.alias, self._settings)
+    def open(self, folder: Path) -> None:
+        self.paths = {node: folder / f"{node}.sqlite3" for node in self._nodes}
         for path in self.paths.values():
-            shutil.copyfile(template, path)
+            write_migrated(self.alias, path)
         # close() puts these two back.
         self._before = connections[self.alias]
         del connections[self.alias]
@@ -84,22 +89,21 @@ class NodeDatabases:
     @contextmanager
     def on(self, node: str) -> Iterator[None]:
         """Inside the block, this thread works on the host of `node`."""
-        kept: dict[str, BaseDatabaseWrapper] = self._here.__dict__.setdefault("connections", {})
         before = connections[self.alias]
-        kept.setdefault(self.node_here(), before)
-        if node not in kept:
-            kept[node] = self._connect(node)
-        connections[self.alias] = kept[node]
-        self._here.depth = self._depth() + 1
+        self._switch_to(node)
+        self._here.depth += 1
         try:
             yield
         finally:
             self._here.depth -= 1
             connections[self.alias] = before
 
-    def _depth(self) -> int:
-        depth: int = getattr(self._here, "depth", 0)
-        return depth
+    def _switch_to(self, node: str) -> None:
+        kept = self._here.connections
+        kept[self.node_here()] = connections[self.alias]
+        if node not in kept:
+            kept[node] = self._connect(node)
+        connections[self.alias] = kept[node]
 
     def leave(self, node: str, to: str) -> None:
         """`node` has ended. Threads that did not choose it with on() now work on `to`.
@@ -108,12 +112,8 @@ class NodeDatabases:
         """
         if self.default == node:
             self.default = to
-        if not self._depth() and self.node_here() == node:
-            kept = self._here.__dict__.setdefault("connections", {})
-            kept[node] = connections[self.alias]
-            if to not in kept:
-                kept[to] = self._connect(to)
-            connections[self.alias] = kept[to]
+        if not self._here.depth and self.node_here() == node:
+            self._switch_to(to)
 
     def _create_connection(self, alias: str) -> BaseDatabaseWrapper:
         if alias != self.alias:
@@ -129,13 +129,14 @@ class NodeDatabases:
         return wrapper
 
     def _wrapper(self, node: str) -> BaseDatabaseWrapper:
-        wrapper = make_wrapper(self.alias, self._settings, self.engine, self.paths[node])
+        wrapper = make_wrapper(self.alias, self.engine, self.paths[node])
         wrapper.raft_node = node  # type: ignore[attr-defined]
         return wrapper
 
 
-def make_wrapper(alias: str, settings: dict[str, Any], engine: str, path: Path) -> BaseDatabaseWrapper:
+def make_wrapper(alias: str, engine: str, path: Path) -> BaseDatabaseWrapper:
     """A connection to the SQLite file at `path`, with the OPTIONS of the project's own SQLite database."""
+    settings = connections.settings[alias]
     options = settings["OPTIONS"] if settings["ENGINE"] in (STOCK, REPLICATED) else {}
     if engine == STOCK:
         options = {key: value for key, value in options.items() if key not in ("isolation", "turn_limit")}
@@ -153,27 +154,25 @@ def forget_content_types() -> None:
 
 
 @contextmanager
-def redirected(alias: str, wrapper: BaseDatabaseWrapper) -> Iterator[None]:
-    """Inside the block, `alias` is `wrapper` for this thread. The connection is closed at the end."""
+def redirected(alias: str, path: Path) -> Iterator[Any]:
+    """Inside the block, `alias` is the plain SQLite file at `path` for this thread. Gives the connection."""
     before = connections[alias]
-    connections[alias] = wrapper
+    wrapper = connections[alias] = make_wrapper(alias, STOCK, path)
     forget_content_types()
     try:
-        yield
+        yield wrapper
     finally:
         wrapper.close()
         connections[alias] = before
         forget_content_types()
 
 
-def template_for(alias: str, settings: dict[str, Any]) -> Path:
-    """A SQLite file with the project's migrated tables, made once in each process."""
+def write_migrated(alias: str, path: Path) -> None:
+    """Write a SQLite file with the project's migrated tables. The migrations run once in each process."""
     with _templates_lock:
         if alias not in _templates:
-            folder = make_folder()
-            atexit.register(shutil.rmtree, folder, ignore_errors=True)
-            path = folder / "template.sqlite3"
-            with redirected(alias, make_wrapper(alias, settings, STOCK, path)):
-                call_command("migrate", database=alias, run_syncdb=True, interactive=False, verbosity=0)
-            _templates[alias] = path
-        return _templates[alias]
+            with temporary_folder() as folder:
+                with redirected(alias, folder / "template"):
+                    call_command("migrate", database=alias, run_syncdb=True, interactive=False, verbosity=0)
+                _templates[alias] = (folder / "template").read_bytes()
+        path.write_bytes(_templates[alias])

@@ -8,13 +8,13 @@ never overtake each other.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from queue import SimpleQueue
 
 from raftlog.exceptions import TransportError
 from raftlog.runtime import clock
-from raftlog.runtime.ports import ChannelFactory, PeerChannel, PeerMessage
+from raftlog.runtime.ports import ChannelFactory, PeerMessage
 from raftlog.runtime.server import RaftServer
 from raftlog.runtime.threads import NowDoing
 from raftlog.transport.frames import PEER_CODEC
@@ -39,24 +39,12 @@ class MemoryNetwork:
     def channel_factory(self, node_id: str) -> ChannelFactory:
         """The factory that the node makes its channels with. register() may come later."""
 
-        def channel(peer_id: str) -> PeerChannel:
-            return MemoryChannel(self, node_id, peer_id)
+        return partial(MemoryChannel, self, node_id)
 
-        return channel
-
-    def partition(self, one: str, other: str) -> None:
-        """Lose all messages between the two, and refuse new connections."""
+    def cut(self, pairs: Iterable[tuple[str, str]]) -> None:
+        """Lose all messages within each of these pairs, and refuse their new connections. All other links work."""
         with self._lock:
-            self._cut.add(frozenset({one, other}))
-
-    def isolate(self, node_id: str) -> None:
-        for other in list(self._nodes):
-            if other != node_id:
-                self.partition(node_id, other)
-
-    def heal(self) -> None:
-        with self._lock:
-            self._cut.clear()
+            self._cut = set(map(frozenset, pairs))
 
     def crash(self, node_id: str) -> None:
         """End all connections of the node, on both sides, until it is registered again."""
@@ -94,33 +82,33 @@ class MemoryNetwork:
             node.actions.put(lambda: node.service.peer_disconnected(channel.node_id))
 
     def _deliver(
-        self, link: _Link, source: str, target: str, data: bytes, to: Callable[[_Node, PeerMessage], None]
+        self, connection: _Connection, source: str, target: str, message: PeerMessage, to: Callable[[PeerMessage], None]
     ) -> None:
-        """Hand the message to the dispatcher of `target`, or lose it."""
+        """Hand the message to the dispatcher of `target`, which calls `to` with it. Or lose the message."""
+        data = PEER_CODEC.encode([message])
         with self._lock:
             node = self._nodes.get(target)
             if node is None or {source, target} in self._cut:
                 return
 
         def arrive() -> None:
-            if link.is_open:
-                to(node, *PEER_CODEC.decode(data))
+            if connection.is_open:
+                to(*PEER_CODEC.decode(data))
 
         node.actions.put(arrive)
 
 
-class _Link:
-    """One direction of a connection. Its messages on the way are lost when the connection ends."""
-
-    is_open = True
-
-
 class _Connection:
-    """Its two directions: to the peer, and back. And the requests that have arrived there. None: there are no more."""
+    """The peer's side of one connection. Messages on the way are lost when the connection ends."""
 
-    def __init__(self) -> None:
-        self.link, self.back = _Link(), _Link()
-        self.requests: SimpleQueue[PeerMessage | None] = SimpleQueue()
+    def __init__(self, service: RaftServer) -> None:
+        self.service = service
+        self.is_open = True  # until MemoryChannel.end()
+        self.requests: SimpleQueue[PeerMessage | None] = SimpleQueue()  # None: there are no more
+
+    def arrived(self, message: PeerMessage) -> None:
+        self.service.arrived(message)
+        self.requests.put(message)
 
 
 class MemoryChannel:
@@ -138,25 +126,17 @@ class MemoryChannel:
 
     def connect(self) -> None:
         node = self._network._open(self)
-        connection, self._answers = _Connection(), SimpleQueue()
+        connection, self._answers = _Connection(node.service), SimpleQueue()
         with self._lock:
             self._connection = connection
-        main = partial(self._serve, node.service, connection, self._answers)
+        reply = partial(self._network._deliver, connection, self.peer_id, self.node_id, to=self._answers.put)
+        main = partial(self._serve, connection, reply)
         node.service.start_thread(f"service-{self.node_id}", main, partial(connection.requests.put, None))
 
-    def _serve(
-        self, service: RaftServer, connection: _Connection, answers: SimpleQueue[PeerMessage | str], now_doing: NowDoing
-    ) -> None:
+    def _serve(self, connection: _Connection, reply: Callable[[PeerMessage], None], now_doing: NowDoing) -> None:
         """Body of the connection's thread on the peer."""
-
-        def reply(answer: PeerMessage) -> None:
-            data = PEER_CODEC.encode([answer])
-            self._network._deliver(
-                connection.back, self.peer_id, self.node_id, data, lambda _, message: answers.put(message)
-            )
-
         while (message := connection.requests.get()) is not None:
-            if not service.serve(self.node_id, [message], clock.monotonic(), reply):
+            if not connection.service.serve(self.node_id, [message], clock.monotonic(), reply):
                 self.end("refused")
 
     def receive(self) -> Sequence[PeerMessage]:
@@ -170,18 +150,10 @@ class MemoryChannel:
         if connection is None:
             raise TransportError(f"not connected to {self.peer_id}")
 
-        def arrived(node: _Node, message: PeerMessage) -> None:
-            node.service.arrived(message)
-            connection.requests.put(message)
-
         for message in messages:
-            self._network._deliver(connection.link, self.node_id, self.peer_id, PEER_CODEC.encode([message]), arrived)
+            self._network._deliver(connection, self.node_id, self.peer_id, message, connection.arrived)
 
-    def start_sending(
-        self, messages: Sequence[PeerMessage], urgent: Callable[[], Sequence[PeerMessage]] = tuple
-    ) -> None:
-        """It never blocks."""
-        self.send(messages, urgent)
+    start_sending = send  # it never blocks
 
     def close(self) -> None:
         self.end("closed by this side")
@@ -192,7 +164,7 @@ class MemoryChannel:
             connection, self._connection = self._connection, None
         if connection is None:
             return
-        connection.link.is_open = connection.back.is_open = False
+        connection.is_open = False
         connection.requests.put(None)
         self._answers.put(reason)
         self._network._forget(self)

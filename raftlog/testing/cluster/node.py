@@ -2,30 +2,22 @@
 
 from __future__ import annotations
 
-import random
 import threading
-from pathlib import Path
-from typing import Final
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
-from raftlog.consensus.configuration import Configuration, Server
+from raftlog.conf import Settings
 from raftlog.consensus.entries import EntryBatch
-from raftlog.consensus.raft import Raft
-from raftlog.consensus.settings import RaftSettings
 from raftlog.consensus.state import Role
 from raftlog.exceptions import ApplyStopped
-from raftlog.runtime import clock
+from raftlog.node.node import STOP_TIMEOUT, Node
+from raftlog.runtime.part import Part
 from raftlog.runtime.ports import NoCare, Outcome
 from raftlog.runtime.server import RaftServer
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.position import check_position
-from raftlog.storage import Storage, open_storage
-from raftlog.storage.raft_log import load_raft_log
+from raftlog.storage import Storage
 from raftlog.testing.cluster.network import MemoryNetwork
-
-MAX_WAITING_PROPOSALS: Final = 65_536
-MAX_PAYLOAD_BYTES: Final = 64 << 20
-SEGMENT_BYTES: Final = 1 << 20
-COMMIT_DELAY: Final = 0.01  # seconds: see RaftSettings.commit_delay
 
 
 class GatedMachine(DatabaseStateMachine):
@@ -50,25 +42,27 @@ class Care(NoCare):
         self._machine.caught_up()
 
 
-class ClusterNode:
-    """A node that can start again after kill() or stop(). Before each start(), make() builds it anew."""
+class BareNode(Node):
+    """A node without snapshots and without comparisons of databases. Those parts would ask peers over real sockets."""
 
-    def __init__(
-        self, name: str, names: list[str], alias: str, network: MemoryNetwork, election_timeout: float, folder: Path
-    ) -> None:
-        self.name = name
-        self._names = names
-        self._alias = alias
+    def _make_parts(self, service: RaftServer, storage: Storage, machine: Any) -> Iterator[Part]:
+        service.care = Care(machine)
+        return iter(())
+
+
+class ClusterNode:
+    """A node that can start again after kill() or stop(). Only the thread of the Cluster changes it."""
+
+    def __init__(self, settings: Settings, network: MemoryNetwork) -> None:
+        self.name = settings.node_id
+        self._settings = settings
         self._network = network
-        self._election_timeout = election_timeout
-        self._folder = folder
-        # Cluster.pause() shuts it, and Cluster.resume() opens it.
-        self.gate = threading.Event()
-        self.gate.set()
+        self.gate = threading.Event()  # clear while the node is paused
         self.is_running = False
+        # Each start() makes these three anew.
         self.server: RaftServer
-        self._storage: Storage
-        self._machine: GatedMachine
+        self.machine: GatedMachine
+        self._node: Node
 
     @property
     def failure(self) -> str:
@@ -83,92 +77,32 @@ class ClusterNode:
         raft = self.server.state.raft
         return raft.role is Role.LEADER and raft.log.term_at(raft.commit_index) == raft.current_term
 
-    @property
-    def commit_index(self) -> int:
-        return self.server.state.raft.commit_index
-
-    @property
-    def last_applied(self) -> int:
-        return self._machine.last_applied
-
-    def make(self) -> None:
-        """Build the node in a thread of its own, because the calling thread is connected to another database.
-
-        Raises any error of that thread.
-        """
-        problems: list[BaseException] = []
-
-        def main() -> None:
-            try:
-                self._make()
-            except BaseException as error:  # noqa: BLE001  (raised again in the calling thread)
-                problems.append(error)
-
-        thread = threading.Thread(target=main, name=f"raftlog-{self.name}-start")
-        thread.start()
-        thread.join()
-        if problems:
-            raise problems[0]
-
-    def _make(self) -> None:
-        self.gate.set()
-        self._machine = machine = GatedMachine(self._alias, is_leader=lambda: self.leads)
-        machine.gate = self.gate
-        incarnation = self.name * 32
-        self._storage = open_storage(
-            self._folder, node_id=self.name, new_incarnation=incarnation, segment_bytes=SEGMENT_BYTES
-        )
-        log = load_raft_log(self._storage.log)
-        check_position(machine, log, "")
-        raft = Raft(
-            node_id=self.name,
-            incarnation=incarnation,
-            settings=RaftSettings(
-                election_timeout=self._election_timeout,
-                heartbeat_interval=self._election_timeout / 5,
-                commit_delay=min(COMMIT_DELAY, self._election_timeout / 5),
-            ),
-            log=log,
-            hard_state=self._storage.hard_state.load(),
-            rng=random.Random(),
-            now=clock.monotonic(),
-            first_members=Configuration("", {name: Server("") for name in self._names}, tuple(self._names)),
-            new_cluster_id="c" * 32,
-            last_applied=machine.last_applied,
-        )
-        self.server = RaftServer(
-            raft,
-            self._storage.log,
-            self._storage.hard_state,
-            machine,
-            self._network.channel_factory(self.name),
-            election_timeout=self._election_timeout,
-            max_waiting_proposals=MAX_WAITING_PROPOSALS,
-            max_payload_bytes=MAX_PAYLOAD_BYTES,
-            peers=[name for name in self._names if name != self.name],
-            rng=random.Random(),
-        )
-        self.server.care = Care(machine)
-
     def start(self) -> None:
-        self.server.start()
+        """Start the node in a thread with its name, because the calling thread is connected to another database."""
+        with ThreadPoolExecutor(thread_name_prefix=f"raftlog-{self.name}-start") as pool:
+            pool.submit(self._start).result()
+
+    def _start(self) -> None:
+        self.gate.set()
+        self.machine = GatedMachine(self._settings.database, is_leader=lambda: self.leads)
+        self.machine.gate = self.gate
+        channels = self._network.channel_factory(self.name)
+        self._node = BareNode(self._settings, state_machine=self.machine, channel_factory=channels)
+        self._node.start()
+        self.server = self._node.service
         self._network.register(self.name, self.server)
         self.is_running = True
 
-    def kill(self, timeout: float) -> None:
+    def kill(self) -> None:
         """Cut the node off, so that it sends nothing more, and stop it."""
+        self._network.crash(self.name)
+        self.stop()
+
+    def stop(self) -> None:
+        """Stop the node if it runs. Raises AssertionError if one of its threads does not end."""
         if not self.is_running:
             return
-        self._network.crash(self.name)
-        unfinished = self.stop(timeout)
-        if unfinished:
-            raise AssertionError(f"these threads did not end within {timeout:g} s: {', '.join(unfinished)}")
-
-    def stop(self, timeout: float) -> list[str]:
-        """Stop the node. Returns the names of threads that did not end in time."""
-        if not self.is_running:
-            return []
         self.is_running = False
-        unfinished = self.server.stop(timeout)
-        self._storage.close()
-        return unfinished
+        self._node.stop()
+        if unfinished := [thread.name for thread in self._node.threads() if not thread.join(0)]:
+            raise AssertionError(f"these threads did not end within {STOP_TIMEOUT:g} s: {', '.join(unfinished)}")

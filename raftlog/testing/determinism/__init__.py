@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-__all__ = ["Example", "example", "examples"]
+__all__ = ["example"]
 
 
 class Example(NamedTuple):
@@ -29,7 +29,7 @@ class Example(NamedTuple):
     given: Callable[[], object] | None
 
 
-_examples: list[Example] = []
+examples: list[Example] = []  # of the modules that have been imported so far; @example adds to it
 
 
 def example(given: Callable[[], object] | None = None, /, **arguments: Any) -> Callable[[Any], Any]:
@@ -46,12 +46,7 @@ def example(given: Callable[[], object] | None = None, /, **arguments: Any) -> C
         if not hasattr(command, "propose"):
             raise TypeError(f"@example stands above @command, not below it: {command!r}")
         command.arguments.check(getattr(command, "__qualname__", "the command"), arguments)
-        _examples.append(Example(command, arguments, given))
+        examples.append(Example(command, arguments, given))
         return command
 
     return note
-
-
-def examples() -> list[Example]:
-    """All examples of the modules that have been imported so far."""
-    return list(_examples)

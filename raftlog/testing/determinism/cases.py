@@ -20,11 +20,10 @@ from django.core.management import call_command
 from django.db import connections, router, transaction
 
 from raftlog.client.propose import limits
-from raftlog.exceptions import RaftlogError
 from raftlog.state_machine import codec
 from raftlog.state_machine.context import CommandContext
 from raftlog.state_machine.registry import CommandFunction, registry
-from raftlog.testing.cluster.databases import STOCK, make_wrapper, redirected, template_for
+from raftlog.testing.cluster.databases import redirected, write_migrated
 from raftlog.testing.determinism import Example, examples
 from raftlog.testing.inline import Inline
 
@@ -46,6 +45,16 @@ class Case(NamedTuple):
     def words(self) -> str:
         given = ", ".join(f"{name}={value!r}" for name, value in self.arguments.items())
         return f"{self.command.name}({given})"
+
+    def as_data(self) -> dict[str, Any]:
+        """The call as JSON, for a file and for worker.py."""
+        return {
+            "module": self.command.__module__,
+            "body": self.command.encode(self.arguments, 1 << 30).hex(),
+            "index": self.entry_index,
+            "term": self.term,
+            "log_time": self.log_time,
+        }
 
 
 def make_case(
@@ -79,22 +88,14 @@ def copy_database(alias: str, path: Path) -> None:
         and model._meta.db_table in tables
         and router.allow_migrate_model(alias, model)
     ]
-    rows = [row for model in models for row in _rows(alias, model)]
+    rows = [row for model in models for row in model._base_manager.using(alias).order_by(model._meta.pk.name)]
     text = serializers.serialize("json", rows)
-    settings = dict(connections.settings[alias])
-    shutil.copyfile(template_for(alias, settings), path)
-    with redirected(alias, make_wrapper(alias, settings, STOCK, path)):
-        here: Any = connections[alias]
-        with here.constraint_checks_disabled(), transaction.atomic(using=alias):
-            for model in models:  # rows of migrations, which the project may have changed or deleted
-                model._base_manager.using(alias).all()._raw_delete(alias)
-            for row in serializers.deserialize("json", text, using=alias):
-                row.save(using=alias)
-
-
-def _rows(alias: str, model: Any) -> Iterable[Any]:
-    rows: Iterable[Any] = model._base_manager.using(alias).order_by(model._meta.pk.name)
-    return rows
+    write_migrated(alias, path)
+    with redirected(alias, path) as here, here.constraint_checks_disabled(), transaction.atomic(using=alias):
+        for model in models:  # rows of migrations, which the project may have changed or deleted
+            model._base_manager.using(alias).all()._raw_delete(alias)
+        for row in serializers.deserialize("json", text, using=alias):
+            row.save(using=alias)
 
 
 # Cases of tests, in a folder
@@ -113,16 +114,7 @@ def record(inline: Inline, folder: Path) -> None:
 
 def save(case: Case) -> None:
     """Write the case beside its database."""
-    about = {
-        "command": case.command.name,
-        "version": case.command.version,
-        "module": case.command.__module__,
-        "body": case.command.encode(case.arguments, 1 << 30).hex(),
-        "index": case.entry_index,
-        "term": case.term,
-        "log_time": case.log_time,
-    }
-    case.database.with_suffix(".json").write_text(json.dumps(about, indent=1))
+    case.database.with_suffix(".json").write_text(json.dumps(case.as_data(), indent=1))
 
 
 def load(folder: Path) -> list[Case]:
@@ -130,25 +122,21 @@ def load(folder: Path) -> list[Case]:
     cases = []
     for path in sorted(folder.glob("*.json")):
         about = json.loads(path.read_text())
-        if registry.get(about["command"], about["version"]) is None:
+        body = codec.decode_command(bytes.fromhex(about["body"]))
+        if registry.get(body.name, body.version) is None:
             importlib.import_module(about["module"])
-        command = registry.get(about["command"], about["version"])
+        command = registry.get(body.name, body.version)
         if command is None:
-            raise LookupError(f"{path}: there is no command {about['command']!r} version {about['version']}")
-        arguments = codec.decode_command(bytes.fromhex(about["body"])).arguments
+            raise LookupError(f"{path}: there is no command {body.name!r} version {body.version}; record it again")
         place = (about["index"], about["term"], about["log_time"])
-        cases.append(Case(command, arguments, path.with_suffix(".sqlite3"), *place))
+        cases.append(Case(command, body.arguments, path.with_suffix(".sqlite3"), *place))
     return cases
-
-
-class NoSuchLabel(RaftlogError):
-    """A label names neither a command nor an app with commands."""
 
 
 def commands(labels: Sequence[str] = ()) -> list[CommandFunction]:
     """The commands with these labels ("shop", "shop.buy"). Without labels, all commands of the project.
 
-    Raises NoSuchLabel.
+    Raises LookupError if a label names neither a command nor an app with commands.
     """
     known = [found for name, version in registry.known() if (found := registry.get(name, version)) is not None]
     if not labels:
@@ -156,7 +144,7 @@ def commands(labels: Sequence[str] = ()) -> list[CommandFunction]:
     for label in labels:
         if not any(_has_label(command, label) for command in known):
             have = ", ".join(sorted({_app_of(command) for command in known})) or "none"
-            raise NoSuchLabel(f"{label!r} is neither a command nor an app with commands; these apps have some: {have}")
+            raise LookupError(f"{label!r} is neither a command nor an app with commands; these apps have some: {have}")
     return [command for command in known if any(_has_label(command, label) for label in labels)]
 
 
@@ -178,23 +166,22 @@ def cases_of(
     """
     known = set(wanted)
     found = [case for case in load(recorded) if case.command in known] if recorded else []
-    if chosen := [one for one in examples() if one.command in known]:
+    if chosen := [one for one in examples if one.command in known]:
         found += _from_examples(chosen, fixtures, folder)
     return found
 
 
 def _from_examples(chosen: Sequence[Example], fixtures: Sequence[str], folder: Path) -> list[Case]:
     alias = limits().alias
-    settings: dict[str, Any] = dict(connections.settings[alias])
     base, given_to = folder / "base.sqlite3", folder / "given.sqlite3"
-    shutil.copyfile(template_for(alias, settings), base)
+    write_migrated(alias, base)
     if fixtures:
-        with redirected(alias, make_wrapper(alias, settings, STOCK, base)):
+        with redirected(alias, base):
             call_command("loaddata", *fixtures, database=alias, verbosity=0)
     cases = []
     for number, one in enumerate(chosen):
         shutil.copyfile(base, given_to)
-        with redirected(alias, make_wrapper(alias, settings, STOCK, given_to)):
+        with redirected(alias, given_to):
             if one.given is not None:
                 one.given()
             cases.append(make_case(one.command, one.arguments, folder / f"example-{number}.sqlite3", alias=alias))

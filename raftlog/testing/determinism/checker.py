@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterable, Sequence
@@ -23,9 +22,9 @@ from django.db import IntegrityError, connections
 from raftlog.client.propose import limits
 from raftlog.exceptions import RaftlogError
 from raftlog.testing.cluster.contents import Difference, differences, read_contents
-from raftlog.testing.cluster.databases import make_folder
+from raftlog.testing.cluster.databases import temporary_folder
 from raftlog.testing.determinism.cases import Case
-from raftlog.testing.determinism.conditions import BY_NAME, NOISE, Condition, environment, names, run_of
+from raftlog.testing.determinism.conditions import BY_NAME, NOISE, Condition, environment, run_of
 
 WORKERS: Final = 2
 TIMEOUT: Final = 600.0  # seconds for one process
@@ -49,28 +48,19 @@ class Finding(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """The result of one run."""
+    """The result of one run, as worker.py writes it."""
 
-    # "returned" or "raised", the value as text, the encoded value, the line.
-    how: tuple[str, str, str, str]
+    # "returned …" with the value, or "raised …" with the error.
+    words: str
+    # Two runs are compared by this: the encoded value, or the error.
+    ended: str
+    # file:line at which the command returned or raised.
+    line: str
     # Condition -> lines of the project that asked for it, such as lines that read the clock.
     sites: dict[str, list[str]]
     # SQL, its parameters, and the lines of the project that led to it, innermost first.
     statements: list[list[Any]]
-    database: Path
-
-    @property
-    def ended(self) -> tuple[str, str, str]:
-        kind, words, encoded, _ = self.how
-        return kind, words if kind == "raised" else "", encoded
-
-    @property
-    def words(self) -> str:
-        return f"{self.how[0]} {self.how[1]}"
-
-    @property
-    def line(self) -> str:
-        return self.how[3]
+    database: str
 
 
 class Checked(NamedTuple):
@@ -86,7 +76,8 @@ def check(cases: Sequence[Case], *, keys: bool | None = None, alias: str = "") -
     """Run all cases under all conditions.
 
     Args:
-        keys: whether automatic keys may differ. By default they may on PostgreSQL.
+        keys: whether automatic keys may differ. By default they may on PostgreSQL, which skips numbers after a
+            rollback. SQLite counts alike on every node.
 
     Raises DeterminismError if a process could not run the cases.
     """
@@ -95,12 +86,9 @@ def check(cases: Sequence[Case], *, keys: bool | None = None, alias: str = "") -
     alias = alias or limits().alias
     if keys is None:
         keys = connections[alias].vendor == "postgresql"
-    folder = make_folder()
-    try:
-        checker = _Checker(cases, alias, names(keys=keys), folder)
+    with temporary_folder() as folder:
+        checker = _Checker(cases, alias, [name for name in BY_NAME if keys or name != "keys"], folder)
         return Checked(checker.findings(), checker.raised())
-    finally:
-        shutil.rmtree(folder, ignore_errors=True)
 
 
 @dataclass
@@ -123,14 +111,13 @@ class _Checker:
             suspects = [case for case, answer in enumerate(other.result()) if self._differs(case, answer)]
             found = self._one_by_one(suspects, pool) if suspects else {}
         lines = self._guilty_sites(found)
-        order = {name: number for number, name in enumerate(self._conditions)}
-        places = sorted(found, key=lambda place: (place[0], order[place[1]]))
+        places = sorted(found, key=lambda place: (place[0], self._conditions.index(place[1])))
         return [self._finding(case, name, found[case, name], lines) for case, name in places]
 
     def raised(self) -> list[tuple[Case, str]]:
         undeclared = []
         for number, answer in self._first.items():
-            case, (kind, words) = self._cases[number], answer.how[:2]
+            case, (kind, words) = self._cases[number], answer.words.split(" ", 1)
             declared = {one.__name__ for one in (*case.command.raises, IntegrityError)}
             if kind == "raised" and words.partition(":")[0] not in declared:
                 undeclared.append((case, words))
@@ -160,7 +147,7 @@ class _Checker:
                 del found[case, name]
 
     def _differs(self, case: int, answer: Answer) -> bool:
-        return self._first[case].ended != answer.ended or bool(self._rows(case, answer))
+        return bool(self._where(case, answer))
 
     def _rows(self, case: int, answer: Answer) -> list[Difference]:
         return differences(read_contents(self._first[case].database), read_contents(answer.database))
@@ -205,17 +192,7 @@ class _Checker:
             "alias": self._alias,
             "sys_path": sys_path,
             "zone": surroundings["TZ"],
-            "modules": sorted({case.command.__module__ for case in self._cases}),
-            "cases": [
-                {
-                    "database": str(case.database),
-                    "body": case.command.encode(case.arguments, 1 << 30).hex(),
-                    "index": case.entry_index,
-                    "term": case.term,
-                    "log_time": case.log_time,
-                }
-                for case in self._cases
-            ],
+            "cases": [{"database": str(case.database), **case.as_data()} for case in self._cases],
             "runs": runs,
         }
         task_path, answer_path = self._folder / f"{name}.task.json", self._folder / f"{name}.answer.json"
@@ -238,10 +215,7 @@ class _Checker:
             raise DeterminismError(f"{len(runs)} runs of commands did not end within {TIMEOUT:g} s") from error
         if ran.returncode:
             raise DeterminismError(f"the process that runs the commands failed:\n{ran.stderr.strip()}")
-        return [
-            Answer(tuple(run["ended"]), run["sites"], run["statements"], Path(run["database"]))
-            for run in json.loads(answer_path.read_text())
-        ]
+        return [Answer(**run) for run in json.loads(answer_path.read_text())]
 
 
 def _lines_of_writing(first: Answer, answer: Answer, rows: list[Difference]) -> list[str]:

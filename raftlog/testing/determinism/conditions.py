@@ -58,16 +58,6 @@ CONDITIONS: Final = (
 BY_NAME: Final = {condition.name: condition for condition in CONDITIONS}
 
 
-def names(*, keys: bool) -> list[str]:
-    """The names of all conditions.
-
-    Args:
-        keys: whether automatic keys are one of them. SQLite counts alike on every node. PostgreSQL skips numbers after
-            a rollback.
-    """
-    return [condition.name for condition in CONDITIONS if keys or condition.name != "keys"]
-
-
 def environment(names_of: list[str]) -> dict[str, str]:
     """Variables of a process in which these conditions hold."""
     changed: dict[str, str] = dict(BASE_ENVIRONMENT)

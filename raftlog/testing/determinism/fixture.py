@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import shutil
 from typing import Any
 
 from raftlog.client.propose import limits
 from raftlog.state_machine.registry import CommandFunction
-from raftlog.testing.cluster.databases import make_folder
+from raftlog.testing.cluster.databases import temporary_folder
 from raftlog.testing.determinism.cases import make_case
 from raftlog.testing.determinism.checker import check
 from raftlog.testing.determinism.report import text
@@ -35,11 +34,8 @@ class Determinism:
             DeterminismError: the command could not be run.
             InvalidArguments: the arguments do not fit the command.
         """
-        folder = make_folder()
-        try:
+        with temporary_folder() as folder:
             case = make_case(command, arguments, folder / "case.sqlite3", alias=self.alias)
             findings = check([case], keys=self.keys, alias=self.alias).findings
-        finally:
-            shutil.rmtree(folder, ignore_errors=True)
         if findings:
             raise AssertionError(text(findings))

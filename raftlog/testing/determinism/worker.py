@@ -5,7 +5,6 @@ checker.py writes the JSON file TASK and reads the JSON file ANSWER. Each run ha
 
 from __future__ import annotations
 
-import contextlib
 import importlib
 import inspect
 import json
@@ -15,7 +14,7 @@ import sqlite3
 import sys
 import time
 import traceback
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import FrameType
 from typing import Any, Final
@@ -37,8 +36,8 @@ def main(task_path: str, answer_path: str) -> None:
     # Django has set TZ to settings.TIME_ZONE. The condition "zone" is a host whose settings differ.
     os.environ["TZ"] = task["zone"]
     time.tzset()
-    for module in task["modules"]:
-        importlib.import_module(module)
+    for case in task["cases"]:
+        importlib.import_module(case["module"])
     answers = [run(task, number, **of_run) for number, of_run in enumerate(task["runs"])]
     Path(answer_path).write_text(json.dumps(answers))
 
@@ -55,13 +54,13 @@ def run(task: dict[str, Any], number: int, case: int, conditions: list[str], sit
 
 
 def attempt(alias: str, of_case: dict[str, Any], path: Path, conditions: list[str], site: str) -> dict[str, Any]:
-    from django.db import connections, transaction
+    from django.db import transaction
 
     from raftlog.state_machine import call as calling
     from raftlog.state_machine import codec
     from raftlog.state_machine.context import CommandContext, applying
     from raftlog.state_machine.registry import registry
-    from raftlog.testing.cluster.databases import STOCK, make_wrapper, redirected
+    from raftlog.testing.cluster.databases import redirected
     from raftlog.testing.inline import check_whole
 
     body = codec.decode_command(bytes.fromhex(of_case["body"]))
@@ -70,10 +69,9 @@ def attempt(alias: str, of_case: dict[str, Any], path: Path, conditions: list[st
     if command is None:
         raise LookupError(f"the command {name!r} version {version} is in none of this project's modules `commands`")
     context = CommandContext(index=of_case["index"], term=of_case["term"], log_time=of_case["log_time"], command=name)
-    wrapper: Any = make_wrapper(alias, dict(connections.settings[alias]), STOCK, path)
     statements: list[list[Any]] = []
     returned = Returned(command.function)
-    with redirected(alias, wrapper):
+    with redirected(alias, path) as wrapper:
         wrapper.ensure_connection()
         if "keys" in conditions:
             set_keys_ahead(wrapper.connection)
@@ -81,18 +79,19 @@ def attempt(alias: str, of_case: dict[str, Any], path: Path, conditions: list[st
         under = sources.Run(conditions, site)
         try:
             with transaction.atomic(using=alias), wrapper.execute_wrapper(traced(under, wrapper, statements)), under:
-                install_functions(wrapper.connection)
+                install_functions(wrapper.connection, under)
                 with returned:
                     result = calling.run(alias, command, context, body).result
-                ended = ["returned", repr(codec.decode(result)), result.hex(), returned.site]
+                end = {"words": f"returned {codec.decode(result)!r}", "ended": result.hex(), "line": returned.site}
                 check_whole(alias)
                 wrapper.run_on_commit = []  # only the database is compared, no effects outside
         except Exception as error:  # noqa: BLE001  (how a command ends is what is compared)
-            ended = ["raised", f"{type(error).__name__}: {error}", "", raised_at(error)]
+            words = f"raised {type(error).__name__}: {error}"
+            end = {"words": words, "ended": words, "line": raised_at(error)}
         finally:
             applying.command = None
     sites = {condition: sorted(filter(None, found)) for condition, found in under.sites.items()}
-    return {"ended": ended, "sites": sites, "statements": statements}
+    return {**end, "sites": sites, "statements": statements}
 
 
 class Returned:
@@ -125,18 +124,11 @@ def traced(under: sources.Run, wrapper: Any, statements: list[list[Any]]) -> Cal
     def trace(execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
         if len(statements) < MAX_STATEMENTS:
             statements.append([sql, repr(params), list(sources.sites_here())])
-        if not sql.lstrip().upper().startswith(_READS):
-            return execute(sql, params, many, context)
-        with reversed_rows(wrapper.connection, under.holds("rows")):
-            return execute(sql, params, many, context)
+        if sql.lstrip().upper().startswith(_READS):
+            wrapper.connection.execute(f"PRAGMA reverse_unordered_selects = {'ON' if under.holds('rows') else 'OFF'}")
+        return execute(sql, params, many, context)
 
     return trace
-
-
-@contextlib.contextmanager
-def reversed_rows(connection: sqlite3.Connection, is_reversed: bool) -> Iterator[None]:
-    connection.execute(f"PRAGMA reverse_unordered_selects = {'ON' if is_reversed else 'OFF'}")
-    yield
 
 
 def set_keys_ahead(connection: sqlite3.Connection) -> None:
@@ -148,16 +140,12 @@ def set_keys_ahead(connection: sqlite3.Connection) -> None:
     connection.commit()
 
 
-def install_functions(connection: sqlite3.Connection) -> None:
+def install_functions(connection: sqlite3.Connection, under: sources.Run) -> None:
     """Let the date and random functions of SQL answer from sources.py too."""
     plain = sqlite3.connect(":memory:")
 
-    def source() -> sources.Run:
-        run = sources.current()
-        return run if run is not None else sources.Run([], "")
-
     def moment() -> str:
-        return time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(source().time()))
+        return time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(under.time()))
 
     def dated(function: str) -> Callable[..., Any]:
         def call(*arguments: Any) -> Any:
@@ -172,8 +160,8 @@ def install_functions(connection: sqlite3.Connection) -> None:
 
     for function in ("strftime", "datetime", "date", "time", "julianday"):
         connection.create_function(function, -1, dated(function))
-    connection.create_function("random", 0, lambda: source().generator("random").getrandbits(62))
-    connection.create_function("randomblob", 1, lambda size: source().generator("random").randbytes(size))
+    connection.create_function("random", 0, lambda: under.generator("random").getrandbits(62))
+    connection.create_function("randomblob", 1, lambda size: under.generator("random").randbytes(size))
     connection.create_function("current_timestamp", 0, moment)
     connection.create_function("current_date", 0, lambda: moment()[:10])
     connection.create_function("current_time", 0, lambda: moment()[11:])
