@@ -125,7 +125,6 @@ class Attempt:
         self._ask_at = now  # when to ask, whatever the rows say
         self._asked_at = now  # when the last question ended, with or without an answer
         self._answer: dict[str, int] | None = None  # the last one, as `acquire` returned it; None: none came yet
-        self._answered_at = now
         # When the newest question was sent whose answer was a place in the queue.
         self._queued_at: float | None = None
         self._claims: list[Claim] = []  # of the last look, in the order of the queue
@@ -163,16 +162,16 @@ class Attempt:
 
     def answered(self, answer: dict[str, int], sent_at: float) -> Fence | None:
         """The fence, if the lock is held now. Raises LockNotAcquired when `wait` is over."""
-        self._asked_at = self._answered_at = clock.monotonic()
+        self._asked_at = clock.monotonic()
         self._answer, self._failure = answer, None
         if answer["token"]:
             fence = self._fence(answer["token"], sent_at)
             if fence.is_valid:
                 return fence
-            self._ask_at = self._answered_at  # the answer took longer than the ttl: asking again renews the lock
+            self._ask_at = self._asked_at  # the answer took longer than the ttl: asking again renews the lock
         else:
             self._queued_at = sent_at
-            self._ask_at = self._answered_at + PATIENCE / 3
+            self._ask_at = self._asked_at + PATIENCE / 3
         self._give_up_if_over()
         return None
 
@@ -236,7 +235,7 @@ class Attempt:
         if self._held() is not None or self._has_place(self._claims):
             return True
         # Claims may have expired since. This is a guess, because the lock clock may stand still.
-        elapsed = self._answer["elapsed"] + microseconds(now - self._answered_at)
+        elapsed = self._answer["elapsed"] + microseconds(now - self._asked_at)
         silent = self._silent()
         alive = [claim for claim in self._claims if claim.expires_at > elapsed and claim.owner not in silent]
         return self._has_place(alive) and now - self._asked_at >= SHORTEST_ASK

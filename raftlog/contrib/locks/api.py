@@ -14,7 +14,6 @@ from raftlog.contrib.locks import commands
 from raftlog.contrib.locks.acquire import RETRYABLE, Attempt, Wanted
 from raftlog.contrib.locks.exceptions import AlreadyHeld
 from raftlog.contrib.locks.fence import Fence
-from raftlog.contrib.locks.models import NAME_LENGTH
 from raftlog.contrib.locks.renew import keeper
 from raftlog.contrib.locks.steps import Blocking, EventLoop, Steps, at_once
 from raftlog.contrib.locks.tables import LABEL, claims_of
@@ -148,10 +147,9 @@ async def _acquire(steps: Steps, wanted: Wanted) -> Fence:
             while fence is None:
                 attempt.look(await steps.call(claims_of, wanted.name))
                 fence = attempt.handed_over()
-                if fence is None and attempt.should_ask():
+                if fence is not None or attempt.should_ask():
                     break
-                if fence is None:
-                    await steps.sleep(attempt.pause())
+                await steps.sleep(attempt.pause())
         keeper.keep(fence)
     except BaseException:
         keeper.release_later(attempt.owner, wanted.ttl)
@@ -168,21 +166,3 @@ async def _release(steps: Steps, fence: Fence) -> None:
     except asyncio.CancelledError:
         keeper.release_later(fence.owner, fence.ttl)
         raise
-
-
-# Steps that are done once: `raft lock --once`
-
-
-def complete(fence: Fence, key: str) -> None:
-    """Note that the step `key` is done, so that no later holder does it again.
-
-    Raises LockLost, ProposalError, ValueError.
-    """
-    check_key(key)
-    commands.complete.propose(name=fence.name, owner=fence.owner, key=key)
-
-
-def check_key(key: str) -> None:
-    """Raises ValueError."""
-    if not 0 < len(key) <= NAME_LENGTH or "\0" in key:
-        raise ValueError(f"the key of a step has {len(key)} characters; give it 1 to {NAME_LENGTH}, no NUL")

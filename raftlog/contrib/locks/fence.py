@@ -66,13 +66,9 @@ class Fence:
         The process may be stopped right after it. So a write that must never happen twice has to check the token, with
         guard() or in the protected resource.
         """
-        if self.is_mine:
-            with self._guard:
-                if self._remaining() > 0:
-                    return
-                reason = self._lost
-        else:
-            reason = f"process {self._pid} holds it, and this one is a fork of that"
+        if self.is_valid:
+            return
+        reason = self._lost if self.is_mine else f"process {self._pid} holds it, and this one is a fork of that"
         raise LockLost(f"the lock {self.name!r} (token {self.token}) is not held any more: {reason}. Stop its work")
 
     def guard(self, resource: str) -> None:

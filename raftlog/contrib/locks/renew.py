@@ -121,12 +121,8 @@ class Keeper:
         ttls = {owner: microseconds(fence.ttl) for owner, fence in due.items()}
         # A missing answer blocks this thread for ANSWER_GRACE longer. Then there must be time left to report a loss.
         left = min(fence.remaining for fence in due.values()) - ANSWER_GRACE
-        try:
-            held = self._propose(commands.renew, min(LONGEST_WAIT, left), ttls=ttls)
-        except RaftlogError as error:
-            logger.info("locks could not be renewed, which is tried again: %s", error)
-            with self._changed:
-                self._retry_at = clock.monotonic() + RETRY_INTERVAL
+        held = self._propose(commands.renew, min(LONGEST_WAIT, left), ttls=ttls)
+        if held is None:
             return
         for owner, fence in due.items():
             if owner in held:
@@ -145,11 +141,7 @@ class Keeper:
             if not owners or now < self._retry_at:
                 return
         timeout = SHORTEST_WAIT if self._kept else LONGEST_WAIT
-        try:
-            self._propose(commands.release, timeout, owners=owners)
-        except RaftlogError:
-            with self._changed:
-                self._retry_at = clock.monotonic() + RETRY_INTERVAL
+        if self._propose(commands.release, timeout, owners=owners) is None:
             return
         with self._changed:
             for owner in owners:
@@ -157,7 +149,14 @@ class Keeper:
             self._changed.notify_all()
 
     def _propose(self, command: Any, timeout: float, **arguments: Any) -> Any:
-        return command.with_options(timeout=max(timeout, SHORTEST_WAIT)).propose(**arguments)
+        """The command's result. None: the proposal has failed, and the next one waits for RETRY_INTERVAL."""
+        try:
+            return command.with_options(timeout=max(timeout, SHORTEST_WAIT)).propose(**arguments)
+        except RaftlogError as error:
+            logger.info("%s has failed, and is tried again: %s", command.name, error)
+            with self._changed:
+                self._retry_at = clock.monotonic() + RETRY_INTERVAL
+            return None
 
     def _wait(self) -> None:
         with self._changed:

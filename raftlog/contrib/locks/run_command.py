@@ -8,16 +8,15 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from pathlib import Path
 from types import FrameType
 from typing import Any, Final
 
 from raftlog import clock
+from raftlog.contrib.locks import warden
 from raftlog.contrib.locks.fence import Fence
+from raftlog.contrib.locks.warden import LOST
 
-# Exit codes.
-LOST: Final = 76  # the lock was lost, and the command was ended for it
-NOT_HELD: Final = 75  # the lock was not free, and the command was not run
+NOT_HELD: Final = 75  # exit code: the lock was not free, and the command was not run
 
 # Time between SIGTERM and SIGKILL: this part of the ttl, at most LONGEST_GRACE seconds.
 GRACE: Final = 0.2
@@ -26,11 +25,7 @@ TELL_INTERVAL: Final = 0.1  # seconds between two messages to the warden
 
 
 class Stopped(BaseException):
-    """A signal came while this process waited for the lock."""
-
-    def __init__(self, number: int) -> None:
-        self.number = number
-        super().__init__(f"signal {number}")
+    """A signal came while this process waited for the lock. Signals.received has its number."""
 
 
 class Signals:
@@ -59,7 +54,7 @@ class Signals:
         self._is_waiting = True
         try:
             if self.received:
-                raise Stopped(self.received)
+                raise Stopped
             yield
         finally:
             self._is_waiting = False
@@ -77,7 +72,7 @@ class Signals:
     def _take(self, number: int, frame: FrameType | None) -> None:
         self.received = self.received or number
         if self._is_waiting:
-            raise Stopped(number)
+            raise Stopped
         if self._target is not None and not (number == signal.SIGINT and has_terminal()):
             self._target.send_signal(number)
 
@@ -95,15 +90,15 @@ def run_under(fence: Fence, command: Sequence[str], signals: Signals, *, say: Ca
     read_end, write_end = os.pipe()
     os.set_blocking(write_end, False)
     environment = os.environ | {"RAFTLOG_FENCE": str(fence.token), "RAFTLOG_LOCK": fence.name}
-    warden = Path(__file__).with_name("warden.py")
+    has_group = not has_terminal()
     grace = min(fence.ttl * GRACE, LONGEST_GRACE)
     _tell(write_end, fence)
     process = subprocess.Popen(
-        [sys.executable, "-I", "-S", str(warden), str(read_end), str(grace), str(int(not has_terminal())), *command],
+        [sys.executable, "-I", "-S", warden.__file__, str(read_end), str(grace), str(int(has_group)), *command],
         env=environment,
         pass_fds=[read_end],
         # The kernel passes on Ctrl-C in a terminal. _take() does so elsewhere.
-        process_group=None if has_terminal() else 0,
+        process_group=0 if has_group else None,
     )
     os.close(read_end)
     try:

@@ -8,19 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 from asgiref.sync import sync_to_async
 
 from raftlog import clock
 
 Result = TypeVar("Result")
-
-
-class Steps(Protocol):
-    async def propose(self, command: Any, **arguments: Any) -> Any: ...
-    async def call(self, function: Callable[..., Result], *arguments: Any) -> Result: ...
-    async def sleep(self, seconds: float) -> None: ...
 
 
 class Blocking:
@@ -47,6 +41,9 @@ class EventLoop:
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
+
+
+Steps = Blocking | EventLoop
 
 
 def at_once(coroutine: Coroutine[Any, Any, Result]) -> Result:

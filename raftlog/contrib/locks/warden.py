@@ -17,7 +17,7 @@ import subprocess
 import sys
 import time
 
-LOST = 76  # as in run_command.py, which this script cannot import
+LOST = 76  # the lock was lost, and the command was ended for it
 NOT_STARTED = 127
 PASSED_ON = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
@@ -56,8 +56,7 @@ class Warden:
     def __init__(self, command: list[str], grace: float, group: bool) -> None:
         self.grace = grace
         self.group = group
-        self.kill_at: float | None = None  # set once SIGTERM was sent
-        self.is_lost = False  # whether the warden has ended the command because the lock was lost
+        self.kill_at: float | None = None  # set once the lock counts as lost, and SIGTERM was sent for that
         self.child = subprocess.Popen(command, process_group=0 if group else None, preexec_fn=die_with_parent)
 
     def send(self, number: int) -> None:
@@ -71,22 +70,14 @@ class Warden:
         """Send the signals that are due. Returns the seconds until the next look."""
         at = now()
         if self.kill_at is None:
-            if moments.is_lost or not moments.is_open:
-                self._terminate(min(at + self.grace, max(moments.until, at)))
-            elif at >= moments.until - self.grace:
-                self._terminate(moments.until)
-            else:
+            if moments.is_open and not moments.is_lost and at < moments.until - self.grace:
                 return moments.until - self.grace - at
-        assert self.kill_at is not None
+            self.kill_at = min(at + self.grace, moments.until)
+            self.send(signal.SIGTERM)
         if at >= self.kill_at:
             self.send(signal.SIGKILL)
             return 1.0
         return self.kill_at - at
-
-    def _terminate(self, kill_at: float) -> None:
-        self.kill_at = kill_at
-        self.is_lost = True
-        self.send(signal.SIGTERM)
 
     def exit_code(self) -> int:
         code = self.child.wait()
@@ -95,7 +86,7 @@ class Warden:
                 os.killpg(self.child.pid, signal.SIGKILL)
             except ProcessLookupError:
                 self.group = False
-        if self.is_lost:
+        if self.kill_at is not None:
             return LOST
         return 128 - code if code < 0 else code
 

@@ -67,19 +67,20 @@ def command_of(options: dict[str, Any]) -> list[str]:
 
 
 def run(options: dict[str, Any], output: Output) -> int:
-    from raftlog.contrib.locks import api
+    from raftlog.contrib.locks import api, commands
     from raftlog.contrib.locks.acquire import Wanted
-    from raftlog.contrib.locks.models import Done
+    from raftlog.contrib.locks.models import NAME_LENGTH, Done
     from raftlog.contrib.locks.run_command import NOT_HELD, Signals, Stopped, run_under
 
     def say(text: str) -> None:
         output.note(f"raft lock: {text}")
 
     name, key = options["lock"], options["once"]
+    # The key is checked before the command is run, whose end could not be noted.
+    if key is not None and (not 0 < len(key) <= NAME_LENGTH or "\0" in key):
+        raise CommandError(f"the key of a step has {len(key)} characters; give it 1 to {NAME_LENGTH}, no NUL")
     try:
         wanted = Wanted(name, options["ttl"], options["wait"])
-        if key is not None:  # before the command is run, whose end could not be noted
-            api.check_key(key)
     except ValueError as error:
         raise CommandError(str(error)) from error
     prepare(say)
@@ -90,8 +91,8 @@ def run(options: dict[str, Any], output: Output) -> int:
         except LockNotAcquired as error:
             say(str(error))
             return NOT_HELD
-        except Stopped as stopped:  # the end of this process also takes back the request for the lock
-            return 128 + stopped.number
+        except Stopped:  # the end of this process also takes back the request for the lock
+            return 128 + signals.received
         try:
             # This host has applied the log at least up to the entry that gave it the lock.
             if key and Done.objects.filter(name=fence.name, key=key).exists():
@@ -99,7 +100,7 @@ def run(options: dict[str, Any], output: Output) -> int:
                 return 0
             code = run_under(fence, command_of(options), signals, say=say)
             if key and code == 0:
-                api.complete(fence, key)
+                commands.complete.propose(name=name, owner=fence.owner, key=key)
             return code
         finally:
             api.give_back(fence)
