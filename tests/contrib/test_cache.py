@@ -318,6 +318,15 @@ def test_async_methods_do_the_same_as_sync_methods(cache):
     assert asyncio.run(use()) == [1, False, 3, {"a": 1, "b": 3}]
 
 
+def test_async_additions_all_count_and_keep_the_time_to_live(cache):
+    async def use():
+        await asyncio.gather(cache.aincr("n", 5), cache.aincr("n", 5), cache.adecr("n"))
+
+    cache.set("n", 0, timeout=None)
+    asyncio.run(use())
+    assert Entry.objects.values_list("number", "expires_at").get() == (9, None)
+
+
 # Missing tables
 
 

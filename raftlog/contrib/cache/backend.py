@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
+from asgiref.sync import sync_to_async
 from django.core.cache import caches
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, InvalidCacheKey
 from django.core.cache.backends.redis import RedisSerializer
@@ -96,17 +97,14 @@ class RaftlogCache(BaseCache):
 
     def set_many(self, data: dict[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> list[Any]:
         ttl = self._ttl(timeout)
-        changes = [["set", self._made(key, version), self._dump(value), ttl] for key, value in data.items()]
-        for some in in_entries(changes):
-            self._write(some)
+        self._write([["set", self._made(key, version), self._dump(value), ttl] for key, value in data.items()])
         return []
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         return self._write_or_look(["delete", self._made(key, version)])
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        for some in in_entries([["delete", self._made(key, version)] for key in keys]):
-            self._write(some)
+        self._write([["delete", self._made(key, version)] for key in keys])
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         return self._write_or_look(["touch", self._made(key, version), self._ttl(timeout)])
@@ -150,8 +148,9 @@ class RaftlogCache(BaseCache):
             raise OverflowError(f"cache.incr({key!r}, {delta}): the sum has more than 64 bits")
         return int(answer)
 
-    def decr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
-        return self.incr(key, -delta, version=version)
+    async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+        """As incr(). Django's own reads and then sets, which loses the additions of others and the time to live."""
+        return await sync_to_async(self.incr)(key, delta, version)
 
     def _ask(self, what: str, change: Change) -> Any:
         try:
@@ -167,7 +166,8 @@ class RaftlogCache(BaseCache):
 
     def _write(self, changes: list[Change]) -> None:
         try:
-            self._propose(changes)
+            for some in in_entries(changes):
+                self._propose(some)
         except InsideTransaction:
             self._write_later(changes)
 
