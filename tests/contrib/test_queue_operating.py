@@ -9,7 +9,7 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.utils import timezone
 
-from raftlog.contrib.queue import Worker, reports
+from raftlog.contrib.queue import Worker, reports, task
 from raftlog.contrib.queue.models import QueuedTask
 from raftlog.contrib.queue.tasks import enqueue_described
 from raftlog.state_machine.context import CommandContext
@@ -48,6 +48,26 @@ def test_raft_queue_shows_retries_and_purges_tasks(node, monkeypatch):  # noqa: 
     assert json.loads(raft("queue", "purge", "--queue", "mail", "--noinput", "--json")) == {"purged": 1}
     assert QueuedTask.objects.count() == 2
     assert json.loads(raft("queue", "purge", "--state", "READY", "--noinput", "--json")) == {"purged": 2}
+
+
+def test_dead_letters_of_other_queues_do_not_use_up_the_limit(node):  # noqa: F811
+    for queue in ("mail", "pictures"):
+        note.using(max_attempts=1, queue=queue).enqueue(queue, fail_until=1)
+    raft("worker", "--burst")
+    for queue in ("mail", "pictures"):
+        shown = json.loads(raft("queue", "--queue", queue, "--limit", "1", "--json"))
+        assert [letter["queue"] for letter in shown["dead_letters"]] == [queue]
+
+
+@task(max_attempts=1)
+def fail_with_odd_text():
+    raise ValueError("no file \udcff\0")
+
+
+def test_an_error_that_is_no_unicode_is_recorded_and_ends_no_worker(node):  # noqa: F811
+    fail_with_odd_text.enqueue()
+    assert Worker(burst=True).run().failed == 1
+    assert QueuedTask.objects.get().error.endswith("ValueError: no file \\udcff\\x00\n")
 
 
 def test_errors_name_the_wrong_option_of_a_worker():

@@ -56,9 +56,7 @@ class RaftlogBackend(_api(".backends.base").BaseTaskBackend):  # type: ignore[mi
             run_after=task.run_after,
             **self.options,
         )
-        tasks.refuse_in_command(ours.name)
-        row = ours.row(*tasks.new_id(), args, kwargs, backend=self.alias)
-        row.save(force_insert=True)
+        row = QueuedTask.objects.create(backend=self.alias, **ours.columns(*tasks.new_id(ours.name), args, kwargs))
         result = result_of(row, task)
         signals.task_enqueued.send(type(self), task_result=result)
         return result

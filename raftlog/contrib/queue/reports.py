@@ -39,9 +39,9 @@ def _age(now: Any, since: Any) -> float | None:
     return None if since is None else round((now - since).total_seconds(), 1)
 
 
-def dead_letters(limit: int = 20) -> list[dict[str, Any]]:
-    """The newest dead letters. `error` is the last line of the traceback."""
-    rows = QueuedTask.objects.filter(state=State.FAILED).order_by("-finished_at", "id")[:limit]
+def dead_letters(queue: str, limit: int) -> list[dict[str, Any]]:
+    """The newest dead letters of a queue ("": of all). `error` is the last line of the traceback."""
+    rows = selected(queue=queue).order_by("-finished_at", "id")[:limit]
     return [
         {
             "id": str(row.pk),

@@ -10,14 +10,14 @@ import traceback
 from collections.abc import Iterator
 from typing import Any, Final
 
-from django.db import transaction
+from django.db import router, transaction
 from django.utils import timezone
 
 import raftlog
 from raftlog.contrib.queue.commands import holds, succeed
 from raftlog.contrib.queue.exceptions import ClaimLost
 from raftlog.contrib.queue.models import QueuedTask
-from raftlog.contrib.queue.tasks import Task, alias, get_task
+from raftlog.contrib.queue.tasks import Task, get_task
 
 MAX_RESULT_BYTES: Final = 256 << 10
 MAX_TRACEBACK: Final = 8_000  # characters, the end of it
@@ -78,7 +78,8 @@ class Attempt:
 
     def _failure(self) -> list[Any]:
         kind = sys.exc_info()[0] or Exception
-        text = traceback.format_exc()[-MAX_TRACEBACK:]
+        # An entry cannot hold the surrogates of an undecodable file name, and PostgreSQL's JSON cannot hold NUL.
+        text = traceback.format_exc().encode(errors="backslashreplace").decode().replace("\0", r"\x00")[-MAX_TRACEBACK:]
         return [self.id.hex, self.token, None, f"{kind.__module__}.{kind.__qualname__}", text]
 
     def check(self) -> QueuedTask:
@@ -112,7 +113,7 @@ def task_transaction() -> Iterator[Attempt]:
             f"{attempt.row.name}: this attempt has completed its task already; use task_transaction() once in a task"
         )
     try:
-        with transaction.atomic(using=alias(), durable=True):
+        with transaction.atomic(using=router.db_for_write(QueuedTask), durable=True):
             attempt.check()
             yield attempt
             row = attempt.check()

@@ -9,11 +9,10 @@ import json
 import secrets
 import uuid
 from collections.abc import Callable, Iterable
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import Any, Final, overload
 
 from asgiref.sync import iscoroutinefunction
-from django.db import router
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
@@ -33,10 +32,9 @@ MAX_ARGUMENT_BYTES: Final = 1 << 20
 # Options that Task.using() can change for one call.
 _CHANGEABLE: Final = ("queue", "priority", "run_after", "max_attempts", "backoff", "visibility", "keep")
 
-# Columns of a task's row that describe() returns.
-_DESCRIBED: Final = (
-    *("name", "queue", "priority", "arguments", "max_attempts", "backoff", "visibility", "keep", "transactional"),
-)
+# Options that a task's row has as columns, and all columns that describe() returns.
+_OPTIONS: Final = ("name", "queue", "priority", "max_attempts", "backoff", "visibility", "keep", "transactional")
+_DESCRIBED: Final = (*_OPTIONS, "arguments")
 
 
 @dataclass(eq=False)
@@ -75,28 +73,23 @@ class Task:
             raise TypeError(f"{self.name}: using() takes {', '.join(_CHANGEABLE)}, not {', '.join(unknown)}")
         if isinstance(after := options.get("run_after"), datetime.timedelta):
             options["run_after"] = timezone.now() + after
-        mine = {key: getattr(self, key) for key in _CHANGEABLE}
-        return Task(self.function, name=self.name, transactional=self.transactional, **mine | options)
+        return replace(self, **options)
 
     def enqueue(self, /, *args: Any, **kwargs: Any) -> QueuedTask:
         """Insert a call into the queue. It is there if and only if the open transaction commits.
 
         Arguments must be JSON, so pass keys of rows, not rows. Raises TypeError, ValueError.
         """
-        refuse_in_command(self.name)
-        row = self.row(*new_id(), args, kwargs)
-        row.save(force_insert=True)
-        return row
+        return QueuedTask.objects.create(**self.columns(*new_id(self.name), args, kwargs))
 
     def enqueue_many(self, calls: Iterable[dict[str, Any]]) -> list[QueuedTask]:
         """Enqueue one call for each dictionary of keyword arguments, all in one entry of the log."""
-        refuse_in_command(self.name)
-        return QueuedTask.objects.bulk_create([self.row(*new_id(), (), kwargs) for kwargs in calls])
+        rows = [QueuedTask(**self.columns(*new_id(self.name), (), kwargs)) for kwargs in calls]
+        return QueuedTask.objects.bulk_create(rows)
 
     def describe(self, /, *args: Any, **kwargs: Any) -> dict[str, Any]:
         """A call as plain data, for an argument of a command: see enqueue_described()."""
-        row = self.row(None, timezone.now(), args, kwargs)
-        return {key: getattr(row, key) for key in _DESCRIBED}
+        return {key: getattr(self, key) for key in _OPTIONS} | {"arguments": as_json(self.name, args, kwargs)}
 
     def enqueue_in(self, ctx: Any, /, *args: Any, **kwargs: Any) -> QueuedTask:
         """As enqueue(), inside a command. Id and time come from its context, so all nodes insert the same row.
@@ -104,28 +97,11 @@ class Task:
         The task's options come from the code of each node. If that may differ, during an upgrade, pass describe() to
         the command as an argument, and call enqueue_described().
         """
-        row = self.row(*id_in_command(ctx), args, kwargs)
-        row.save(force_insert=True)
-        return row
+        return QueuedTask.objects.create(**self.columns(*id_in_command(ctx), args, kwargs))
 
-    def row(
-        self, task_id: Any, now: datetime.datetime, args: tuple[Any, ...], kwargs: dict[str, Any], backend: str = ""
-    ) -> QueuedTask:
-        return QueuedTask(
-            id=task_id,
-            name=self.name,
-            backend=backend,
-            queue=self.queue,
-            priority=self.priority,
-            arguments=as_json(self.name, args, kwargs),
-            run_after=self.run_after or now,
-            max_attempts=self.max_attempts,
-            backoff=self.backoff,
-            visibility=self.visibility,
-            keep=self.keep,
-            transactional=self.transactional,
-            enqueued_at=now,
-        )
+    def columns(self, task_id: uuid.UUID, now: datetime.datetime, args: Any, kwargs: Any) -> dict[str, Any]:
+        """The values of the row of one call."""
+        return self.describe(*args, **kwargs) | {"id": task_id, "enqueued_at": now, "run_after": self.run_after or now}
 
     def _check(self) -> None:
         """Raises ValueError or TypeError, with option, value and limit."""
@@ -161,9 +137,7 @@ def enqueue_described(ctx: Any, call: dict[str, Any]) -> QueuedTask:
     """
     check_described(call)
     task_id, now = id_in_command(ctx)
-    row = QueuedTask(id=task_id, enqueued_at=now, run_after=now, **call)
-    row.save(force_insert=True)
-    return row
+    return QueuedTask.objects.create(id=task_id, enqueued_at=now, run_after=now, **call)
 
 
 def check_described(call: dict[str, Any]) -> None:
@@ -184,45 +158,30 @@ def check_described(call: dict[str, Any]) -> None:
 
 def as_json(name: str, args: Any, kwargs: dict[str, Any]) -> dict[str, Any]:
     """The arguments as the database will return them. Raises TypeError, ValueError, with the argument's name."""
-    arguments: dict[str, Any] = {"args": [], "kwargs": {}}
     size = 0
     for where, value in [*enumerate(args), *kwargs.items()]:
         try:
-            text = json.dumps(value, allow_nan=False)
+            size += len(json.dumps(value, allow_nan=False))
         except (TypeError, ValueError) as error:
             raise TypeError(
                 f"{name}: argument {where!r} is no JSON ({error}); pass numbers, text, lists, dicts"
             ) from None
-        size += len(text)
-        if isinstance(where, int):
-            arguments["args"].append(json.loads(text))
-        else:
-            arguments["kwargs"][where] = json.loads(text)
     if size > MAX_ARGUMENT_BYTES:
         raise ValueError(
             f"{name}: the arguments take {size} bytes, the limit is {MAX_ARGUMENT_BYTES}: pass keys of rows"
         )
-    return arguments
-
-
-def refuse_in_command(name: str) -> None:
-    """Raises TypeError: a random id and the clock's time would differ between nodes."""
-    if raftlog.is_applying():
-        raise TypeError(
-            f"{name}: inside a command, which runs on every node, use {name.rpartition('.')[2]}.enqueue_in(ctx, …)"
-        )
-
-
-def alias() -> str:
-    """The database alias of the queue."""
-    return router.db_for_write(QueuedTask)
+    return {"args": json.loads(json.dumps(list(args))), "kwargs": json.loads(json.dumps(kwargs))}
 
 
 # Ids: version 7 UUIDs begin with the time, so their order is that of enqueueing.
 
 
-def new_id() -> tuple[uuid.UUID, datetime.datetime]:
-    """For a task that is enqueued outside a command: its id, and the time."""
+def new_id(name: str) -> tuple[uuid.UUID, datetime.datetime]:
+    """The id for a call of the task `name`, and the time. Raises TypeError in a command: both differ between nodes."""
+    if raftlog.is_applying():
+        raise TypeError(
+            f"{name}: inside a command, which runs on every node, use {name.rpartition('.')[2]}.enqueue_in(ctx, …)"
+        )
     now = timezone.now()
     return uuid7(int(now.timestamp() * 1000), secrets.randbits(74)), now
 

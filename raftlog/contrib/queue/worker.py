@@ -94,8 +94,8 @@ class Worker:
         self.name = name or f"{socket.gethostname()}:{os.getpid()}:{secrets.token_hex(3)}"
         self._tell = tell
         self._tell_interval = tell_interval
-        self._threads = [threading.Thread(target=self._work, name=f"queue-{n + 1}") for n in range(threads)]
-        self._recorder = threading.Thread(target=self._record, name="queue-record")
+        self._threads = [self._thread(f"queue-{n + 1}", self._work) for n in range(threads)]
+        self._recorder = self._thread("queue-record", self._record)
         # How many tasks the next claim may ask for. Changes: the thread of run(), see _adapt().
         self._batch = threads
         self._stopping = threading.Event()
@@ -108,15 +108,12 @@ class Worker:
         self._todo: deque[OpenClaim] = deque()
         # Arguments of `complete` for attempts that have ended, and are not recorded yet.
         self._outcomes: list[list[Any]] = []
+        # These two tell the threads of tasks, and then the recorder, to end once they have nothing left to do.
         self._no_more_tasks = False
         self._no_more_outcomes = False
-        self._counts = Counts()
+        self.counts = Counts()
         # The first error that ended a thread, which run() raises. None: all is well.
         self._died: BaseException | None = None
-
-    @property
-    def counts(self) -> Counts:
-        return self._counts
 
     def stop(self) -> None:
         """Claim no more, give back tasks that have not begun, and finish the others. Then run() returns."""
@@ -132,7 +129,7 @@ class Worker:
             self._finish()
         if self._died is not None:
             raise self._died
-        return self._counts
+        return self.counts
 
     # The thread of run()
 
@@ -168,22 +165,14 @@ class Worker:
             wanted = idle - waiting
         else:
             wanted = self._batch - waiting if waiting <= self._batch // 2 else 0
-        if wanted < 1:
+        if wanted < 1 or not self._is_due():
             return 0
-        if not self._is_due():
-            return 0
-        now = clock.monotonic()
-        self._adapt(now - self._claimed_at)
+        self._adapt(clock.monotonic() - self._claimed_at)
         ids = self._propose(commands.claim, worker=self.name, queues=self.queues, count=wanted) or []
         self._claimed_at = now = clock.monotonic()
-        rows = QueuedTask.objects.in_bulk(ids)
-        claimed = [
-            OpenClaim(Attempt(row), now)
-            for row in rows.values()
-            if row.worker == self.name and row.state == State.RUNNING
-        ]
-        order = {task_id: place for place, task_id in enumerate(ids)}
-        claimed.sort(key=lambda claim: order[claim.attempt.id.hex])
+        rows = QueuedTask.objects.in_bulk(ids).values()
+        ours = {row.id.hex: row for row in rows if row.worker == self.name and row.state == State.RUNNING}
+        claimed = [OpenClaim(Attempt(ours[task_id]), now) for task_id in ids if task_id in ours]
         with self._changed:
             self._open |= {claim.key: claim for claim in claimed}
             self._todo += claimed
@@ -226,7 +215,7 @@ class Worker:
             self._tell(self.words())
 
     def words(self) -> str:
-        counts = self._counts
+        counts = self.counts
         with self._changed:
             running, waiting = len(self._open) - len(self._todo), len(self._todo)
         return (
@@ -240,7 +229,7 @@ class Worker:
             if claim in self._todo:
                 self._todo.remove(claim)
                 self._open.pop(claim.key, None)
-                self._count(lost=1)
+                self._count("lost")
 
     def _give_back(self, kept: int) -> None:
         """Let other workers have the tasks that have not begun, apart from the next `kept`."""
@@ -280,17 +269,12 @@ class Worker:
     # The threads that run tasks
 
     def _work(self) -> None:
-        try:
-            while (claim := self._next()) is not None:
-                outcome = claim.attempt.outcome()
-                if claim.attempt.is_settled and claim.attempt.row.backend:
-                    self._tell_django([claim.attempt.row])
-                close_old_connections()
-                self._ran(claim, outcome)
-        except BaseException as error:  # noqa: BLE001  (handed to run())
-            self._die(error)
-        finally:
-            connections.close_all()
+        while (claim := self._next()) is not None:
+            outcome = claim.attempt.outcome()
+            if claim.attempt.is_settled and claim.attempt.row.backend:
+                self._tell_django([claim.attempt.row])
+            close_old_connections()
+            self._ran(claim, outcome)
 
     def _next(self) -> OpenClaim | None:
         with self._changed:
@@ -308,7 +292,7 @@ class Worker:
             claim.is_running = False
             if outcome is None:
                 self._open.pop(claim.key, None)
-                self._count(**{"completed" if claim.attempt.is_settled else "lost": 1})
+                self._count("completed" if claim.attempt.is_settled else "lost")
             else:
                 self._outcomes.append(outcome)
             self._changed.notify_all()
@@ -316,14 +300,9 @@ class Worker:
     # The thread that records outcomes
 
     def _record(self) -> None:
-        try:
-            while outcomes := self._take_outcomes():
-                answers = self._propose(commands.complete, outcomes=outcomes)
-                self._tell_django(self._recorded(outcomes, answers or [False] * len(outcomes)))
-        except BaseException as error:  # noqa: BLE001  (handed to run())
-            self._die(error)
-        finally:
-            connections.close_all()
+        while outcomes := self._take_outcomes():
+            answers = self._propose(commands.complete, outcomes=outcomes)
+            self._tell_django(self._recorded(outcomes, answers or [False] * len(outcomes)))
 
     def _take_outcomes(self) -> list[list[Any]]:
         """The outcomes that wait, as far as they fit into one entry. Empty: the worker ends."""
@@ -346,7 +325,7 @@ class Worker:
                 claim = self._open.pop((task_id, token), None)
                 if claim is not None and is_recorded and claim.attempt.row.backend:
                     of_django.append(claim.attempt.row)
-                self._count(**{"lost" if not is_recorded else "failed" if kind else "completed": 1})
+                self._count("lost" if not is_recorded else "failed" if kind else "completed")
             self._changed.notify_all()
         return of_django
 
@@ -363,22 +342,27 @@ class Worker:
                     extra=log_fields("receiver_failed", about="task_finished"),
                 )
 
-    def _count(self, *, completed: int = 0, failed: int = 0, lost: int = 0) -> None:
-        """Called with _changed held."""
-        before = self._counts
-        self._counts = Counts(before.completed + completed, before.failed + failed, before.lost + lost)
+    def _count(self, name: str) -> None:
+        """Add one to this field of Counts. Called with _changed held."""
+        self.counts = self.counts._replace(**{name: getattr(self.counts, name) + 1})
 
-    def _die(self, error: BaseException) -> None:
-        logger.critical(
-            "worker %s: thread %s died",
-            *(self.name, threading.current_thread().name),
-            exc_info=error,
-            extra=log_fields("thread_died", about=threading.current_thread().name, reason=str(error)),
-        )
-        with self._changed:
-            self._died = self._died or error
-            self._no_more_tasks = self._no_more_outcomes = True
-            self._changed.notify_all()
+    def _thread(self, name: str, body: Callable[[], None]) -> threading.Thread:
+        """A thread whose error ends the worker. run() raises that error."""
+
+        def main() -> None:
+            try:
+                body()
+            except BaseException as error:
+                fields = log_fields("thread_died", about=name, reason=str(error))
+                logger.critical("worker %s: thread %s died", self.name, name, exc_info=True, extra=fields)
+                with self._changed:
+                    self._died = self._died or error
+                    self._no_more_tasks = self._no_more_outcomes = True
+                    self._changed.notify_all()
+            finally:
+                connections.close_all()
+
+        return threading.Thread(target=main, name=name)
 
 
 def run_all(queues: Iterable[str] = (), *, threads: int = 1) -> Counts:

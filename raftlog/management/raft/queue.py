@@ -56,13 +56,12 @@ def _show(options: dict[str, Any], output: Output) -> None:
     from raftlog.contrib.queue import reports
 
     queues = [row for row in reports.lengths() if options["queue"] in ("", row["queue"])]
-    dead = [row for row in reports.dead_letters(options["limit"]) if options["queue"] in ("", row["queue"])]
+    dead = reports.dead_letters(options["queue"], options["limit"])
     output.result({"queues": queues, "dead_letters": dead})
     columns = ["queue", "due", "later", "running", "failed", "successful", "oldest"]
     output.show(table(columns, [[row[column] for column in columns] for row in queues]))
     if dead:
-        columns = ["id", "name", "queue", "attempts", "finished_at", "error"]
-        output.show(table(columns, [[row[column] for column in columns] for row in dead], title="dead letters"))
+        output.show(table(list(dead[0]), [list(row.values()) for row in dead], title="dead letters"))
 
 
 def _change(options: dict[str, Any], output: Output) -> None:
