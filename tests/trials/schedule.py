@@ -119,19 +119,22 @@ def _run_command(ctx: Any) -> None:
 @contextlib.contextmanager
 def _jobs() -> Iterator[None]:
     """Declare the jobs of JOBS, and no others."""
-    from raftlog.client.command import Command
+    from raftlog.client.command import command
     from raftlog.contrib.schedule import jobs, scheduled
+    from raftlog.state_machine.registry import registry
 
+    declared = command(name="trial.command")(_run_command)
     before = dict(jobs._jobs)
     jobs._jobs.clear()
     try:
         for name, (options, _) in JOBS.items():
-            target = Command(_run_command, name="trial.command") if name == "command" else _note
+            target = declared if name == "command" else _note
             scheduled(options.get("cron", ""), **{k: v for k, v in options.items() if k != "cron"}, name=name)(target)
         yield
     finally:
         jobs._jobs.clear()
         jobs._jobs.update(before)
+        registry.remove(declared)
 
 
 @contextlib.contextmanager

@@ -9,9 +9,8 @@ from __future__ import annotations
 import datetime
 from typing import Any
 
-from raftlog import command
+from raftlog import command, find_command
 from raftlog.contrib.queue import enqueue_described
-from raftlog.contrib.schedule.jobs import find_command
 from raftlog.contrib.schedule.models import JobState, Run
 
 KEPT_RUNS = 50  # of each job
@@ -51,7 +50,13 @@ def fire(
     if not error and "task" in call:
         run.task = enqueue_described(ctx, call["task"]).pk.hex
     elif not error:
-        find_command(call["command"], call["version"])(ctx)
+        name, version = call["command"], call["version"]
+        found = find_command(name, version)  # it may be scheduled no more
+        if found is None:  # after an ImportError the node waits at this entry for newer code
+            raise ImportError(
+                f"a job needs the command {name!r} version {version}, which this node's code lacks: install newer code"
+            )
+        found(ctx)
     run.save(force_insert=True)
     old = Run.objects.filter(job=job).order_by("-due").values_list("pk", flat=True)[KEPT_RUNS:]
     Run.objects.filter(pk__in=list(old)).delete()

@@ -6,7 +6,6 @@ import datetime
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-import raftlog
 from raftlog.contrib.queue import Task, task
 from raftlog.contrib.schedule.models import NAME_LENGTH
 from raftlog.contrib.schedule.times import Cron, Every, Times
@@ -49,13 +48,10 @@ class Job:
         first = self.times.after(last_due)
         if first > now:
             return None
-        if self.catch_up == "all":
+        if self.catch_up == "all" or now - first <= self.grace:
             return first
-        if now - first <= self.grace:
-            return first  # in time: nothing was missed
-        newest = self.times.last(now)
         if self.catch_up == "one":
-            return newest
+            return self.times.last(now)
         in_time = max(first, self.times.after(now - self.grace - datetime.timedelta(microseconds=1)))
         return in_time if in_time <= now else None
 
@@ -67,22 +63,6 @@ def all_jobs() -> Iterator[Job]:
     """All jobs in the code of this process, by name."""
     for name in sorted(_jobs):
         yield _jobs[name]
-
-
-def find_command(name: str, version: int) -> Any:
-    """The command of a job that an entry names. It may be scheduled no more.
-
-    Raises ImportError if this node's code lacks it. Then the node waits at that entry for newer code.
-    """
-    for job in _jobs.values():
-        if job.is_command and (job.target.name, job.target.version) == (name, version):
-            return job.target
-    found = raftlog.find_command(name, version)
-    if found is None:
-        raise ImportError(
-            f"a job needs the command {name!r} version {version}, which this node's code lacks: install newer code"
-        )
-    return found
 
 
 def scheduled(

@@ -81,23 +81,18 @@ class Cron:
 class Every:
     """Every so many seconds, counted from 1970 in UTC, so that all nodes agree without asking. Raises ValueError."""
 
-    timezone = "UTC"
-
     def __init__(self, seconds: float) -> None:
         if isinstance(seconds, datetime.timedelta):
             seconds = seconds.total_seconds()
         if not isinstance(seconds, (int, float)) or not SHORTEST_INTERVAL <= seconds <= 366 * 86_400:
             raise ValueError(f"every is {seconds!r}; give {SHORTEST_INTERVAL:g} to {366 * 86_400} seconds")
-        self._step = round(seconds * 1e6)  # microseconds: whole numbers stay exact
+        self._step = datetime.timedelta(seconds=seconds)
 
     def __str__(self) -> str:
-        return f"every {self._step / 1e6:g} s"
+        return f"every {self._step.total_seconds():g} s"
 
     def after(self, moment: datetime.datetime) -> datetime.datetime:
-        return EPOCH + datetime.timedelta(microseconds=(self._number(moment) + 1) * self._step)
+        return self.last(moment) + self._step
 
     def last(self, moment: datetime.datetime) -> datetime.datetime:
-        return EPOCH + datetime.timedelta(microseconds=self._number(moment) * self._step)
-
-    def _number(self, moment: datetime.datetime) -> int:
-        return (moment - EPOCH) // datetime.timedelta(microseconds=1) // self._step
+        return EPOCH + (moment - EPOCH) // self._step * self._step

@@ -33,16 +33,17 @@ def next_number(name: str, *, restart: Restart = "never", at: datetime.date | No
         TransactionConflict: at the commit, if a concurrent transaction drew from the same sequence. Run it again.
         ValueError: a wrong name, restart or date.
     """
-    key = key_of(name, restart, _today(restart, at))
+    key = key_of(name, restart, at)
     using = router.db_for_write(Sequence)
     if is_applying():
         raise TransactionManagementError(
             f"next_number({name!r}) inside a command, which runs on every node: use sequences.draw(ctx, {name!r})"
         )
     if not transaction.get_connection(using).in_atomic_block:
+        shown = "" if using == "default" else repr(using)
         raise TransactionManagementError(
             f"next_number({name!r}) outside a transaction: a number is used if and only if its transaction commits. "
-            f"Put it and what it numbers into one `with transaction.atomic({_shown(using)}):`"
+            f"Put it and what it numbers into one `with transaction.atomic({shown}):`"
         )
     return _advance(key, using)
 
@@ -57,7 +58,7 @@ def draw(ctx: Any, name: str, *, restart: Restart = "never", at: datetime.date |
 
 def last_number(name: str, *, restart: Restart = "never", at: datetime.date | None = None) -> int:
     """The number that was used last, as this host's database has it. 0: none."""
-    key = key_of(name, restart, _today(restart, at))
+    key = key_of(name, restart, at)
     found = Sequence.objects.filter(pk=key).values_list("last", flat=True).first()
     return 0 if found is None else found
 
@@ -72,7 +73,7 @@ def reset(
     """
     if isinstance(last, bool) or not isinstance(last, int) or not 0 <= last < LARGEST:
         raise ValueError(f"reset({name!r}): last is {last!r}; it must be a whole number from 0 to {LARGEST - 1}")
-    key = key_of(name, restart, _today(restart, at))
+    key = key_of(name, restart, at)
     using = router.db_for_write(Sequence)
     with transaction.atomic(using):
         row, is_new = Sequence.objects.using(using).select_for_update().get_or_create(pk=key, defaults={"last": last})
@@ -102,24 +103,16 @@ def _advance(key: str, using: str) -> int:
 
 
 def key_of(name: str, restart: str, at: datetime.date | None) -> str:
-    """The primary key of its row. Raises ValueError."""
+    """The primary key of its row. Without `at` the period is today's. Raises ValueError."""
     if not isinstance(name, str) or not 0 < len(name) <= MAX_NAME or ":" in name or "\0" in name:
         raise ValueError(f"the sequence's name is {name!r}; it must be text of 1 to {MAX_NAME} characters without ':'")
     if restart not in _PERIODS:
         raise ValueError(f"sequence {name!r}: restart is {restart!r}; it must be one of {', '.join(_PERIODS)}")
     if restart == "never":
         return name
+    if at is None:
+        now = timezone.now()
+        at = timezone.localtime(now) if timezone.is_aware(now) else now
     if not isinstance(at, datetime.date):
         raise ValueError(f"sequence {name!r}: at is {at!r}; it must be a date or a datetime")
     return f"{name}:{at.strftime(_PERIODS[restart])}"
-
-
-def _today(restart: str, at: datetime.date | None) -> datetime.date | None:
-    if at is not None or restart == "never":
-        return at
-    now = timezone.now()
-    return timezone.localtime(now) if timezone.is_aware(now) else now
-
-
-def _shown(using: str) -> str:
-    return "" if using == "default" else repr(using)
