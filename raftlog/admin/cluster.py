@@ -12,12 +12,11 @@ from raftlog.cluster.status import sentence, write_lock_sentence
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
-    return render(request, "cluster", context | fragment_context())
+    return render(request, "cluster", context | fragment_context(report_of_cluster()))
 
 
-def fragment_context(report: dict[str, Any] | None = None) -> dict[str, Any]:
+def fragment_context(report: dict[str, Any]) -> dict[str, Any]:
     """The context of the part of the page that follows the cluster."""
-    report = report or report_of_cluster()
     return {
         "report": report,
         "sentence": sentence(report),

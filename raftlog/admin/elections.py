@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import datetime
 import threading
-from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from typing import Any, Final
 
 from django.http import HttpRequest, HttpResponseBase
@@ -25,14 +23,14 @@ REASONS: Final = ("pre-candidate", "stepped-down", "transfer", "transfer-abandon
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
-    return render(request, "elections", context | fragment_context())
+    return render(request, "elections", context | fragment_context(report_of_cluster()))
 
 
-def fragment_context(report: dict[str, Any] | None = None) -> dict[str, Any]:
-    events = events_of_all(report or report_of_cluster())
+def fragment_context(report: dict[str, Any]) -> dict[str, Any]:
+    events = _shared.events_of_all(report)
     terms = terms_of(events)
     return {
-        "events": [shown(event) for event in without_repeats(events)[:SHOWN_EVENTS]],
+        "events": [event | {"moment": moment(event["at"])} for event in without_repeats(events)[:SHOWN_EVENTS]],
         "terms": terms,
         "bar": bar_of(terms),
         "bar_width": BAR,
@@ -48,26 +46,21 @@ class SharedAnswer:
         self._answer: list[dict[str, Any]] = []
         self._until = float("-inf")  # when the answer is too old, by clock.monotonic()
 
-    def get(self, question: Any, ask_for_it: Callable[[], list[dict[str, Any]]]) -> list[dict[str, Any]]:
-        """The last answer, if it is younger than SHARED and the question was equal. Otherwise ask again."""
+    def events_of_all(self, report: dict[str, Any]) -> list[dict[str, Any]]:
+        """The events that the nodes remember, the newest first.
+
+        The nodes are asked anew after SHARED seconds, when the leader changes, and when a node comes or goes.
+        """
+        there = tuple(row["node_id"] for row in report["members"] if row["reachable"])
+        question = (load_settings().data_dir, report["term"], report["leader_id"], there)
         with self._lock:
             if question != self._question or clock.monotonic() >= self._until:
-                self._answer = ask_for_it()
+                self._answer = _ask_all(report)
                 self._question, self._until = question, clock.monotonic() + SHARED
             return list(self._answer)
 
 
 _shared = SharedAnswer()
-
-
-def events_of_all(report: dict[str, Any]) -> list[dict[str, Any]]:
-    """The events that the nodes remember, the newest first.
-
-    Viewers share them for a moment. When the leader changes, or a node comes or goes, the nodes are asked anew.
-    """
-    there = tuple(row["node_id"] for row in report["members"] if row["reachable"])
-    question = (load_settings().data_dir, report["term"], report["leader_id"], there)
-    return _shared.get(question, partial(_ask_all, report))
 
 
 def _ask_all(report: dict[str, Any]) -> list[dict[str, Any]]:
@@ -87,7 +80,7 @@ def _ask_all(report: dict[str, Any]) -> list[dict[str, Any]]:
     return sorted(found, key=lambda event: event["at"], reverse=True)
 
 
-def terms_of(events: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
+def terms_of(events: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """The terms that had a leader, the newest first: since when it led, for how long, and why it came."""
     first: dict[int, dict[str, Any]] = {}
     for event in sorted(events, key=lambda event: event["at"]):
@@ -158,10 +151,6 @@ def without_repeats(events: list[dict[str, Any]]) -> list[dict[str, Any]]:
             last_of[event["node_id"]] = {**event, "times": 1, "since": None}
             kept.append(last_of[event["node_id"]])
     return kept
-
-
-def shown(event: dict[str, Any]) -> dict[str, Any]:
-    return event | {"moment": moment(event["at"])}
 
 
 def moment(at: float) -> datetime.datetime:

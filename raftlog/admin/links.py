@@ -56,36 +56,14 @@ REFUSED: Final = (
 )
 
 
-class Keys:
-    """The keys of links that one node has made and nobody has opened yet. Thread-safe."""
-
-    def __init__(self, node_id: str) -> None:
-        self._node_id = node_id
-        self._lock = threading.Lock()  # protects _until
-        self._until: dict[str, float] = {}  # key -> clock.monotonic(), the oldest first
-
-    def make(self) -> str:
-        key = f"{self._node_id}.{secrets.token_urlsafe(32)}"
-        with self._lock:
-            if len(self._until) >= MAX_KEYS:
-                del self._until[next(iter(self._until))]
-            self._until[key] = clock.monotonic() + KEY_LIFE
-        return key
-
-    def use(self, given: str) -> bool:
-        """Whether the link may be opened. It may only once."""
-        with self._lock:
-            # Each key is compared, in constant time, so that the duration reveals nothing.
-            found = [key for key in self._until if hmac.compare_digest(key.encode(), given.encode())]
-            return bool(found) and self._until.pop(found[0]) > clock.monotonic()
-
-
 class LinkedPages:
-    """An ASGI application for all paths below PATH. One for each node."""
+    """An ASGI application for all paths below PATH. One for each node. Thread-safe."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._keys = Keys(settings.node_id)
+        self._lock = threading.Lock()  # protects _until
+        # Key of a link that nobody has opened yet -> its end, by clock.monotonic(). The oldest comes first.
+        self._until: dict[str, float] = {}
         others: list[bytes | str] = [*settings.secret_keys[1:]]
         salt = f"raftlog.page.{settings.cluster}"
         self._signer = TimestampSigner(key=settings.secret_keys[0], salt=salt, fallback_keys=others)
@@ -94,11 +72,21 @@ class LinkedPages:
 
     @request("make_page_key")
     def make_key(self, arguments: dict[str, Any]) -> str:
-        return self._keys.make()
+        key = f"{self._settings.node_id}.{secrets.token_urlsafe(32)}"
+        with self._lock:
+            if len(self._until) >= MAX_KEYS:
+                del self._until[next(iter(self._until))]
+            self._until[key] = clock.monotonic() + KEY_LIFE
+        return key
 
     @request("use_page_key")
     def use_key(self, arguments: dict[str, Any]) -> bool:
-        return self._keys.use(str(arguments["key"]))
+        """Whether the link may be opened. It may only once."""
+        given = str(arguments["key"]).encode()
+        with self._lock:
+            # Each key is compared, in constant time, so that the duration reveals nothing.
+            found = [key for key in self._until if hmac.compare_digest(key.encode(), given)]
+            return bool(found) and self._until.pop(found[0]) > clock.monotonic()
 
     def beside(self, application: Any) -> Any:
         """`application`, with these pages in front of it."""
@@ -148,7 +136,7 @@ class LinkedPages:
         """Ask the node that made the key, so that it opens only once in the cluster."""
         made_by = key.rpartition(".")[0]
         if made_by == self._settings.node_id:
-            return self._keys.use(key)
+            return self.use_key({"key": key})
         rows = {row["node_id"]: row for row in report_of_cluster(self._settings)["members"]}
         if made_by not in rows:
             return False

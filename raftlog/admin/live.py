@@ -97,14 +97,9 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
                 finally:
                     with contextlib.suppress(Exception):  # else the layer would fill a channel that nobody reads
                         await channels.group_discard(followed, channel)
-            except asyncio.CancelledError:
-                raise
             except Exception as error:  # noqa: BLE001  (of whichever layer the project uses)
-                logger.info(
-                    "live updates are off: %s: %s",
-                    *(type(error).__name__, error),
-                    extra=log_fields("live_off", reason=f"{type(error).__name__}: {error}"),
-                )
+                reason = f"{type(error).__name__}: {error}"
+                logger.info("live updates are off: %s", reason, extra=log_fields("live_off", reason=reason))
                 await self._say(off=f"The channel layer does not answer ({type(error).__name__}).")
                 await asyncio.sleep(RETRY)
 

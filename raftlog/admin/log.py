@@ -41,19 +41,11 @@ class FilterForm(forms.Form):
     # No regular expression: one can run for years, and while it does, no thread of the node runs.
     text = forms.CharField(required=False, max_length=200, label="Text", help_text="what its line holds, in any case")
 
-    def matcher(self) -> Callable[[dict[str, Any]], bool]:
-        term, kind, command = (self.cleaned_data[name] for name in ("term", "kind", "command"))
-        text = self.cleaned_data["text"].casefold()
-
-        def matches(entry: dict[str, Any]) -> bool:
-            return (
-                (term is None or entry["term"] == term)
-                and (not kind or entry["kind"] == kind)
-                and (not command or entry.get("command") == command)
-                and (not text or text in line_of(entry).casefold())
-            )
-
-        return matches
+    def matches(self, entry: dict[str, Any]) -> bool:
+        wanted = self.cleaned_data
+        if any(wanted[name] and entry.get(name) != wanted[name] for name in ("term", "kind", "command")):
+            return False
+        return not wanted["text"] or wanted["text"].casefold() in line_of(entry).casefold()
 
     @property
     def is_filtered(self) -> bool:
@@ -78,8 +70,8 @@ def found(settings: Settings, form: FilterForm) -> dict[str, Any]:
         last = min(form.cleaned_data["before"] or source.last_index, source.last_index)
         window = LOOKED_THROUGH if form.is_filtered else PAGE_ENTRIES
         first = max(source.first_index, last - window + 1)
-        entries, looked_to = newest_within(reader, form.matcher(), first, last, LOOKED_BYTES)
-        older = (entries[-1]["index"] if len(entries) == PAGE_ENTRIES else looked_to) - 1
+        entries, looked_to = newest_within(reader, form.matches, first, last, LOOKED_BYTES)
+        older = looked_to - 1
         bounds = {
             "first_index": source.first_index,
             "last_index": source.last_index,

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from typing import Any, Final
 
-import msgspec
 from django import forms
 from django.contrib import messages
 from django.core.exceptions import PermissionDenied
@@ -77,7 +76,8 @@ class Change:
         if self.action == "abandon":
             return None
         if self.action == "add":
-            return self._with_new(self.before, self.node_id, str(data["address"]), not data.get("learner"))
+            server = self._new_server(self.node_id, str(data["address"]), priority=0)
+            return self.before.with_server(self.node_id, server, voter=not data.get("learner"))
         member = self.cluster.member(self.node_id)
         if self.action == "transfer":
             if not member["voter"]:
@@ -92,18 +92,17 @@ class Change:
                     f"a node that comes back under the same name takes two steps: manage.py raft replace {by} ADDRESS"
                 )
             self.title = f"Replace {self.node_id} by {by}"
-            return self._with_new(self.before.without(self.node_id), by, str(data["address"]), member["voter"])
-        server = msgspec.structs.replace(self.before.servers[self.node_id])
-        return self.before.with_server(self.node_id, server, voter=self.action == "promote")
+            server = self._new_server(by, str(data["address"]), self.before.priority_of(self.node_id))
+            return self.before.without(self.node_id).with_server(by, server, voter=member["voter"])
+        return self.before.with_server(self.node_id, self.before.servers[self.node_id], voter=self.action == "promote")
 
-    def _with_new(self, configuration: Configuration, node_id: str, address: str, voter: bool) -> Configuration:
+    def _new_server(self, node_id: str, address: str, priority: int) -> Server:
         if node_id in self.before.servers:
             raise ConfigurationChangeRefused(
                 f"{node_id} is a member already; give another node id. If it comes back with an empty disk, run "
                 f"manage.py raft replace {node_id} ADDRESS"
             )
-        incarnation = self.cluster.incarnation_at(address, node_id)
-        return configuration.with_server(node_id, Server(address, incarnation, 0), voter=voter)
+        return Server(address, self.cluster.incarnation_at(address, node_id), priority)
 
     @property
     def quorum(self) -> tuple[str, str]:
@@ -128,19 +127,19 @@ class Change:
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     if request.method == "POST":
         return act(request, context)
-    form = NodeForm()
-    return render(request, "members", context | fragment_context() | rights(request) | {"form": form})
+    return show(request, context, NodeForm())
 
 
-def fragment_context(report: dict[str, Any] | None = None) -> dict[str, Any]:
-    report = report or report_of_cluster()
+def show(request: HttpRequest, context: dict[str, Any], form: NodeForm) -> HttpResponseBase:
+    rights = {"may_change": may(request, "change_members"), "may_transfer": may(request, "transfer_leadership")}
+    context |= fragment_context(report_of_cluster()) | rights | {"form": form}
+    return render(request, "members", context, status=400 if form.errors else 200)
+
+
+def fragment_context(report: dict[str, Any]) -> dict[str, Any]:
     configuration = report["configuration"]
     changing = bool(configuration and configuration["goal_voters"])
     return {"report": report, "changing": changing, **colours(report)}
-
-
-def rights(request: HttpRequest) -> dict[str, bool]:
-    return {"may_change": may(request, "change_members"), "may_transfer": may(request, "transfer_leadership")}
 
 
 def act(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
@@ -151,10 +150,8 @@ def act(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     if action == "add":
         form = NodeForm(request.POST)
         if not form.is_valid():
-            page = context | fragment_context() | rights(request) | {"form": form}
-            return render(request, "members", page, status=400)
+            return show(request, context, form)
         data = form.cleaned_data
-    here = request.path  # of whichever AdminSite
     if action == "replace" and not data["address"]:
         return render(request, "replace", context | {"node_id": data["node_id"], "live_path": ""})
     try:
@@ -166,9 +163,9 @@ def act(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
         begin_and_record(request, change)
     except RaftlogError as error:
         messages.error(request, str(error))
-        return HttpResponseRedirect(here)
-    messages.success(request, f"{change.title}: begun. This page follows it.")
-    return HttpResponseRedirect(here)
+    else:
+        messages.success(request, f"{change.title}: begun. This page follows it.")
+    return HttpResponseRedirect(request.path)  # of whichever AdminSite
 
 
 def begin_and_record(request: HttpRequest, change: Change) -> None:

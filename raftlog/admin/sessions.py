@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import datetime
 from typing import Any, Final
 
 from django.apps import apps
@@ -10,6 +9,7 @@ from django.db import connections
 from django.db.models import Count
 from django.http import HttpRequest, HttpResponseBase
 
+from raftlog.admin.elections import moment
 from raftlog.admin.pages import render
 from raftlog.conf import load_settings
 from raftlog.state_machine.sessions import SESSION_TTL
@@ -34,13 +34,13 @@ def found(alias: str) -> dict[str, Any]:
     return {
         "applied": applied,
         "total": sessions.count(),
-        "ttl": lasting(datetime.timedelta(microseconds=SESSION_TTL)),
+        "ttl": f"{SESSION_TTL / 3600e6:g} hours",
         "sessions": [
             {
                 "id": bytes(each.session).hex(),
                 "opened_by": each.opened_by,
                 "opened_index": each.opened_index,
-                "last_seen": moment(each.last_log_time),
+                "last_seen": moment(each.last_log_time / 1_000_000),
                 "acknowledged_below": each.acknowledged_below,
                 "results": results.get(bytes(each.session), 0),
             }
@@ -63,13 +63,3 @@ def locks(alias: str) -> list[tuple[str, list[str], list[list[Any]]]]:
         ]
         tables.append((str(model._meta.verbose_name_plural), fields, rows))
     return tables
-
-
-def lasting(time: datetime.timedelta) -> str:
-    """Whole days as such, else hours:minutes:seconds."""
-    whole = time.days and not time.seconds
-    return f"{time.days} day{'' if time.days == 1 else 's'}" if whole else str(time)
-
-
-def moment(microseconds: int) -> datetime.datetime:
-    return datetime.datetime.fromtimestamp(microseconds / 1_000_000, datetime.UTC)

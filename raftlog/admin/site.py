@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -14,23 +13,19 @@ from django.urls import URLPattern, path
 from raftlog.admin.tabs import PAGES, Page
 
 
-def outside_transactions(view: Callable[..., HttpResponseBase]) -> Callable[..., HttpResponseBase]:
-    """Under ATOMIC_REQUESTS a row of the history would appear after the change, and vanish with a failure."""
-    for alias in connections:
-        view = transaction.non_atomic_requests(using=alias)(view)
-    return view
-
-
 class ClusterAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
     """Pages instead of a list of rows."""
 
     def get_urls(self) -> list[URLPattern]:
-        views = [(page, "" if page is PAGES[0] else f"{page.name}/") for page in PAGES]
-        patterns = [
-            path(route, outside_transactions(self.admin_site.admin_view(partial(self.show, page))), name=name)
-            for page, route in views
-            for name in [f"raftlog_cluster_{page.name}"]
-        ]
+        patterns = []
+        for page in PAGES:
+            view = self.admin_site.admin_view(partial(self.show, page))
+            # Under ATOMIC_REQUESTS a row of the history would appear after the change, and vanish with a failure.
+            for alias in connections:
+                view = transaction.non_atomic_requests(using=alias)(view)
+            patterns.append(
+                path("" if page is PAGES[0] else f"{page.name}/", view, name=f"raftlog_cluster_{page.name}")
+            )
         # The name under which the admin's index links to a model.
         return [*patterns, path("", patterns[0].callback, name="raftlog_cluster_changelist")]
 

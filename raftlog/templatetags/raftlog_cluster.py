@@ -10,6 +10,8 @@ from django.template.defaultfilters import filesizeformat
 from raftlog.cluster import status as view
 
 register = template.Library()
+register.filter(view.role_word)
+register.filter(view.snapshot_of)
 
 
 @register.filter
@@ -27,18 +29,6 @@ def size_or_dash(value: Any) -> str:
 
 
 @register.filter
-def role_word(role: Any) -> str:
-    """See cluster.status."""
-    return view.role_word(role)
-
-
-@register.filter
 def milliseconds(value: Any) -> str | None:
     """A number of seconds as a duration for people; None where it is not known."""
     return view.milliseconds(value or None)
-
-
-@register.filter
-def snapshot_of(row: dict[str, Any]) -> dict[str, Any] | None:
-    """See cluster.status."""
-    return view.snapshot_of(row)

@@ -23,7 +23,7 @@ def test_a_search_in_the_log_takes_text_and_no_pattern(admin_pages, monkeypatch)
     monkeypatch.setattr(log, "line_of", lambda entry: entry["line"])
     form = log.FilterForm({"text": CATASTROPHIC})
     assert form.is_valid()
-    matches = form.matcher()
+    matches = form.matches
     assert not matches({"line": "a" * 40 + "!"})
     assert matches({"line": f"note='{CATASTROPHIC.upper()}'"})
 

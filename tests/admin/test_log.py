@@ -77,7 +77,7 @@ def test_sessions_passwords_and_tokens_are_hidden_from_the_page_and_from_its_sea
     for secret in SECRETS:
         form = log.FilterForm({"text": secret[-8:]})
         assert form.is_valid()
-        assert not form.matcher()(entry)
+        assert not form.matches(entry)
 
 
 def test_a_search_without_a_match_reads_a_bounded_part_of_the_log_and_says_where_to_go_on(

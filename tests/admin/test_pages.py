@@ -222,10 +222,10 @@ def test_a_row_of_the_history_is_not_part_of_the_request_s_transaction(with_admi
         assert pattern.callback._non_atomic_requests == set(settings.DATABASES)
 
 
-def test_the_title_of_a_replacement_names_both_nodes(monkeypatch):
+def test_a_replacement_names_both_nodes_and_keeps_the_priority(monkeypatch):
     from raftlog.admin import members
 
-    configuration = Configuration("c" * 32, {"a": Server("ws://a:1"), "c": Server("ws://c:1")}, ("a", "c"))
+    configuration = Configuration("c" * 32, {"a": Server("ws://a:1"), "c": Server("ws://c:1", priority=7)}, ("a", "c"))
     cluster = SimpleNamespace(
         configuration=configuration,
         member=lambda node_id: {"voter": True},
@@ -236,3 +236,4 @@ def test_the_title_of_a_replacement_names_both_nodes(monkeypatch):
     change = members.Change("replace", {"node_id": "c", "by": "d", "address": "ws://d:1"})
     assert change.title == "Replace c by d"
     assert change.target.voters == ("a", "d")
+    assert change.target.priority_of("d") == 7
