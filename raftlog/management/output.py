@@ -48,10 +48,7 @@ class Output:
         if self.console.is_terminal:
             self.console.print(renderable, crop=False)  # a command that is to be copied may be longer than a line
         else:
-            wide = Console(file=io.StringIO(), width=max(160, shutil.get_terminal_size().columns), highlight=False)
-            with wide.capture() as captured:
-                wide.print(renderable)
-            self.stream.write("\n".join(line.rstrip() for line in captured.get().splitlines()) + "\n")
+            self.stream.write(_as_text(renderable, max(160, shutil.get_terminal_size().columns)) + "\n")
         self.stream.flush()
 
     def note(self, text: str) -> None:
@@ -88,7 +85,7 @@ def table(columns: Sequence[str], rows: Sequence[Sequence[Any]], title: str = ""
         numbers = any(isinstance(row[position], (int, float)) and not isinstance(row[position], bool) for row in rows)
         made.add_column(column, justify="right" if numbers else "left", overflow="fold")
     for row in rows:
-        made.add_row(*(shown(value) for value in row))
+        made.add_row(*(Text(shown(value)) for value in row))  # in a str, rich would take [brackets] for markup
     return made
 
 
@@ -146,7 +143,11 @@ def steps_in_words(steps: Sequence[dict[str, str]]) -> RenderableType:
 
 def in_plain_text(condition: dict[str, Any]) -> str:
     """The same for a message, which no terminal's width folds."""
-    console = Console(file=io.StringIO(), width=100_000)  # rich cuts indented text at the width
+    return _as_text(in_words(condition), 100_000, soft_wrap=True)  # rich cuts indented text at the width
+
+
+def _as_text(renderable: RenderableType, width: int, *, soft_wrap: bool = False) -> str:
+    console = Console(file=io.StringIO(), width=width, highlight=False)
     with console.capture() as captured:
-        console.print(in_words(condition), soft_wrap=True)
+        console.print(renderable, soft_wrap=soft_wrap)
     return "\n".join(line.rstrip() for line in captured.get().splitlines())

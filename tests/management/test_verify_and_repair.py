@@ -194,8 +194,9 @@ def test_repair_refuses_a_folder_in_use(folder):
     storage.close()
 
 
-def test_database_check_finds_a_broken_reference(tmp_path, monkeypatch):
-    path = tmp_path / "db.sqlite3"
+@pytest.mark.parametrize("name", ["db.sqlite3", "shop#2?.sqlite3"])
+def test_database_check_finds_a_broken_reference(tmp_path, monkeypatch, name):
+    path = tmp_path / name
     plain = sqlite3.connect(path)
     plain.executescript(
         "CREATE TABLE a (id INTEGER PRIMARY KEY); CREATE TABLE b (id INTEGER PRIMARY KEY, a_id REFERENCES a (id));"

@@ -117,9 +117,7 @@ def matching(options: dict[str, Any]) -> Matches:
 
     def matches(entry: dict[str, Any]) -> bool:
         return (
-            (options["term"] is None or entry["term"] == options["term"])
-            and (options["kind"] is None or entry["kind"] == options["kind"])
-            and (options["command"] is None or entry.get("command") == options["command"])
+            all(options[name] in (None, entry.get(name)) for name in ("term", "kind", "command"))
             and (since is None or datetime.datetime.fromisoformat(entry["time"]) >= since)
             and (until is None or datetime.datetime.fromisoformat(entry["time"]) <= until)
             and (pattern is None or pattern.search(rendered(entry)) is not None)

@@ -37,7 +37,7 @@ from raftlog.backup.restore import (
     refuse_data,
     restore,
 )
-from raftlog.backup.store import BackupError, BackupStore, StoredSnapshot, open_storage_named, stores_of
+from raftlog.backup.store import BackupError, BackupStore, open_storage_named, stores_of
 from raftlog.conf import Settings, load_settings
 from raftlog.consensus.entries import EntryBatch
 from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
@@ -96,22 +96,13 @@ def source(
     pieces = choose_pieces(store, snapshot.index, goal, keys)
     output.line(f"{snapshot.name} of {store.folder}, and {len(pieces)} archived pieces of the log")
 
-    def entries(header: SnapshotHeader) -> Iterator[EntryBatch]:
-        return archived_entries(store, pieces, header, goal, keys)
-
-    with fetched(settings, store, snapshot, output) as path:
-        yield path, entries
-
-
-@contextlib.contextmanager
-def fetched(settings: Settings, store: BackupStore, snapshot: StoredSnapshot, output: Output) -> Iterator[Path]:
     folder = settings.data_dir.absolute().parent
     folder.mkdir(parents=True, exist_ok=True)
     path = folder / f"{settings.data_dir.name}.{INCOMING}"
     try:
         with output.progress("fetch") as on_progress:
             store.fetch(snapshot.name, path, on_progress)
-        yield path
+        yield path, lambda header: archived_entries(store, pieces, header, goal, keys)
     finally:
         path.unlink(missing_ok=True)
 

@@ -79,7 +79,10 @@ def run(options: dict[str, Any], output: Output) -> int:
     BaseCommand().check(databases=[])
     settings = load_settings()
     if options["bind"]:
-        settings = dataclasses.replace(settings, bind=_parse_bind(options["bind"]))
+        try:
+            settings = dataclasses.replace(settings, bind=conf.parse_bind(options["bind"]))
+        except ValueError as error:
+            raise CommandError(f"--bind {options['bind']}: {error}") from error
     if settings.state_machine == "database":
         refuse_unapplied_migrations(settings.database)
 
@@ -167,10 +170,3 @@ def refuse_unapplied_migrations(alias: str) -> None:
         raise CommandError(
             f"{len(plan)} migrations are not applied to DATABASES[{alias!r}] ({labels}): manage.py migrate"
         )
-
-
-def _parse_bind(value: str) -> tuple[str, int]:
-    try:
-        return conf.parse_bind(value)
-    except ValueError as error:
-        raise CommandError(f"--bind {value}: {error}") from error

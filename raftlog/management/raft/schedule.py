@@ -35,8 +35,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     columns = ["job", "times", "last_due", "last_error", "next", "catch_up"]
     output.show(table(columns, [[row[column] for column in columns] for row in found]))
     if runs:
-        columns = ["job", "due", "fired_at", "node", "task", "error"]
-        output.show(table(columns, [[row[column] for column in columns] for row in runs], title="runs"))
+        output.show(table(list(runs[0]), [list(row.values()) for row in runs], title="runs"))
 
 
 def _jobs() -> list[dict[str, Any]]:

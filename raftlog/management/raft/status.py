@@ -55,12 +55,8 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> int:
-    settings = load_settings()
-
-    def ask(target: str | None) -> dict[str, Any]:
-        return fetch_status(settings, target, timeout=options["timeout"])
-
-    look = partial(collect, settings, ask, options["timeout"])
+    settings, timeout = load_settings(), options["timeout"]
+    look = partial(collect, settings, partial(fetch_status, settings, timeout=timeout), timeout)
     if options["watch"]:
         return watch(look, output)
     report = look()

@@ -23,6 +23,7 @@ import os
 import sqlite3
 from contextlib import closing
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Final
 
 from django.core.management.base import CommandParser
@@ -32,7 +33,7 @@ from raftlog.conf import load_settings
 from raftlog.management.output import Output
 from raftlog.runtime import clock
 from raftlog.storage.filesystem import FileSystem, RealFileSystem
-from raftlog.storage.folder import LOCK, METADATA
+from raftlog.storage.folder import METADATA
 from raftlog.storage.verify import Finding, check_directory, still_found, total_bytes
 
 WHOLE, DAMAGED, NOTHING_THERE = 0, 1, 2
@@ -50,7 +51,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     directory = os.fspath(options["data_dir"] or settings.data_dir)
     filesystem = RealFileSystem()
     names = filesystem.list_directory(directory) if os.path.isdir(directory) else []
-    if not set(names) - {LOCK} or (METADATA not in names and not any(name.endswith(".segment") for name in names)):
+    if METADATA not in names and not any(name.endswith(".segment") for name in names):
         output.result({"ok": False, "directory": directory, "error": "no log is there"})
         output.line(f"{directory} holds no log", style="red")
         return NOTHING_THERE
@@ -136,7 +137,7 @@ def check_database(alias: str, output: Output) -> tuple[str, list[str]]:
 
 def _check_sqlite(path: str) -> tuple[str, list[str]]:
     """Check by a connection of its own that only reads, so that writers go on."""
-    with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as connection:
+    with closing(sqlite3.connect(f"{Path(path).absolute().as_uri()}?mode=ro", uri=True)) as connection:
         rows = connection.execute(f"PRAGMA integrity_check({MAX_PROBLEMS})").fetchall()
         problems = [f"integrity_check: {text}" for (text,) in rows if text != "ok"]
         for table, row_id, parent, _ in connection.execute("PRAGMA foreign_key_check").fetchmany(MAX_PROBLEMS):
