@@ -16,12 +16,11 @@ class RaftlogConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from raftlog import checks
+        from raftlog import checks  # noqa: F401  (the import registers them)
         from raftlog.client import propose
         from raftlog.runtime import forks
         from raftlog.state_machine import registry
 
-        checks.register_all()
         propose.set_proposer_factory(_local_proposer)
         forks.pauses[forks.LOADING] = forks.Pause(_load_node, lambda: None)
         registry.autodiscover()

@@ -66,15 +66,6 @@ REFUSED_PRAGMAS: Final = (
 Finder = Callable[[Settings], Iterator[CheckMessage]]
 Check = Callable[..., list[CheckMessage]]
 
-# (check, its tag, whether only `check --deploy` runs it). Changes: check().
-_declared: list[tuple[Check, str, bool]] = []
-
-
-def register_all() -> None:
-    """Called once, when the app is ready."""
-    for found, tag, is_deploy in _declared:
-        checks.register(found, tag, deploy=is_deploy)
-
 
 def check(
     *, tag: str = TAG, deploy: bool = False, ours: bool = False, several: bool = False, shown_by: str = "check"
@@ -90,8 +81,11 @@ def check(
 
     def declare(find: Finder) -> Check:
         def run(app_configs: Any = None, databases: Any = None, **kwargs: Any) -> list[CheckMessage]:
-            settings = read_settings()
-            if settings is None or settings.state_machine != "database":
+            try:
+                settings = conf.load_settings()
+            except conf.SettingsError:
+                return []  # check_settings() reports it
+            if settings.state_machine != "database":
                 return []
             alias = settings.database
             is_asked = tag != checks.Tags.database if databases is None else alias in databases
@@ -100,7 +94,7 @@ def check(
             return [message for message in find(settings) if message.is_serious() or _shows_warnings(shown_by)]
 
         run.__name__, run.__doc__ = find.__name__, find.__doc__
-        _declared.append((run, tag, deploy))
+        checks.register(run, tag, deploy=deploy)
         return run
 
     return declare
@@ -110,14 +104,6 @@ def _shows_warnings(shown_by: str) -> bool:
     """Whether the current command shows warnings. Code outside of any command does."""
     command = "".join(sys.argv[1:2])
     return command not in get_commands() or bool({command, " ".join(sys.argv[1:3])} & {*WARNING_COMMANDS, shown_by})
-
-
-def read_settings() -> Settings | None:
-    """None if RAFTLOG has mistakes, which check_settings() reports."""
-    try:
-        return conf.load_settings()
-    except conf.SettingsError:
-        return None
 
 
 def error(code: str, message: str, hint: str) -> CheckMessage:
@@ -139,12 +125,10 @@ def _is_ours(alias: str) -> bool:
 # RAFTLOG
 
 
+@checks.register(TAG)
 def check_settings(app_configs: Any = None, **kwargs: Any) -> list[CheckMessage]:
     """E001 to E010: RAFTLOG itself, key by key."""
     return [error(problem.code, problem.message, problem.hint) for problem in conf.find_problems()]
-
-
-_declared.append((check_settings, TAG, False))
 
 
 @check()

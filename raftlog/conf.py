@@ -54,18 +54,9 @@ class SettingsError(ImproperlyConfigured):
         super().__init__("\n".join(f"(raftlog.{problem.code}) {problem}" for problem in problems))
 
 
-@dataclass(frozen=True, slots=True)
-class Limits:
-    """The smallest and the largest value of an option. `unit` is for messages."""
-
-    minimum: float | None = None
-    maximum: float | None = None
-    unit: str = ""
-
-
 def _option(default: Any, *limits: Any, choices: tuple[str, ...] = (), is_secret: bool = False) -> Any:
-    """A key of RAFTLOG whose value is used as it stands. Its type is that of its default."""
-    return field(default=default, repr=not is_secret, metadata={"limits": Limits(*limits), "choices": choices})
+    """A key of RAFTLOG with the type of its default. `limits` of a number: smallest value, largest value, unit."""
+    return field(default=default, repr=not is_secret, metadata={"limits": limits, "choices": choices})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -191,10 +182,7 @@ DEFAULT_ADDRESS = "ws://127.0.0.1:8000"
 def load_settings(raw: Mapping[str, Any] | None = None) -> Settings:
     """Read RAFTLOG (or `raw`, a dictionary of the same keys). Raises SettingsError with every mistake found."""
     reader = _Reader(getattr(django_settings, "RAFTLOG", {}) if raw is None else raw)
-    settings = reader.read()
-    if reader.problems or settings is None:
-        raise SettingsError(reader.problems)
-    return settings
+    return reader.read()
 
 
 def find_problems(raw: Mapping[str, Any] | None = None) -> list[Problem]:
@@ -220,7 +208,8 @@ class _Reader:
     def problem(self, code: str, key: str, message: str, hint: str) -> None:
         self.problems.append(Problem(code, key, message, hint))
 
-    def read(self) -> Settings | None:
+    def read(self) -> Settings:
+        """Raises SettingsError."""
         self._unknown_keys()
         values = {option.name: self._simple(option) for option in _SIMPLE}
         node_id = self._typed("NODE_ID", str, DEFAULT_NODE_ID)
@@ -241,10 +230,10 @@ class _Reader:
         for name in ("tls_certificate", "tls_key", "tls_ca"):
             path = self._typed(name.upper(), _PATH, None)
             values[name] = Path(path) if path else None
-        if self.problems:
-            return None
         settings = Settings(**values)
-        self.problems += [Problem(*found) for found in (*_conflicts(settings), *_unusable(settings))]
+        # Values are compared with each other only if each is right by itself.
+        if problems := self.problems or [Problem(*found) for found in (*_conflicts(settings), *_unusable(settings))]:
+            raise SettingsError(problems)
         return settings
 
     def _unknown_keys(self) -> None:
@@ -273,8 +262,8 @@ class _Reader:
         key, limits = option.name.upper(), option.metadata["limits"]
         kind = type(option.default)
         value = self._typed(key, (int, float) if kind is float else kind, option.default)
-        if limits.minimum is not None and not limits.minimum <= value <= limits.maximum:
-            message = f"RAFTLOG[{key!r}] is {value!r}, outside {limits.minimum} to {limits.maximum} {limits.unit}."
+        if limits and not limits[0] <= value <= limits[1]:
+            message = "RAFTLOG[{!r}] is {!r}, outside {} to {} {}.".format(key, value, *limits)
             self.problem("E004", key, message, f"Choose a value in that range (default {option.default}).")
             return option.default
         if (choices := option.metadata["choices"]) and value not in choices:
