@@ -61,7 +61,7 @@ def adopt(settings: Settings) -> Configuration:
         new_incarnation=uuid.uuid4().hex,
         segment_bytes=settings.segment_bytes,
     )
-    try:
+    with contextlib.closing(storage):
         if storage.log.last_index > 1 or (storage.log.last_index == 1 and storage.log.base.index == 0):
             raise AdoptError(
                 f"{settings.data_dir} has a log already, up to entry {storage.log.last_index}: run `raft init --adopt` "
@@ -75,8 +75,6 @@ def adopt(settings: Settings) -> Configuration:
         _apply_first_entry(settings.database, configuration, log_time)
         _begin_log(storage, LogBase(1, 1, log_time, 1, configuration, 1))
         return configuration
-    finally:
-        storage.close()
 
 
 def _apply_first_entry(alias: str, configuration: Configuration, log_time: int) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from typing import Final
@@ -17,8 +16,8 @@ from raftlog.conf import Settings
 from raftlog.consensus.log_base import LogBase
 from raftlog.exceptions import NodeUnavailable, RaftlogError, StorageError
 from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.snapshots.file import SnapshotHeader, check_signature, verify_snapshot
-from raftlog.snapshots.make import make_snapshot
+from raftlog.snapshots.file import Progress, SnapshotHeader, check_signature, verify_snapshot
+from raftlog.snapshots.make import Describe, make_snapshot
 from raftlog.snapshots.signing import signing_keys
 from raftlog.storage import open_for_reading
 from raftlog.storage.interface import LogStore
@@ -28,10 +27,6 @@ from raftlog.storage.raft_log import load_raft_log
 DESCRIBE_ENTRY: Final = "describe_entry"
 OUTGOING: Final = "outgoing"  # folder in DATA_DIR for snapshots on their way to a storage
 TIMEOUT: Final = 10.0  # seconds for the node's answer
-
-# (index, term) of the entry at which a database stands -> what the log knows of that entry.
-Describe = Callable[[int, int], LogBase]
-Progress = Callable[[int, int], None]
 
 
 def describe_applied(state: ConsensusState, store: LogStore, index: int) -> LogBase:

@@ -6,16 +6,15 @@ voters would first have to agree on the end of their logs, and for that the lost
 
 from __future__ import annotations
 
-import uuid
 from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import dataclass
 
 from raftlog.backup.new_cluster import begin_new_cluster
 from raftlog.cluster.survivors import Survivor, SurvivorError
 from raftlog.conf import Settings
-from raftlog.consensus.configuration import Configuration, Server
+from raftlog.consensus.configuration import Configuration
 from raftlog.consensus.quorum import majority_of
-from raftlog.runtime import clock
 from raftlog.storage import open_storage
 from raftlog.storage.raft_log import load_raft_log
 
@@ -112,18 +111,11 @@ def carry_out(plan: Plan, settings: Settings) -> Configuration:
     storage = open_storage(
         settings.data_dir, node_id=settings.node_id, cluster=settings.cluster, segment_bytes=settings.segment_bytes
     )
-    try:
+    with closing(storage):
         log = load_raft_log(storage.log)
         survivor = plan.survivor
         if (log.last_term, log.last_index) != survivor.rank or storage.metadata.incarnation != survivor.incarnation:
             raise SurvivorError("the folder has changed since it was looked at: run it again")
         return begin_new_cluster(
-            storage,
-            survivor.configuration,
-            Server(settings.address),
-            last_term=log.last_term,
-            log_time=max(log.last_log_time, clock.wall_microseconds()),
-            new_cluster_id=lambda: uuid.uuid4().hex,
+            storage, survivor.cluster_id, settings.address, last_term=log.last_term, last_log_time=log.last_log_time
         )
-    finally:
-        storage.close()

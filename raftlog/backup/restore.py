@@ -12,23 +12,23 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from dataclasses import dataclass
+from itertools import takewhile
 from pathlib import Path
 
 from raftlog.backup.archive import PieceDamaged, read_piece
 from raftlog.backup.new_cluster import begin_new_cluster
 from raftlog.backup.store import BackupError, BackupStore, StoredPiece, StoredSnapshot
 from raftlog.conf import Settings
-from raftlog.consensus.configuration import Configuration, Server
+from raftlog.consensus.configuration import Configuration
 from raftlog.consensus.entries import EntryBatch
-from raftlog.runtime import clock
-from raftlog.snapshots.file import SnapshotHeader, read_header
+from raftlog.snapshots.file import Progress, SnapshotHeader, read_header
 from raftlog.snapshots.make import install_snapshot
 from raftlog.snapshots.unreplicated import look
-from raftlog.storage import Storage, open_storage
+from raftlog.storage import open_storage
 from raftlog.storage.folder import METADATA
 
-Progress = Callable[[int, int], None]
 Keys = Sequence[bytes] | None  # one of these keys must have signed the files; None: any may have
 
 
@@ -46,12 +46,8 @@ class Goal:
     def cut(self, batch: EntryBatch) -> EntryBatch:
         """The part of `batch` that is not beyond the goal."""
         last_index = batch.last_index if self.index is None else min(batch.last_index, self.index)
-        if self.time is not None:
-            count = 0
-            for run in batch.runs:
-                if run.log_time > self.time:
-                    break
-                count += run.count
+        if (time := self.time) is not None:
+            count = sum(run.count for run in takewhile(lambda run: run.log_time <= time, batch.runs))
             last_index = min(last_index, batch.first_index + count - 1)
         return batch.slice(batch.first_index, last_index)
 
@@ -189,31 +185,16 @@ def restore(
         new_incarnation=uuid.uuid4().hex,
         segment_bytes=settings.segment_bytes,
     )
-    try:
+    with closing(storage):
         storage.log.reset_to(header.base)
-        last_term, last_log_time = _append(storage, header, entries)
-        last_index = storage.log.last_index
+        last_term, last_log_time = header.base.term, header.base.log_time
+        for batch in entries(header):
+            storage.log.append(batch)
+            last_term, last_log_time = batch.last_term, batch.runs[-1].log_time
+        storage.log.sync()
+        last_index, last_term = storage.log.last_index, max(last_term, header.base.committed_in)
         install_snapshot(settings.database, path, on_progress=on_progress)
         configuration = begin_new_cluster(
-            storage,
-            Configuration(header.cluster_id),
-            Server(settings.address),
-            last_term=max(last_term, header.base.committed_in),
-            log_time=max(last_log_time, clock.wall_microseconds()),
-            new_cluster_id=lambda: storage.metadata.cluster_id,
+            storage, header.cluster_id, settings.address, last_term=last_term, last_log_time=last_log_time
         )
-    finally:
-        storage.close()
     return Restored(header, last_index, last_log_time, configuration)
-
-
-def _append(
-    storage: Storage, header: SnapshotHeader, entries: Callable[[SnapshotHeader], Iterator[EntryBatch]]
-) -> tuple[int, int]:
-    """Write the entries. Returns term and log time of the last one."""
-    last_term, last_log_time = header.base.term, header.base.log_time
-    for batch in entries(header):
-        storage.log.append(batch)
-        last_term, last_log_time = batch.last_term, batch.runs[-1].log_time
-    storage.log.sync()
-    return last_term, last_log_time

@@ -64,7 +64,7 @@ class BackupSchedule(Part):
         # Whether this node led, and which cluster, when archive() ran last. Changes: archive thread.
         self._led = False
         self._cluster_id = ""
-        # Why the last attempt of each thread failed. "": it did not.
+        # Why the last attempt of each thread failed. "": it did not. Changes: that thread, and compaction's.
         self._problems = {"archive": "", "backup": ""}
         # The last backup that this node has made since its start. None: none. Changes: backup thread.
         self._newest_backup: dict[str, Any] | None = None

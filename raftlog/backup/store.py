@@ -11,22 +11,20 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import BinaryIO, Final, NamedTuple, TypeVar, cast
+from typing import BinaryIO, Final, NamedTuple, cast
 
 from django.core.files import File
 from django.core.files.storage import InvalidStorageError, Storage, storages
 
 from raftlog.exceptions import RaftlogError
-from raftlog.snapshots.file import SnapshotHeader
+from raftlog.snapshots.file import Progress, SnapshotHeader, ignore_progress
 
 _SNAPSHOT: Final = re.compile(r"snapshot-(\d{20})-(\d{8}T\d{6}Z)\.raftlog")
 _PIECE: Final = re.compile(r"log-(\d{20})-(\d{20})\.entries")
 COPY_BYTES: Final = 1 << 20
-
-Answer = TypeVar("Answer")
 
 
 class BackupError(RaftlogError):
@@ -55,68 +53,43 @@ class BackupStore:
 
     def snapshots(self) -> list[StoredSnapshot]:
         """Ascending by index."""
-        found = []
-        for name in self._names():
-            if match := _SNAPSHOT.fullmatch(name):
-                made_at = datetime.strptime(match[2], "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC)
-                found.append(StoredSnapshot(name, int(match[1]), made_at))
-        return sorted(found, key=lambda snapshot: (snapshot.index, snapshot.made_at))
+        return [StoredSnapshot(m[0], int(m[1]), datetime.fromisoformat(m[2])) for m in self._named(_SNAPSHOT)]
 
     def pieces(self) -> list[StoredPiece]:
         """Ascending by index."""
-        matches = [match for name in self._names() if (match := _PIECE.fullmatch(name))]
-        return sorted(
-            (StoredPiece(match[0], int(match[1]), int(match[2])) for match in matches),
-            key=lambda piece: (piece.first_index, piece.last_index),
-        )
+        return [StoredPiece(m[0], int(m[1]), int(m[2])) for m in self._named(_PIECE)]
 
-    def _names(self) -> list[str]:
-        return self._asked(self._listed)
-
-    def _listed(self) -> list[str]:
-        try:
-            return self.storage.listdir(self.folder)[1]
-        except FileNotFoundError:  # a file system has no folder yet
-            return []
+    def _named(self, pattern: re.Pattern[str]) -> list[re.Match[str]]:
+        """The numbers in names have a fixed width. So the order of the names is that of the indices."""
+        return [match for name in _listing(self.storage, self.folder)[1] if (match := pattern.fullmatch(name))]
 
     def save(self, name: str, path: Path) -> None:
         """Store the file at `path` under `name`. This replaces a file of that name, which may be incomplete."""
-
-        def save() -> None:
-            target = f"{self.folder}/{name}"
+        target = f"{self.folder}/{name}"
+        with _errors(self.folder), path.open("rb") as source:
             if self.storage.exists(target):  # else Django would store it under another name
                 self.storage.delete(target)
-            with path.open("rb") as source:
-                saved = self.storage.save(target, File(source, name=target))
+            saved = self.storage.save(target, File(source, name=target))
             if saved != target or self.storage.size(target) != path.stat().st_size:
                 raise BackupError(
                     f"the storage kept {target} incomplete, or under another name ({saved}). Look whether it is full, "
                     "and try again"
                 )
 
-        self._asked(save)
+    def opened(self, name: str) -> BinaryIO:
+        """The caller closes the file."""
+        with _errors(self.folder):
+            return cast(BinaryIO, self.storage.open(f"{self.folder}/{name}", "rb"))
 
-    @contextlib.contextmanager
-    def opened(self, name: str) -> Iterator[BinaryIO]:
-        with contextlib.closing(self._asked(lambda: self.storage.open(f"{self.folder}/{name}", "rb"))) as file:
-            yield cast(BinaryIO, file)
-
-    def fetch(self, name: str, path: Path, on_progress: Callable[[int, int], None] = lambda done, total: None) -> None:
+    def fetch(self, name: str, path: Path, on_progress: Progress = ignore_progress) -> None:
         """Copy a stored file to `path`."""
-
-        def copy() -> None:
-            total, done = self.storage.size(f"{self.folder}/{name}"), 0
+        with _errors(self.folder):
+            total = self.storage.size(f"{self.folder}/{name}")
             path.touch(mode=0o600)
             with self.opened(name) as source, path.open("wb") as target:
                 while block := source.read(COPY_BYTES):
                     target.write(block)
-                    done += len(block)
-                    on_progress(done, total)
-
-        self._asked(copy)
-
-    def delete(self, name: str) -> None:
-        self._asked(lambda: self.storage.delete(f"{self.folder}/{name}"))
+                    on_progress(target.tell(), total)
 
     def prune(self, keep: int) -> list[str]:
         """Keep the newest `keep` snapshots and the pieces that follow the oldest of them. Returns what was deleted."""
@@ -127,20 +100,33 @@ class BackupStore:
         oldest = snapshots[-keep].index
         names = [snapshot.name for snapshot in old]
         names += [piece.name for piece in self.pieces() if piece.last_index <= oldest]
-        for name in names:
-            self.delete(name)
+        with _errors(self.folder):
+            for name in names:
+                self.storage.delete(f"{self.folder}/{name}")
         return names
 
-    def _asked(self, ask: Callable[[], Answer]) -> Answer:
+
+@contextlib.contextmanager
+def _errors(folder: str) -> Iterator[None]:
+    try:
+        yield
+    except BackupError:
+        raise
+    except Exception as error:  # each storage has errors of its own
+        raise BackupError(
+            f"storage {folder}: {type(error).__name__}: {error}. Look whether the storage can be reached and "
+            "written, and try again"
+        ) from error
+
+
+def _listing(storage: Storage, folder: str) -> tuple[list[str], list[str]]:
+    """The folders and the files in `folder`, sorted by name."""
+    with _errors(folder):
         try:
-            return ask()
-        except BackupError:
-            raise
-        except Exception as error:  # each storage has errors of its own
-            raise BackupError(
-                f"storage {self.folder}: {type(error).__name__}: {error}. Look whether the storage can be reached and "
-                "written, and try again"
-            ) from error
+            folders, files = storage.listdir(folder)
+        except FileNotFoundError:  # a file system has no folder yet
+            return [], []
+    return sorted(folders), sorted(files)
 
 
 def open_storage_named(alias: str) -> Storage:
@@ -156,15 +142,7 @@ def open_storage_named(alias: str) -> Storage:
 
 def stores_of(storage: Storage, cluster: str) -> list[BackupStore]:
     """The stores of all clusters of this name that have files in the storage. Raises BackupError."""
-    store = BackupStore(storage, cluster, "")
-
-    def folders() -> list[str]:
-        try:
-            return sorted(storage.listdir(cluster)[0])
-        except FileNotFoundError:
-            return []
-
-    return [BackupStore(storage, cluster, cluster_id) for cluster_id in store._asked(folders)]
+    return [BackupStore(storage, cluster, cluster_id) for cluster_id in _listing(storage, cluster)[0]]
 
 
 def snapshot_name(header: SnapshotHeader) -> str:

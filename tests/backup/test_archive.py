@@ -109,7 +109,7 @@ def test_a_restore_takes_each_entry_once_up_to_its_goal(store, archived):
 
 
 def test_entries_before_a_gap_can_be_restored(store, archived):
-    store.delete(piece_name(11, 15))
+    store.storage.delete(f"{store.folder}/{piece_name(11, 15)}")
     assert restored(store, Goal(index=9)) == [(6, 9)]
     assert restored(store, Goal(time=9 * SECOND)) == [(6, 9)]
     for goal in (Goal(), Goal(index=17), Goal(time=17 * SECOND)):
