@@ -13,7 +13,7 @@ from raftlog.runtime.part import Part, Request, requests_of
 from raftlog.runtime.server import RaftServer
 from raftlog.snapshots import incoming
 from raftlog.snapshots import serve as serving
-from raftlog.snapshots.compact import Compactor, LogFile, Policy
+from raftlog.snapshots.compact import Compactor, LogFile
 from raftlog.snapshots.heal import Healing, refuse_lost
 from raftlog.snapshots.make import estimated_bytes, install_into, make_durable, make_snapshot
 from raftlog.snapshots.pull import Ask, Puller
@@ -66,7 +66,7 @@ class Snapshots(Part):
         folder = settings.data_dir / incoming.FOLDER
         self.puller = Puller(state, self.healing, ask, folder, settings.snapshot_bytes_per_second, self.tally)
         self.compactor = Compactor(
-            state, policy_of(settings), partial(log_files, storage), partial(make_durable, machine.alias)
+            state, settings, partial(log_files, storage), partial(make_durable, machine.alias), self.stopping
         )
         if not (folder / "snapshot").exists():  # else the last start was interrupted, and this one goes on
             refuse_lost(raft, machine.last_applied)
@@ -75,8 +75,9 @@ class Snapshots(Part):
         self.add_thread("compaction", self.compactor.main)
 
     def ask_to_stop(self) -> None:
-        for part in (self.server, self.puller, self.compactor):
-            part.stop()
+        super().ask_to_stop()
+        self.server.stop()
+        self.puller.stop()
 
     def requests(self) -> dict[str, Request]:
         return requests_of(self.server)
@@ -89,16 +90,6 @@ class Snapshots(Part):
             "since_start": self.tally.as_data(),
         }
         return {"snapshots": snapshots, "warnings": [words] if (words := self.puller.words()) else []}
-
-
-def policy_of(settings: Settings) -> Policy:
-    return Policy(
-        max_bytes=settings.compact_log_bytes,
-        max_entries=settings.compact_log_entries,
-        max_age=settings.compact_log_age,
-        keep_bytes=settings.keep_log_bytes,
-        keep_entries=settings.keep_log_entries,
-    )
 
 
 def log_files(storage: Storage) -> list[LogFile]:

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from raftlog.conf import Settings
 from raftlog.exceptions import LogCompacted, LogTruncated, SnapshotError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock, snapshots
@@ -25,17 +26,6 @@ logger = logging.getLogger("raftlog.snapshots")
 INTERVAL: Final = 1.0  # seconds between two checks
 
 
-@dataclass(frozen=True, slots=True)
-class Policy:
-    """RAFTLOG's COMPACT_LOG_… and KEEP_LOG_…: bytes, entries, seconds."""
-
-    max_bytes: int
-    max_entries: int
-    max_age: float
-    keep_bytes: int
-    keep_entries: int
-
-
 class LogFile(NamedTuple):
     """One file of the log."""
 
@@ -43,24 +33,24 @@ class LogFile(NamedTuple):
     bytes: int
 
 
-def why_compact(policy: Policy, files: list[LogFile], last_index: int, age: float) -> str:
+def why_compact(settings: Settings, files: list[LogFile], last_index: int, age: float) -> str:
     """The limit that the log exceeds; "": none. `age`: of the oldest entry, in seconds."""
     size, entries = sum(file.bytes for file in files), last_index - files[0].first_index + 1 if files else 0
-    if size > policy.max_bytes:
+    if size > settings.compact_log_bytes:
         return f"{size} bytes"
-    if entries > policy.max_entries:
+    if entries > settings.compact_log_entries:
         return f"{entries} entries"
-    return f"entries {age:.0f} s old" if entries and age > policy.max_age else ""
+    return f"entries {age:.0f} s old" if entries and age > settings.compact_log_age else ""
 
 
-def keep_from(policy: Policy, files: list[LogFile], last_index: int) -> int:
+def keep_from(settings: Settings, files: list[LogFile], last_index: int) -> int:
     """The first index to be kept for followers that were briefly away: whole files, and so many entries."""
     kept, size = last_index + 1, 0
     for file in reversed(files):
-        if size >= policy.keep_bytes:
+        if size >= settings.keep_log_bytes:
             break
         kept, size = file.first_index, size + file.bytes
-    return max(1, min(kept, last_index + 1 - policy.keep_entries))
+    return max(1, min(kept, last_index + 1 - settings.keep_log_entries))
 
 
 @dataclass
@@ -68,16 +58,13 @@ class Compactor:
     """Compacts the log of one node. main() is the body of its thread."""
 
     _state: ConsensusState
-    _policy: Policy
+    _settings: Settings
     _files: Callable[[], list[LogFile]]  # returns the files of the log, in order. Any thread
     _make_durable: Callable[[], int]  # make.make_durable() for the node's database
-    # Other parts that need the log, such as an archive. Each returns the index after which it needs entries, or None.
-    floors: list[Callable[[], int | None]] = field(default_factory=list)
-    _stopping: threading.Event = field(default_factory=threading.Event)
-    _problem: str = ""  # why the last look() failed; "": it did not
-
-    def stop(self) -> None:
-        self._stopping.set()
+    _stopping: threading.Event  # ends main()
+    # Other parts that need the log, such as an archive. Each returns the index after which it needs entries.
+    floors: list[Callable[[], int]] = field(default_factory=list)
+    _problem: str = ""  # why the last look() failed; "": it did not. Changes: main()
 
     def status(self) -> dict[str, Any]:
         files = self._files()
@@ -108,11 +95,11 @@ class Compactor:
         with self._state.monitor:
             last_index = self._state.raft.log.stable_index
             floor = self._state.raft.compaction_floor(self._state.monitor.monotonic())
-        reason = why_compact(self._policy, files, last_index, self._age())
+        reason = why_compact(self._settings, files, last_index, self._age())
         if not reason:
             return 0
-        kept_after = [after for after in (floor() for floor in self.floors) if after is not None]
-        index = min(floor, keep_from(self._policy, files, last_index) - 1, *kept_after)
+        kept_after = [needs() for needs in self.floors]
+        index = min(floor, keep_from(self._settings, files, last_index) - 1, *kept_after)
         index = self._state.log_store.compactable_to(index)
         if index <= self._state.raft.log.base.index:
             return 0

@@ -97,8 +97,6 @@ class Contents(NamedTuple):
 Progress = Callable[[int, int], None]
 
 _file_system: Final = RealFileSystem()
-_encoder: Final = msgspec.msgpack.Encoder()
-_decoder: Final = msgspec.msgpack.Decoder(SnapshotHeader)
 
 
 def ignore_progress(done: int, total: int) -> None:
@@ -118,7 +116,7 @@ def digest_content(file: IO[bytes], content_bytes: int, on_progress: Progress) -
 
 def seal(file: IO[bytes], header: SnapshotHeader, key: bytes) -> None:
     """Write header and tail after the content, signed with `key`. The caller syncs the file."""
-    encoded = _encoder.encode(header)
+    encoded = msgspec.msgpack.encode(header)
     signed = signature(key, encoded)
     file.seek(header.content_bytes)
     file.write(encoded + TAIL.pack(MAGIC, len(encoded), signed, _tail_digest(encoded, signed)))
@@ -148,7 +146,7 @@ def read_header(path: str | Path) -> SnapshotHeader:
     with Path(path).open("rb") as file:
         encoded, _ = _read_tail(file)
     try:
-        return _decoder.decode(encoded)
+        return msgspec.msgpack.decode(encoded, type=SnapshotHeader)
     except msgspec.DecodeError as error:
         # The checksum was right, so nothing is damaged.
         raise SnapshotDamaged(f"{path} is of another version of raftlog: install it with that one ({error})") from error

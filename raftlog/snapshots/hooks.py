@@ -57,17 +57,14 @@ def pack_all(hooks: Mapping[str, Hook], file: IO[bytes]) -> list[Attachment]:
     return attachments
 
 
-def check_hooks(hooks: Mapping[str, Hook], header: SnapshotHeader, where: object) -> None:
-    """Raises SnapshotError if the snapshot holds data of a hook that this node does not have."""
+def unpack_all(hooks: Mapping[str, Hook], header: SnapshotHeader, file: IO[bytes]) -> None:
+    """Let each hook read its part of `file`. If a hook is missing, none is called. Raises SnapshotError, OSError."""
     for attachment in header.attachments:
         if attachment.name not in hooks:
             raise SnapshotError(
-                f"{where} holds data of the hook {attachment.name!r}; name it in RAFTLOG['SNAPSHOT_HOOKS'] of this node"
+                f"{file.name} holds data of the hook {attachment.name!r}; name it in RAFTLOG['SNAPSHOT_HOOKS'] of this "
+                "node"
             )
-
-
-def unpack_all(hooks: Mapping[str, Hook], header: SnapshotHeader, file: IO[bytes]) -> None:
-    """Let each hook read its part of `file`. Raises SnapshotError, OSError."""
     for attachment in header.attachments:
         stream = io.BufferedReader(cast(io.RawIOBase, _Reader(file, attachment)))
         with _errors_of(attachment.name, "unpack"):

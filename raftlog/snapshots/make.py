@@ -19,8 +19,6 @@ from raftlog.consensus.log_base import LogBase
 from raftlog.exceptions import SnapshotError
 from raftlog.runtime import clock
 from raftlog.snapshots.file import (
-    Attachment,
-    Contents,
     Position,
     Progress,
     SnapshotHeader,
@@ -31,7 +29,7 @@ from raftlog.snapshots.file import (
     seal,
     verify_snapshot,
 )
-from raftlog.snapshots.hooks import check_hooks, load_hooks, pack_all, unpack_all
+from raftlog.snapshots.hooks import load_hooks, pack_all, unpack_all
 from raftlog.snapshots.signing import signing_keys
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.tables import SCHEMA_VERSION
@@ -63,7 +61,13 @@ def make_snapshot(
                 f"no snapshot is made of a database that differs from the majority's ({position.diverged}): make it on "
                 "another node, or heal this one first with `manage.py raft repair --database`"
             )
-        bases.append(describe(position.index, position.term))
+        base = describe(position.index, position.term)
+        if (base.index, base.term) != (position.index, position.term):
+            raise SnapshotError(
+                f"the database stands at entry {position.index} of term {position.term}, the log at entry {base.index} "
+                f"of term {base.term}. `manage.py raft status` says how to mend this node"
+            )
+        bases.append(base)
 
     part.unlink(missing_ok=True)
     part.touch(mode=0o600)
@@ -73,8 +77,21 @@ def make_snapshot(
             database_bytes = file.seek(0, 2)
             attachments = pack_all(hooks, file)
             size = file.seek(0, 2)
-            digest = digest_content(file, size, lambda done, total: on_progress(total + done, 2 * total))
-            header = _header(alias, contents, bases[0], database_bytes, attachments, size, digest)
+            header = SnapshotHeader(
+                vendor=connections[alias].vendor,
+                cluster=load_settings().cluster,
+                cluster_id=contents.position.cluster_id,
+                base=bases[0],
+                tables_version=contents.position.tables_version,
+                raftlog=raftlog.__version__,
+                server=contents.server,
+                rows=contents.rows,
+                database_bytes=database_bytes,
+                attachments=attachments,
+                content_bytes=size,
+                digest=digest_content(file, size, lambda done, total: on_progress(total + done, 2 * total)),
+                created_at=clock.wall_microseconds(),
+            )
             seal(file, header, signing_keys(load_settings().secret_keys)[0])
         make_durable_file(part)
         rename_durably(part, target)
@@ -83,38 +100,6 @@ def make_snapshot(
             part.unlink(missing_ok=True)
         raise
     return header
-
-
-def _header(
-    alias: str,
-    contents: Contents,
-    base: LogBase,
-    database_bytes: int,
-    attachments: list[Attachment],
-    content_bytes: int,
-    digest: bytes,
-) -> SnapshotHeader:
-    position = contents.position
-    if (base.index, base.term) != (position.index, position.term):
-        raise SnapshotError(
-            f"the database stands at entry {position.index} of term {position.term}, the log at entry {base.index} of "
-            f"term {base.term}. `manage.py raft status` says how to mend this node"
-        )
-    return SnapshotHeader(
-        vendor=connections[alias].vendor,
-        cluster=load_settings().cluster,
-        cluster_id=position.cluster_id,
-        base=base,
-        tables_version=position.tables_version,
-        raftlog=raftlog.__version__,
-        server=contents.server,
-        created_at=clock.wall_microseconds(),
-        rows=contents.rows,
-        database_bytes=database_bytes,
-        attachments=attachments,
-        content_bytes=content_bytes,
-        digest=digest,
-    )
 
 
 def install_snapshot(alias: str, path: str | Path, on_progress: Progress = ignore_progress) -> SnapshotHeader:
@@ -128,10 +113,8 @@ def install_snapshot(alias: str, path: str | Path, on_progress: Progress = ignor
     vendor, source = _vendor(alias), Path(path)
     header = verify_snapshot(source, lambda done, total: on_progress(done, 2 * total))
     check_installable(alias, source, header)
-    hooks = load_hooks()
-    check_hooks(hooks, header, source)
     with source.open("rb") as file:
-        unpack_all(hooks, header, file)
+        unpack_all(load_hooks(), header, file)
     position = vendor.install(alias, source, header, lambda done, total: on_progress(total + done, 2 * total))
     if (position.cluster_id, position.index, position.term) != (header.cluster_id, header.index, header.term):
         raise SnapshotError(

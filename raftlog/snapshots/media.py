@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import tarfile
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -19,7 +20,6 @@ from django.conf import settings
 from raftlog.exceptions import SnapshotError
 from raftlog.snapshots.file import make_durable_file
 
-COPY_BYTES: Final = 256 << 10
 PART: Final = ".raftlog-part"
 
 
@@ -59,8 +59,7 @@ class MediaFiles:
         source = archive.extractfile(member)
         assert source is not None
         with source, part.open("wb") as file:
-            while block := source.read(COPY_BYTES):
-                file.write(block)
+            shutil.copyfileobj(source, file)
         os.utime(part, (member.mtime, member.mtime))
         make_durable_file(part)
         part.replace(path)

@@ -149,13 +149,13 @@ def dump(alias: str, target: Path) -> None:
             pass
 
 
-# The old content
-
-
 def estimated_bytes(alias: str) -> int:
     """The size of the database. The archive is smaller: it has no indexes, and it is compressed."""
     with _errors(f"DATABASES[{alias!r}] does not say how large it is"), connected(alias) as connection:
         return int(connection.execute("SELECT pg_database_size(current_database())").fetchall()[0][0])
+
+
+# The old content
 
 
 def _put_aside(connection: psycopg.Connection[Any]) -> tuple[set[str], list[str]]:

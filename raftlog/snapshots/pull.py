@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
@@ -181,7 +181,7 @@ class Puller:
             self._source = peer
             try:
                 about, header = self._fetch(peer, wanted)
-            except (NodeUnavailable, RequestFailed, TransportError) as error:
+            except (RequestFailed, TransportError) as error:
                 problems.append(f"{peer}: {error}")
                 logger.info(
                     "%s: no snapshot from %s: %s",
@@ -196,28 +196,25 @@ class Puller:
 
     def _fetch(self, peer: str, wanted: SnapshotWanted) -> tuple[About, SnapshotHeader]:
         """Pull one snapshot of one peer, and make it durable. Counts how that ended."""
-        began = self._state.monitor.monotonic()
+        began, outcome = self._state.monitor.monotonic(), FAILED
         try:
             about = self._open(peer, wanted)
             began = self._state.monitor.monotonic()  # without the time in which the peer made it
             self._receive(peer, about)
             self._set_step("verifying the snapshot of")
             header = self._incoming.complete()
-        except (NodeUnavailable, RequestFailed, TransportError, SnapshotError, OSError):
-            self._tally.ended("pull", FAILED, self._state.monitor.monotonic() - began)
+            outcome = DONE
+        except (_Overtaken, _Stopping):
+            outcome = GIVEN_UP
             raise
-        except _Overtaken:
-            self._tally.ended("pull", GIVEN_UP, self._state.monitor.monotonic() - began)
-            raise
-        self._tally.ended("pull", DONE, self._state.monitor.monotonic() - began)
+        finally:
+            self._tally.ended("pull", outcome, self._state.monitor.monotonic() - began)
         return about, header
 
-    def _sources(self, wanted: SnapshotWanted) -> Iterator[str]:
+    def _sources(self, wanted: SnapshotWanted) -> list[str]:
         with self._state.monitor:
-            members = sorted(self._state.raft.configuration.servers.keys() - {self._node_id})
-        if wanted.peer:
-            yield wanted.peer
-        yield from (member for member in members if member != wanted.peer)
+            others = sorted(self._state.raft.configuration.servers.keys() - {self._node_id, wanted.peer})
+        return [wanted.peer, *others] if wanted.peer else others
 
     def _request(self, peer: str, name: str, **arguments: Any) -> Any:
         """Ask a peer, a few times if need be. Raises RequestFailed, TransportError."""
@@ -225,8 +222,6 @@ class Puller:
         while True:
             try:
                 return self._ask(peer, name, {**arguments, "by": self._node_id}, TIMEOUT)
-            except RequestFailed:
-                raise
             except (NodeUnavailable, TransportError, OSError) as error:
                 if attempt == ATTEMPTS:
                     raise TransportError(str(error)) from error

@@ -100,13 +100,10 @@ def refuse_unreplicated(settings: Settings) -> None:
 def _has_log(settings: Settings) -> bool:
     """Whether this node's folder holds entries."""
     try:
-        store = open_for_reading(str(settings.data_dir))
+        with contextlib.closing(open_for_reading(settings.data_dir)) as store:
+            return store.last_index > 0
     except (StorageError, OSError):
         return False
-    try:
-        return store.last_index > 0
-    finally:
-        store.close()
 
 
 @contextlib.contextmanager

@@ -1,13 +1,14 @@
 """Nodes in one process that send each other snapshots: real threads and files, logs in memory, no database."""
 
 import threading
+from types import SimpleNamespace
 
 import msgspec
 
 from raftlog.exceptions import DatabaseReplaced, NodeUnavailable, RaftlogError
 from raftlog.runtime import snapshots
 from raftlog.runtime.part import requests_of
-from raftlog.snapshots.compact import Compactor, LogFile, Policy
+from raftlog.snapshots.compact import Compactor, LogFile
 from raftlog.snapshots.file import SnapshotHeader, digest_content, read_header, seal
 from raftlog.snapshots.heal import Healing
 from raftlog.snapshots.pull import Puller
@@ -18,8 +19,9 @@ from raftlog.transport.client_messages import RequestFailed
 from tests.runtime import cluster as runtime
 from tests.runtime.cluster import RecordingMachine
 
-NEVER = Policy(max_bytes=1 << 40, max_entries=1 << 40, max_age=1e12, keep_bytes=0, keep_entries=0)
-NOTHING_KEPT = Policy(max_bytes=0, max_entries=0, max_age=1e12, keep_bytes=0, keep_entries=0)
+NOTHING_KEPT = SimpleNamespace(
+    compact_log_bytes=0, compact_log_entries=0, compact_log_age=1e12, keep_log_bytes=0, keep_log_entries=0
+)
 
 
 def write_snapshot(path, payloads, base):
@@ -141,7 +143,11 @@ class SnapshotCluster(runtime.Cluster):
         puller = Puller(state, healing, self.asker(node_id), folder / "incoming", 1 << 30, tally)
         self.snapshot_servers[node_id], self.pullers[node_id] = server, puller
         self.compactors[node_id] = Compactor(
-            state, NOTHING_KEPT, lambda: [LogFile(state.log_store.first_index, 1)], machine.make_durable
+            state,
+            NOTHING_KEPT,
+            lambda: [LogFile(state.log_store.first_index, 1)],
+            machine.make_durable,
+            threading.Event(),
         )
         for name, part in (("snapshots", server), ("pull", puller)):
             service.add_thread(name, part.main)

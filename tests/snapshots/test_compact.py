@@ -1,9 +1,11 @@
 """A node compacts its log when that passes a limit. It keeps all entries that it or another node may need."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from raftlog.exceptions import DatabaseLost, SnapshotError
-from raftlog.snapshots.compact import LogFile, Policy, keep_from, why_compact
+from raftlog.snapshots.compact import LogFile, keep_from, why_compact
 from raftlog.snapshots.heal import refuse_lost
 from tests.snapshots.cluster import SnapshotCluster
 
@@ -16,8 +18,8 @@ LAST_INDEX = 50
     [(400, 50, 60, ""), (399, 50, 60, "400 bytes"), (400, 49, 60, "50 entries"), (400, 50, 61, "entries 61 s old")],
 )
 def test_the_log_is_compacted_where_it_passes_one_of_three_limits(max_bytes, max_entries, age, reason):
-    policy = Policy(max_bytes, max_entries, max_age=60, keep_bytes=0, keep_entries=0)
-    assert why_compact(policy, FILES, LAST_INDEX, age) == reason
+    settings = SimpleNamespace(compact_log_bytes=max_bytes, compact_log_entries=max_entries, compact_log_age=60)
+    assert why_compact(settings, FILES, LAST_INDEX, age) == reason
 
 
 @pytest.mark.parametrize(
@@ -26,8 +28,8 @@ def test_the_log_is_compacted_where_it_passes_one_of_three_limits(max_bytes, max
 )
 def test_compaction_keeps_a_minimum_of_bytes_and_entries(keep_bytes, keep_entries, first_kept):
     """It keeps whole files until they have `keep_bytes`, and at least `keep_entries` entries."""
-    policy = Policy(max_bytes=0, max_entries=0, max_age=0, keep_bytes=keep_bytes, keep_entries=keep_entries)
-    assert keep_from(policy, FILES, LAST_INDEX) == first_kept
+    settings = SimpleNamespace(keep_log_bytes=keep_bytes, keep_log_entries=keep_entries)
+    assert keep_from(settings, FILES, LAST_INDEX) == first_kept
 
 
 @pytest.fixture
@@ -64,7 +66,7 @@ def test_compaction_keeps_entries_that_the_database_could_lose(cluster):
 def test_compaction_keeps_entries_that_another_part_needs(cluster):
     """Another node may still need the entries after 30."""
     compactor = cluster.compactors["a"]
-    compactor.floors += [lambda: None, lambda: 30]
+    compactor.floors += [lambda: 60, lambda: 30]
     assert compactor.look() == 30
     assert compactor.look() == 0
 
