@@ -16,6 +16,7 @@ import logging
 import threading
 from collections import Counter
 from collections.abc import Callable
+from contextlib import closing, nullcontext
 from functools import partial
 from typing import Any, Final
 
@@ -135,10 +136,8 @@ class Comparison(Part):
         reader = self.open_reader()
         if reader is None:
             raise RaftlogError(f"the ENGINE of {self._node_id} is none of raftlog's, so its rows cannot be compared")
-        try:
+        with closing(reader):
             return ANSWERS[name](reader, arguments)
-        finally:
-            reader.close()
 
     def open_reader(self) -> TableReader | None:
         """None: the database has an ENGINE of Django's own."""
@@ -259,21 +258,16 @@ class Comparison(Part):
     def scan(self, rest: float) -> bool:
         """Compare every table with its sum. Rest for `rest` times as long as it works. False: it did not finish."""
         changed_at = self._watch.take_changed_at()
-        reader = None
         try:
-            reader = self.open_reader()
-            if reader is None:
-                return True
-            for table, index in differing_tables(reader, self._pause(rest)):
-                self._found(table, changed_at or index)
+            if (reader := self.open_reader()) is not None:
+                with closing(reader):
+                    for table, index in differing_tables(reader, self._pause(rest)):
+                        self._found(table, changed_at or index)
         except _Stopping:
             return False
         except self._driver_error as error:
             self._log_unreadable("the tables could not be scanned, which is tried again", error)
             return False
-        finally:
-            if reader is not None:
-                reader.close()
         return True
 
     def find_edits(self) -> str:
@@ -287,8 +281,7 @@ class Comparison(Part):
 
         def pause() -> None:
             nonlocal began
-            self.stopping.wait(min(MAX_REST, (clock.monotonic() - began) * rest))
-            if self.stopping.is_set():
+            if self.stopping.wait(min(MAX_REST, (clock.monotonic() - began) * rest)):
                 raise _Stopping
             began = clock.monotonic()
 
@@ -351,26 +344,18 @@ class Comparison(Part):
 
     def _named(self, name: Callable[[Namer], Divergence]) -> Divergence:
         deadline = clock.monotonic() + NAMING_TIME
-        history, reader = self._watch.history, None
+        history, read_entry = self._watch.history, self._service.read_entry
+
+        def is_late() -> bool:
+            return self.stopping.is_set() or clock.monotonic() > deadline
+
         try:
             reader = self.open_reader()
-            return name(
-                Namer(
-                    self._node_id,
-                    history,
-                    reader,
-                    self._ask_peer,
-                    self._peers(),
-                    self._service.read_entry,
-                    lambda: self.stopping.is_set() or clock.monotonic() > deadline,
-                )
-            )
+            with closing(reader) if reader is not None else nullcontext():
+                return name(Namer(self._node_id, history, reader, self._ask_peer, self._peers(), read_entry, is_late))
         except self._driver_error as error:
             self._log_unreadable("the rows that differ cannot be read", error)
             return Divergence(self._node_id, history.last_index, False, "unknown", "", 0, [], [], "")
-        finally:
-            if reader is not None:
-                reader.close()
 
     def _log_unreadable(self, text: str, error: Exception) -> None:
         logger.warning(

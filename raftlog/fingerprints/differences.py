@@ -316,10 +316,11 @@ class Namer:
             tables = sorted(table for table in mine.keys() | theirs.keys() if mine.get(table) != theirs.get(table))
         else:
             tables = self._all_tables()
-        cause, command, version = self._entry(index) if is_exact else ("unknown", "", 0)
         if self._is_changed_by_hand(tables):  # the entry only brought it to light
-            is_exact, cause, command, version = False, BY_HAND, "", 0
-        return self._divergence(index, cause, tables, peer, command=command, version=version, is_exact=is_exact)
+            return self._at_or_before(index, BY_HAND, tables, self._rows(tables, peer), peer)
+        if not is_exact:
+            return self._at_or_before(index, "unknown", [], self._rows(tables, peer), peer)
+        return Divergence(self._node_id, index, True, *self._entry(index), tables, self._rows(tables, peer), peer)
 
     def refused(self, held: Held, peer: str) -> Divergence:
         """This node alone refused an entry, because of a row that is not as the log made it."""
@@ -328,37 +329,25 @@ class Namer:
         if theirs is not None and mine is not None and theirs != mine:
             return self.since(before, peer)
         tables = held.cause.table.split(", ")
-        found: list[RowDifference] = []
+        row = None
         if held.cause.key is not None and self._reader is not None:
             compare = partial(row_difference, asking(self._reader), table=tables[0], key=list(held.cause.key))
-            difference = self._asking(peer, compare)
-            found = [difference] if difference is not None else []
-        return self._divergence(held.index, BY_HAND, tables, peer, rows=found)
+            row = self._asking(peer, compare)
+        return self._at_or_before(held.index, BY_HAND, tables, [row] if row else self._rows(tables, peer), peer)
 
     def changed_by_hand(self, table: str, index: int) -> Divergence:
         """The rows of a table are not those that the log made. That was noticed at `index`."""
         for peer in self._peers:
-            rows = self._rows([table], peer)
-            if rows or self._is_late():
-                return self._divergence(index, BY_HAND, [table], peer if rows else "", rows=rows)
-        return self._divergence(index, BY_HAND, [table], "")
+            if rows := self._rows([table], peer):
+                return self._at_or_before(index, BY_HAND, [table], rows, peer)
+        return self._at_or_before(index, BY_HAND, [table], [], "")
 
-    def _divergence(
-        self,
-        index: int,
-        cause: str,
-        tables: list[str],
-        peer: str,
-        *,
-        command: str = "",
-        version: int = 0,
-        rows: list[RowDifference] | None = None,
-        is_exact: bool = False,
+    def _at_or_before(
+        self, index: int, cause: str, tables: list[str], rows: list[RowDifference], peer: str
     ) -> Divergence:
-        rows = rows or (self._rows(tables, peer) if peer else [])
-        if not is_exact:  # then only tables with a row that differs are named
-            tables = sorted({row.table for row in rows}) or (tables if cause == BY_HAND else [])
-        return Divergence(self._node_id, index, is_exact, cause, command, version, tables, rows, peer)
+        """A divergence whose entry is not known. It names the tables of `rows`, or else `tables`."""
+        tables = sorted({row.table for row in rows}) or tables
+        return Divergence(self._node_id, index, False, cause, "", 0, tables, rows, peer)
 
     def _fingerprint(self, peer: str, index: int) -> dict[str, Any]:
         """A peer's answer about its running hash at `index`. {}: it does not answer."""

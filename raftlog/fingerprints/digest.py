@@ -72,14 +72,15 @@ class _Ended(Exception):
     """The digest was ended while it was made."""
 
 
-class Digest:
-    """One digest on this node, with a thread of its own from start() to end()."""
+class Digest(threading.Thread):
+    """One digest on this node. Its thread runs until somebody sets `ended`, or nobody asks any more."""
 
     def __init__(self, reader: PinnedReader, tables: list[str], standing: str) -> None:
+        super().__init__(name="raftlog-digest", daemon=True)
         self._reader = reader
         self._tables = tables
         self.standing = standing  # why this node applies nothing more; "": it does
-        self._ended = threading.Event()
+        self.ended = threading.Event()
         self._asked_at = self._rested_at = clock.monotonic()
         # The thread changes the fields below. Any thread may read them.
         self.state = HASHING
@@ -87,18 +88,6 @@ class Digest:
         self.index = 0  # the entry of the snapshot; 0: the snapshot is not open yet
         self.rows = 0  # hashed so far
         self.found: dict[str, dict[str, Any]] = {}  # table -> its rows, their sum, and the sum that apply has kept
-        self._thread = threading.Thread(target=self._main, name="raftlog-digest", daemon=True)
-
-    def start(self) -> None:
-        self._thread.start()
-
-    def end(self) -> None:
-        self._ended.set()
-
-    def join(self, timeout: float) -> bool:
-        """Wait for the thread. Returns whether it has ended."""
-        self._thread.join(timeout)
-        return not self._thread.is_alive()
 
     def status(self) -> dict[str, Any]:
         self._asked_at = clock.monotonic()
@@ -116,12 +105,12 @@ class Digest:
         self._asked_at = clock.monotonic()
         return ANSWERS[name](self._reader, arguments)
 
-    def _main(self) -> None:
+    def run(self) -> None:
         """Body of the thread."""
         try:
             self._hash()
             self.state = DONE
-            while clock.monotonic() < self._asked_at + KEPT and not self._ended.wait(POLL):
+            while clock.monotonic() < self._asked_at + KEPT and not self.ended.wait(POLL):
                 pass
             self.state = ENDED
         except _Ended:
@@ -154,9 +143,9 @@ class Digest:
     def _count(self, rows: int) -> None:
         """After each chunk: rest in proportion, so that the other threads of the node get the interpreter too."""
         self.rows += rows
-        if self._ended.is_set():
+        if self.ended.is_set():
             raise _Ended
-        self._ended.wait(min(MAX_REST, (clock.monotonic() - self._rested_at) * REST))
+        self.ended.wait(min(MAX_REST, (clock.monotonic() - self._rested_at) * REST))
         self._rested_at = clock.monotonic()
 
 
@@ -173,24 +162,24 @@ class Digests(Part):
         super().__init__(node_id, on_death)
         self._open_reader = open_reader
         self._standing = standing
-        # Guards the two fields below, which belong to the digest under way.
-        self._lock = threading.Lock()
-        self._id = b""  # its random name; empty: no digest is under way
+        self._lock = threading.Lock()  # guards the two fields below
+        # The newest digest, which may have ended, and its random name. None: there was no digest yet.
         self._digest: Digest | None = None
-        # The digest that ask_to_stop() has ended, for join(). None: none was under way.
-        self._last: Digest | None = None
+        self._id = b""
 
     def requests(self) -> dict[str, Request]:
         about_rows = {f"digest_{name.removeprefix('fingerprint_')}": partial(self._ask, name) for name in ANSWERS}
         return super().requests() | about_rows
 
     def ask_to_stop(self) -> None:
-        with self._lock:
-            self._last = self._digest
-            self._drop()
+        self._end({"digest": self._id})
 
     def join(self, timeout: float) -> list[str]:
-        return [] if self._last is None or self._last.join(timeout) else ["raftlog-digest"]
+        with self._lock:
+            digest = self._digest
+        if digest is not None:
+            digest.join(timeout)
+        return [digest.name] if digest is not None and digest.is_alive() else []
 
     @request("digest_status")
     def _status(self, arguments: dict[str, Any]) -> dict[str, Any]:
@@ -203,7 +192,8 @@ class Digests(Part):
         if reader is None:
             raise RaftlogError("this node's ENGINE is none of raftlog's, so it does not know which rows are replicated")
         with self._lock:
-            self._drop()
+            if self._digest is not None:
+                self._digest.ended.set()
             self._id = arguments["digest"]
             self._digest = Digest(PinnedReader(reader), list(arguments["tables"]), self._standing())
             self._digest.start()
@@ -212,7 +202,7 @@ class Digests(Part):
     def _find(self, arguments: dict[str, Any]) -> Digest:
         with self._lock:
             digest = self._digest if arguments["digest"] == self._id else None
-        if digest is None:
+        if digest is None or digest.ended.is_set():
             raise RaftlogError("this digest is gone: the node was restarted, or another one was begun. Begin a new one")
         return digest
 
@@ -221,13 +211,6 @@ class Digests(Part):
 
     @request("digest_end")
     def _end(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        with self._lock:
-            if arguments["digest"] == self._id:
-                self._drop()
+        with contextlib.suppress(RaftlogError):  # it is gone already
+            self._find(arguments).ended.set()
         return {}
-
-    def _drop(self) -> None:
-        """End the digest under way, if there is one. Called with _lock held."""
-        if self._digest is not None:
-            self._digest.end()
-        self._id, self._digest = b"", None
