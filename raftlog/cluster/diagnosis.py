@@ -13,7 +13,8 @@ from raftlog.transport.close_codes import WRONG_CLUSTER, WRONG_SECRET
 SILENT: Final = 2.0  # seconds after which a member that the leader does not hear from is not up, though it answers us
 FAR_BEHIND: Final = 1_000  # entries
 
-Found = dict[str, Any]
+Found = dict[str, Any]  # as describe_condition() returns it
+Cause = tuple[str, str]  # a name of CONDITIONS, and the {detail} of its texts
 
 
 def diagnose(report: dict[str, Any], here: str) -> list[Found]:
@@ -35,76 +36,70 @@ def _of_node(row: dict[str, Any], report: dict[str, Any]) -> Iterator[Found]:
     able = [each["node_id"] for each in report["members"] if each["reachable"] and each["kind"] == "voter"]
     others = [each for each in able if each != node_id]
     fields = {"address": row["address"], "member": leader_id or next(iter(others), node_id)}
+    for name, detail in _causes(row, report, fields["member"]):
+        match = re.search(CONDITIONS[name].reported_as, detail, re.DOTALL)
+        yield describe_condition(name, node_id, **fields, detail=detail, **(match.groupdict() if match else {}))
+
+
+def _causes(row: dict[str, Any], report: dict[str, Any], member: str) -> Iterator[Cause]:
     if row["last_end"]:
         name, reason = row["last_end"]
-        yield describe_condition(name if name in CONDITIONS else "ended", node_id, **fields, detail=reason)
+        yield name if name in CONDITIONS else "ended", reason
     elif not row["reachable"]:
         if row["kind"] == "waiting" and report["cluster_id"]:
-            yield describe_condition("never_added", node_id, **fields)
+            yield "never_added", ""
         elif not report["runs_in_clients"]:
-            yield _of_silence(row, fields)
+            yield _of_silence(row["error"], member)
     elif name := _why_stranger(row, report):
-        yield describe_condition(name, node_id, **fields, detail=row["cluster_id"])
+        yield name, str(row["cluster_id"])
     else:
-        yield from _seen_by_others(row, fields)
-        yield from _reported_by_itself(row, leader_id, fields)
-        yield from _measured(row, fields)
+        yield from _seen_by_others(row)
+        yield from _reported_by_itself(row, report["leader_id"])
 
 
-def _seen_by_others(row: dict[str, Any], fields: dict[str, Any]) -> Iterator[Found]:
+def _seen_by_others(row: dict[str, Any]) -> Iterator[Cause]:
     """Conditions of a node that answers, as the other members see it."""
     if row["runs"]:
-        yield describe_condition("runs_twice", row["node_id"], **fields, detail=" and ".join(row["runs"]))
+        yield "runs_twice", " and ".join(row["runs"])
     if row["logged_address"] not in ("", row["address"]):
-        yield describe_condition("moved", row["node_id"], **fields, detail=row["logged_address"])
+        yield "moved", row["logged_address"]
     if row["lacks"]:
-        yield describe_condition("older_code", row["node_id"], **fields, detail=" and ".join(row["lacks"]))
+        yield "older_code", " and ".join(row["lacks"])
     if row["has_wrong_clock"]:
-        yield describe_condition(
-            "wrong_clock", row["node_id"], **fields, detail=error_in_words(round(row["clock_error"] * 1e6))
-        )
+        yield "wrong_clock", error_in_words(round(row["clock_error"] * 1e6))
     if row["silent"]:
-        yield describe_condition(
-            "silent", row["node_id"], **fields, detail=f"the last time {row['last_contact']:.0f} s ago"
-        )
+        yield "silent", f"the last time {row['last_contact']:.0f} s ago"
 
 
-def _reported_by_itself(row: dict[str, Any], leader_id: str | None, fields: dict[str, Any]) -> Iterator[Found]:
-    node_id, names = row["node_id"], set()
+def _reported_by_itself(row: dict[str, Any], leader_id: str | None) -> Iterator[Cause]:
+    """Conditions that follow from the problems, warnings and numbers in the node's own status."""
+    names = set()
     for problem in row["problems"] or []:
         if not problem.startswith("no leader"):
-            condition = _of_problem(node_id, problem, fields)
-            if condition["name"] not in names:  # a node may report one problem in two ways
-                yield condition
-            names.add(condition["name"])
-        elif leader_id not in (None, node_id) and not (row["silent"] or row["runs"]):  # otherwise that is the reason
-            yield describe_condition("cut_off", node_id, **fields)
+            if (name := name_of(problem)) not in names:  # a node may report one problem in two ways
+                yield name, problem
+            names.add(name)
+        elif leader_id not in (None, row["node_id"]) and not (row["silent"] or row["runs"]):  # else that is the reason
+            yield "cut_off", ""
     for warning in row["warnings"] or []:
-        yield describe_condition("warning", node_id, **fields, detail=warning)
-
-
-def _measured(row: dict[str, Any], fields: dict[str, Any]) -> Iterator[Found]:
-    """Conditions that follow from the numbers in the status."""
+        yield "warning", warning
     if (row["behind"] or 0) > FAR_BEHIND:
-        yield describe_condition("behind", row["node_id"], **fields, detail=f"{row['behind']:,}")
+        yield "behind", f"{row['behind']:,}"
     disk = row["disk"] or {}
     if disk.get("free", 1) < disk.get("total", 0) / 20:
-        yield describe_condition("disk_nearly_full", row["node_id"], **fields)
+        yield "disk_nearly_full", ""
 
 
-def _of_silence(row: dict[str, Any], fields: dict[str, Any]) -> Found:
+def _of_silence(error: str, member: str) -> Cause:
     """The condition of a node that gave no answer, by the error."""
-    node_id, error = row["node_id"], row["error"]
-    code = re.search(r"\(close code (\d+)\)$", error)
     reason = error.rpartition("cannot be reached: ")[2]  # the condition's own text says the rest
-    if code and int(code[1]) == WRONG_SECRET:
-        return describe_condition("wrong_secret", node_id, **fields, detail=fields["member"])
-    if code and int(code[1]) == WRONG_CLUSTER:
-        return describe_condition("wrong_name", node_id, **fields, detail=reason.partition(" (close code")[0])
+    if error.endswith(f"(close code {WRONG_SECRET})"):
+        return "wrong_secret", member
+    if error.endswith(f"(close code {WRONG_CLUSTER})"):
+        return "wrong_name", reason.partition(" (close code")[0]
     if reason.startswith("another node: "):
-        return describe_condition("stranger", node_id, **fields, detail=reason.removeprefix("another node: "))
-    name = "hangs" if "no answer" in reason else "unreachable"
-    return describe_condition(name, node_id, **fields, detail=reason)
+        return "stranger", reason.removeprefix("another node: ")
+    return "hangs" if "no answer" in reason else "unreachable", reason
 
 
 def _why_stranger(row: dict[str, Any], report: dict[str, Any]) -> str:
@@ -116,12 +111,6 @@ def _why_stranger(row: dict[str, Any], report: dict[str, Any]) -> str:
     if row["logged_incarnation"] and row["incarnation"] not in (None, row["logged_incarnation"]):
         return "emptied"
     return ""
-
-
-def _of_problem(node_id: str, problem: str, fields: dict[str, Any]) -> Found:
-    name = name_of(problem)
-    match = re.search(CONDITIONS[name].reported_as, problem, re.DOTALL)
-    return describe_condition(name, node_id, **fields, detail=problem, **(match.groupdict() if match else {}))
 
 
 def name_of(problem: str) -> str:

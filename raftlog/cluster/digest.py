@@ -30,18 +30,15 @@ POLL: Final = 0.1  # seconds
 
 def find_members(settings: Settings) -> dict[str, Any]:
     """The status of the first node that answers. Raises RaftlogError, OSError with the reason of the last."""
-    failure: Exception | None = None
-    for target in (None, *settings.members.values()):
-        try:
+    targets = [None, *settings.members.values()]
+    for target in targets[:-1]:
+        with contextlib.suppress(RaftlogError, OSError):
             return fetch_status(settings, target)
-        except (RaftlogError, OSError) as error:
-            failure = error
-    assert failure is not None
-    raise failure
+    return fetch_status(settings, targets[-1])
 
 
 class MemberDigest:
-    """The sums of one member. `error`: why it has none; "" if nothing failed."""
+    """The sums of one member. `error`: why it has none; "" if nothing failed. One thread at a time uses it."""
 
     def __init__(self, settings: Settings, node_id: str, address: str, digest: bytes, timeout: float) -> None:
         self.node_id = node_id
@@ -60,7 +57,7 @@ class MemberDigest:
 
     @property
     def is_over(self) -> bool:
-        return bool(self.error) or self.status.get("state") in (DONE, FAILED, ENDED)
+        return bool(self.error) or self.is_done
 
     def ask(self, name: str, arguments: dict[str, Any] | None = None) -> Any:
         return self.client.request(name, {"digest": self._digest} | (arguments or {}), timeout=self._timeout)
@@ -69,37 +66,23 @@ class MemberDigest:
         """An answer from the snapshot of the digest: see fingerprints/differences.py."""
         return self.ask(name.replace("fingerprint", "digest"), arguments)
 
-    def prepare(self, tables: list[str]) -> None:
-        self._noting(lambda: self.ask("digest_prepare", {"tables": tables}))
-
     def look(self) -> None:
-        def look() -> None:
+        if not self.is_over:
             self.status = self.ask("digest_status")
             if self.status["state"] in (FAILED, ENDED):
                 self.error = self.status["error"] or "it ended before it was done"
 
-        if not self.is_over:
-            self._noting(look)
-
     def note_hashes(self, indices: set[int]) -> None:
-        def ask() -> None:
-            for index in indices:
-                answer = self.ask("fingerprint", {"index": index})
-                if answer["at"] is not None:
-                    self.hashes[index] = answer["since"], answer["at"]
+        for index in indices:
+            answer = self.ask("fingerprint", {"index": index})
+            if answer["at"] is not None:
+                self.hashes[index] = answer["since"], answer["at"]
 
-        if not self.error:
-            self._noting(ask)
-
-    def close(self) -> None:
-        if not self.error:
-            with contextlib.suppress(RaftlogError, OSError):
-                self.ask("digest_end")
-        self.client.close()
-
-    def _noting(self, work: Callable[[], object]) -> None:
+    def attempt(self, work: Callable[[MemberDigest], object]) -> None:
+        """Do `work`, unless this member has failed before. A failure goes to `error`."""
         try:
-            work()
+            if not self.error:
+                work(self)
         except (RaftlogError, OSError) as error:
             self.error = f"{type(error).__name__}: {error}"
 
@@ -119,15 +102,17 @@ class ClusterDigest:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        self._each(lambda member: member.close())
+        self._each(lambda member: member.ask("digest_end"))
+        for member in self.members:
+            member.client.close()
 
     def _each(self, work: Callable[[MemberDigest], object]) -> None:
         with ThreadPoolExecutor(max_workers=min(16, len(self.members))) as pool:
-            list(pool.map(work, self.members))
+            list(pool.map(lambda member: member.attempt(work), self.members))
 
     def begin(self) -> None:
         """Have all nodes hash their rows. Raises RaftlogError if none can."""
-        self._each(lambda member: member.prepare(self.tables))
+        self._each(lambda member: member.ask("digest_prepare", {"tables": self.tables}))
         if all(member.error for member in self.members):
             reasons = "; ".join(f"{member.node_id}: {member.error}" for member in self.members)
             raise RaftlogError(f"no node can hash its rows ({reasons})")
@@ -233,10 +218,13 @@ def edited_tables(member: MemberDigest) -> Iterator[Data]:
             yield {
                 "node": member.node_id,
                 "table": name,
-                "cause": "not by the log",
-                "since": {"index": member.status["index"], "exact": False},
                 "rows": [],
+                **_cause("not by the log", member.status["index"]),
             }
+
+
+def _cause(cause: str, index: int, is_exact: bool = False) -> Data:
+    return {"cause": cause, "since": {"index": index, "exact": is_exact}}
 
 
 def compare(reference: MemberDigest, member: MemberDigest, known: list[Data]) -> list[Data]:
@@ -278,11 +266,11 @@ def differing_since(reference: MemberDigest, member: MemberDigest) -> Data:
     try:
         here, there = value_at(reference, upto), value_at(member, upto)
         if here is None or there is None or here == there:
-            return {"cause": "not by the log", "since": {"index": upto, "exact": False}}
+            return _cause("not by the log", upto)
         index, is_exact = first_difference(partial(value_at, reference), partial(value_at, member), upto)
     except (RaftlogError, OSError):
-        return {"cause": "unknown", "since": {"index": upto, "exact": False}}
-    return {"cause": "by an entry", "since": {"index": index, "exact": is_exact}}
+        return _cause("unknown", upto)
+    return _cause("by an entry", index, is_exact)
 
 
 def other_results(reference: MemberDigest, member: MemberDigest, known: list[Data]) -> list[Data]:

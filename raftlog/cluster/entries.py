@@ -204,15 +204,8 @@ def _change_line(change: dict[str, Any]) -> str:
         return f"counter of {change['table']} = {change['value']}"
     if operation == "reserve":
         return f"{change['count']} keys of {change['table']}"
-    parts = [operation, change["table"]]
-    parts += [_pairs(change[part]) for part in ("key", "values") if change.get(part) is not None]
-    return " ".join(parts) if "key" not in change or "values" not in change else _update_line(change)
-
-
-def _update_line(change: dict[str, Any]) -> str:
-    if change["key"] is None:
-        return f"update {change['table']}"
-    return f"update {change['table']} {_pairs(change['key'])}: {_pairs(change['values'])}"
+    values = ": ".join(_pairs(change[part]) for part in ("key", "values") if change.get(part) is not None)
+    return f"{operation} {change['table']} {values}".rstrip()
 
 
 def _pairs(values: dict[str, Any]) -> str:

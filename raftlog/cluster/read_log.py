@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Callable, Iterator
+from functools import cache
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -84,17 +85,13 @@ class NodeSource:
             raise
 
     def refresh(self) -> None:
-        self._ask(1, -1)
+        self.read(1, -1)  # no entries, but each answer has the bounds
 
     def read(self, first: int, last: int) -> EntryBatch | None:
-        batch = self._ask(first, last)["batch"]
-        return msgspec.convert(batch, EntryBatch) if batch is not None else None
-
-    def _ask(self, first: int, last: int) -> dict[str, Any]:
-        answer: dict[str, Any] = self._client.request("log_read", {"first": first, "last": last}, timeout=TIMEOUT)
+        answer = self._client.request("log_read", {"first": first, "last": last}, timeout=TIMEOUT)
         self.first_index, self.last_index = answer["first_index"], answer["last_index"]
         self.commit_index = answer["commit_index"]
-        return answer
+        return msgspec.convert(answer["batch"], EntryBatch) if answer["batch"] is not None else None
 
     def close(self) -> None:
         self._client.close()
@@ -160,22 +157,16 @@ def address_of(settings: Settings, node_id: str | None) -> str | None:
 def columns_of(alias: str) -> Iterator[ColumnsOf]:
     """Gives a function that names the columns of a table, as this host's database has them now."""
     port = port_of(connections[alias])
-    known: dict[tuple[str, bytes], Columns | None] = {}
     with contextlib.ExitStack() as stack:
         snapshot = None
         if port.captures:
-            driver_error = connections[alias].Database.Error  # type: ignore[attr-defined]
-            try:
+            with contextlib.suppress(connections[alias].Database.Error, DatabaseError):  # type: ignore[attr-defined]
                 reader = stack.enter_context(contextlib.closing(port.table_reader()))
                 snapshot = stack.enter_context(reader.snapshot())
-            except (driver_error, DatabaseError):
-                snapshot = None
 
+        @cache
         def find(table: str, digest: bytes) -> Columns | None:
-            if (table, digest) not in known:
-                shape = snapshot.shape(table) if snapshot is not None else None
-                same = shape is not None and shape.digest == digest
-                known[table, digest] = Columns(shape.columns, shape.key) if shape is not None and same else None
-            return known[table, digest]
+            shape = snapshot.shape(table) if snapshot is not None else None
+            return Columns(shape.columns, shape.key) if shape is not None and shape.digest == digest else None
 
         yield find
