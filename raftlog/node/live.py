@@ -9,15 +9,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import cache
+from itertools import accumulate
 from typing import Any, Final
 
 from channels.layers import InMemoryChannelLayer, get_channel_layer
 
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
+from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.measures import BUCKETS
 from raftlog.runtime.part import request
 
@@ -52,27 +55,21 @@ class Live:
 
     Args:
         make_report: makes the report on the whole cluster. It may block. A thread calls it while pages are open.
-        take_sample: returns (commit index, measures of the stages, term, leader). It must not block.
+        state: of the node. Samples read it without the monitor, since the event loop must not block.
     """
 
-    def __init__(
-        self,
-        group_name: str,
-        make_report: Callable[[], dict[str, Any]],
-        take_sample: Callable[[], tuple[int, Mapping[str, Any], int, str]],
-    ) -> None:
-        self._group = group_name
+    def __init__(self, cluster: str, make_report: Callable[[], dict[str, Any]], state: ConsensusState) -> None:
+        self._group = group(cluster, state.raft.node_id)
         self._make_report = make_report
-        self._sample_node = take_sample
+        self._state = state
         # The newest samples, one each second. Pages draw their curves from them.
         self.samples: deque[dict[str, Any]] = deque(maxlen=KEPT)
         # Of the last sample: its time, the commit index, and the counts of the buckets. None: there is no sample yet.
         self._last_counts: tuple[float, int, list[int]] | None = None
         # Reports are sent until then. Changes: watched(), whenever a page asks.
         self._watched_until = float("-inf")
-        # The loop of run(), and the event that ends its pause. None: run() has not begun.
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._woken: asyncio.Event | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None  # of run(). None: run() has not begun
+        self._woken = asyncio.Event()  # ends the pause of run()
         # A layer that fails is not logged again before this time.
         self._warn_at = float("-inf")
 
@@ -84,9 +81,8 @@ class Live:
 
     def wake(self) -> None:
         """Send the next report at once."""
-        loop, woken = self._loop, self._woken
-        if loop is not None and woken is not None and not loop.is_closed():
-            loop.call_soon_threadsafe(woken.set)
+        if self._loop is not None and not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(self._woken.set)
 
     async def run(self) -> None:
         """Run until cancelled. An error is logged, and ends live updates, but not the node."""
@@ -96,7 +92,7 @@ class Live:
             logger.exception("live updates have ended", extra=log_fields("live_off"))
 
     async def _run(self) -> None:
-        self._loop, self._woken = asyncio.get_running_loop(), asyncio.Event()
+        self._loop = asyncio.get_running_loop()
         next_sample = clock.monotonic()
         while True:
             now = clock.monotonic()
@@ -129,8 +125,8 @@ class Live:
                 )
 
     def _take_sample(self, now: float) -> dict[str, Any]:
-        commit_index, stages, term, leader_id = self._sample_node()
-        counts = stages["total"]["counts"]
+        raft = self._state.raft
+        commit_index, counts = raft.commit_index, self._state.measures.as_data()["total"]["counts"]
         rate = 0.0
         latencies: list[float | None] = [None, None]
         if self._last_counts is not None:
@@ -139,23 +135,19 @@ class Live:
             latencies = quantiles([count - old for count, old in zip(counts, before, strict=True)], (0.5, 0.99))
         self._last_counts = (now, commit_index, list(counts))
         at = clock.wall_microseconds() / 1_000_000
-        sample = {"at": at, "commit_index": commit_index, "per_second": round(rate, 1), "term": term}
-        return sample | {"leader_id": leader_id, "p50": latencies[0], "p99": latencies[1]}
+        sample = {"at": at, "commit_index": commit_index, "per_second": round(rate, 1), "term": raft.current_term}
+        return sample | {"leader_id": raft.leader_id, "p50": latencies[0], "p99": latencies[1]}
 
 
 def quantiles(counts: list[int], wanted: tuple[float, ...]) -> list[float | None]:
     """Quantiles in seconds, from the counts of the buckets. A value lies between the bounds of its bucket."""
-    total = sum(counts)
+    total, so_far = sum(counts), list(accumulate(counts))
     if not total:
         return [None] * len(wanted)
     found: list[float | None] = []
     for share in wanted:
-        rank, so_far = share * total, 0
-        for number, count in enumerate(counts):
-            if count and so_far + count >= rank:
-                low = BUCKETS[number - 1] if number else 0.0
-                high = BUCKETS[number] if number < len(BUCKETS) else low
-                found.append(round(low + (high - low) * (rank - so_far) / count, 6))
-                break
-            so_far += count
+        number = bisect_left(so_far, share * total)
+        low = BUCKETS[number - 1] if number else 0.0
+        high = BUCKETS[number] if number < len(BUCKETS) else low
+        found.append(round(high - (high - low) * (so_far[number] - share * total) / counts[number], 6))
     return found

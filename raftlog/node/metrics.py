@@ -6,6 +6,8 @@ They are made when somebody asks. Nothing is counted twice, and nothing is sent.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from functools import partial
+from itertools import accumulate
 from types import SimpleNamespace
 from typing import Any, Final, cast
 
@@ -87,8 +89,11 @@ def families(
     )
     yield from _members(status)
     yield from _histograms(stages)
-    yield from _threads(status)
-    yield from _disk(status)
+    prefix = f"raftlog-{status['node_id']}-"
+    busy = {name.removeprefix(prefix): thread["busy"] for name, thread in status["threads"].items()}
+    yield _counts("raftlog_thread_busy_seconds", "Seconds in which a thread was not waiting.", ["thread"], busy)
+    yield GaugeMetricFamily("raftlog_log_bytes", "Bytes that the node's folder takes.", status["disk"]["taken"])
+    yield GaugeMetricFamily("raftlog_disk_free_bytes", "Bytes that are left beside it.", status["disk"]["free"])
     yield from _counters(status, counts, refusals)
 
 
@@ -97,12 +102,21 @@ def of_cluster(report: Mapping[str, Any]) -> Iterator[Metric]:
     yield GaugeMetricFamily(
         "raftlog_voters_up", "Voters that answer, are heard and have no problem.", report["voters_up"]
     )
-    found = GaugeMetricFamily(
-        "raftlog_condition", "1 for each thing that `raft status` names.", labels=["condition", "peer"]
-    )
-    for name, node_id in sorted({(each["name"], each["node_id"]) for each in report["conditions"]}):
-        found.add_metric([name, node_id], 1)
-    yield found
+    found = {(each["name"], each["node_id"]): 1 for each in report["conditions"]}
+    yield _gauges("raftlog_condition", "1 for each thing that `raft status` names.", ["condition", "peer"], found)
+
+
+def _labelled(kind: Any, name: str, text: str, labels: list[str], values: Mapping[Any, float | None]) -> Metric:
+    """`values`: by the value of the only label, or by a tuple for all labels. None is left out."""
+    family = kind(name, text, labels=labels)
+    for key, value in values.items():
+        if value is not None:
+            family.add_metric([key] if isinstance(key, str) else key, float(value))
+    return cast(Metric, family)
+
+
+_gauges = partial(_labelled, GaugeMetricFamily)
+_counts = partial(_labelled, CounterMetricFamily)
 
 
 def _members(status: Mapping[str, Any]) -> Iterator[Metric]:
@@ -110,57 +124,27 @@ def _members(status: Mapping[str, Any]) -> Iterator[Metric]:
     yield GaugeMetricFamily("raftlog_voters", "Voters of the configuration in force.", voters)
     peers = {peer: each for peer, each in status["members"].items() if peer != status["node_id"]}
     for name, (text, key) in _PEER_GAUGES.items():
-        family = GaugeMetricFamily(name, text, labels=["peer"])
-        for peer, each in peers.items():
-            if each[key] is not None:
-                family.add_metric([peer], float(each[key]))
-        yield family
+        yield _gauges(name, text, ["peer"], {peer: each[key] for peer, each in peers.items()})
 
 
 def _histograms(stages: Mapping[str, Any]) -> Iterator[Metric]:
     text = "; ".join(f"{stage}: {words}" for stage, words in _STAGES.items())
     family = HistogramMetricFamily("raftlog_stage_seconds", f"Time of each stage ({text}).", labels=["stage"])
     for stage, data in stages.items():
-        buckets, so_far = [], 0
-        for bound, count in zip((*BUCKETS, float("inf")), data["counts"], strict=True):
-            so_far += count
-            buckets.append(("+Inf" if bound == float("inf") else str(bound), so_far))
+        buckets = list(zip([*map(str, BUCKETS), "+Inf"], accumulate(data["counts"]), strict=True))
         family.add_metric([stage], buckets, data["total"])
     yield family
 
 
-def _threads(status: Mapping[str, Any]) -> Iterator[Metric]:
-    family = CounterMetricFamily(
-        "raftlog_thread_busy_seconds", "Seconds in which a thread was not waiting.", labels=["thread"]
-    )
-    prefix = f"raftlog-{status['node_id']}-"
-    for name, thread in status["threads"].items():
-        if "busy" in thread:
-            family.add_metric([name.removeprefix(prefix)], thread["busy"])
-    yield family
-
-
-def _disk(status: Mapping[str, Any]) -> Iterator[Metric]:
-    disk = status["disk"]
-    yield GaugeMetricFamily("raftlog_log_bytes", "Bytes that the node's folder takes.", disk["taken"])
-    yield GaugeMetricFamily("raftlog_disk_free_bytes", "Bytes that are left beside it.", disk["free"])
-
-
 def _counters(status: Mapping[str, Any], counts: Mapping[str, int], refusals: Refused) -> Iterator[Metric]:
-    outcomes = CounterMetricFamily("raftlog_outcomes", "Client entries applied, by how they ended.", labels=["outcome"])
-    outcomes.add_metric(["applied"], counts["applied"] - counts["failed"])
-    outcomes.add_metric(["failed"], counts["failed"])
-    yield outcomes
+    outcomes = {"applied": counts["applied"] - counts["failed"], "failed": counts["failed"]}
+    yield _counts("raftlog_outcomes", "Client entries applied, by how they ended.", ["outcome"], outcomes)
     yield CounterMetricFamily("raftlog_leader_changes", "Changes of leader or term seen.", counts["leader_changes"])
     yield CounterMetricFamily(
         "raftlog_protocol_violations", "Messages that no correct server sends.", status["protocol_violations"]
     )
-    refused = CounterMetricFamily("raftlog_refused_connections", "Connections refused, by reason.", labels=["reason"])
-    frames = CounterMetricFamily("raftlog_refused_frames", "Frames refused, by reason.", labels=["reason"])
-    for family, by_reason in ((refused, refusals["connections"]), (frames, refusals["frames"])):
-        for reason, count in by_reason.items():
-            family.add_metric([reason], count)
-        yield family
+    yield _counts("raftlog_refused_connections", "Connections refused, by reason.", ["reason"], refusals["connections"])
+    yield _counts("raftlog_refused_frames", "Frames refused, by reason.", ["reason"], refusals["frames"])
     yield GaugeMetricFamily("raftlog_sessions", "Client sessions that are open.", counts["sessions"])
     yield from _snapshots(status.get("snapshots"))
 
@@ -169,10 +153,8 @@ def _snapshots(snapshots: Mapping[str, Any] | None) -> Iterator[Metric]:
     if snapshots is None:
         return
     pulling = snapshots["pulling"] or {"bytes": 0, "total": 0}
-    progress = GaugeMetricFamily("raftlog_snapshot_bytes", "Of the snapshot that is being pulled.", labels=["what"])
-    progress.add_metric(["received"], pulling["bytes"])
-    progress.add_metric(["total"], pulling["total"])
-    yield progress
+    progress = {"received": pulling["bytes"], "total": pulling["total"]}
+    yield _gauges("raftlog_snapshot_bytes", "Of the snapshot that is being pulled.", ["what"], progress)
     yield GaugeMetricFamily("raftlog_snapshots", "Snapshots kept for peers.", len(snapshots["serving"]["snapshots"]))
     steps = CounterMetricFamily(
         "raftlog_snapshot_steps", "Snapshots made, pulled and installed, by how it went.", labels=["step", "outcome"]

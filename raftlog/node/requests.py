@@ -7,6 +7,7 @@ Changes raise NotLeader, ConfigurationChangeRefused, ClocksDisagree or InvalidEn
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import sys
@@ -24,7 +25,6 @@ from raftlog.backup.make import DESCRIBE_ENTRY
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.status import collect, health
 from raftlog.consensus.configuration import configuration_from_data
-from raftlog.consensus.entries import EntryBatch
 from raftlog.exceptions import ConfigurationChangeRefused, LogCompacted, LogTruncated
 from raftlog.node.metrics import exposition
 from raftlog.node.node import Node
@@ -90,7 +90,7 @@ class NodeRequests:
         frames = sys._current_frames() if arguments.get("stacks") else {}
         found = []
         for thread in threading.enumerate():
-            ours = known.get(thread.name)
+            ours = known.pop(thread.name, None)
             frame = frames.get(thread.ident or 0)
             found.append(
                 {
@@ -101,11 +101,9 @@ class NodeRequests:
                     "stack": _stack(frame) if frame is not None else [],
                 }
             )
-        running = {thread["name"] for thread in found}
         gone: list[dict[str, Any]] = [
             {"name": name, "doing": thread.doing, "seconds": None, "native_id": None, "stack": []}
             for name, thread in known.items()
-            if name not in running
         ]
         return sorted(found + gone, key=lambda thread: (not thread["doing"], thread["name"]))
 
@@ -118,7 +116,7 @@ class NodeRequests:
     @request("log_read")
     def _log_read(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """{"first": index, "last": index} -> the log's bounds, and "batch": some of them (None: there is none)."""
-        state = self._state
+        state, first, last = self._state, int(arguments["first"]), int(arguments["last"])
         with state.monitor:
             log = state.raft.log
             answer = {
@@ -127,20 +125,12 @@ class NodeRequests:
                 "commit_index": state.raft.commit_index,
                 "last_applied": state.raft.last_applied,
             }
-        first = max(int(arguments["first"]), int(answer["first_index"]))
-        last = min(int(arguments["last"]), int(answer["last_index"]))
-        return answer | {"batch": self._read(first, last) if first <= last else None}
-
-    def _read(self, first: int, last: int) -> EntryBatch | None:
-        state = self._state
-        with state.monitor:
-            if not state.raft.log.first_index <= first <= state.raft.log.last_index:
-                return None
-            batch = state.raft.log.slice(first, last, MAX_READ_BYTES)
-        try:
-            return batch or state.log_store.read(first, last, MAX_READ_BYTES)
-        except (LogCompacted, LogTruncated):
-            return None
+            first, last = max(first, log.first_index), min(last, log.stable_index)
+            batch = log.slice(first, last, MAX_READ_BYTES) if first <= last else None
+        if first <= last and not batch:
+            with contextlib.suppress(LogCompacted, LogTruncated):
+                batch = state.log_store.read(first, last, MAX_READ_BYTES)
+        return answer | {"batch": batch}
 
     def _read_index(self, client: object, arguments: dict[str, Any], done: Callable[[Any], None]) -> None:
         timeout = float(arguments.get("timeout", 5.0))

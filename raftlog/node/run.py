@@ -19,7 +19,7 @@ from raftlog.conf import Settings
 from raftlog.exceptions import DirectoryInUse, TransportError
 from raftlog.log_fields import log_fields
 from raftlog.node.allocator import use_few_heaps
-from raftlog.node.live import Live, group
+from raftlog.node.live import Live
 from raftlog.node.node import STOP_TIMEOUT, Node, max_message_bytes, vendor_of
 from raftlog.node.requests import NodeRequests
 from raftlog.node.services import JOIN_TIMEOUT, NodeServices
@@ -69,7 +69,7 @@ def run_node(
     write_locks = ClientWriteLocks(node.service)
     services = NodeServices(settings.node_id, node.is_leader)
     answers = NodeRequests(node)
-    live = make_live(node, answers.report)
+    live = Live(settings.cluster, answers.report, node.service.state)
     node.history.on_event = live.wake
 
     inbound = Inbound(
@@ -99,16 +99,16 @@ def run_node(
     stopping = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stopping.set())
-    stopped = threading.Event()
-    threading.Thread(
-        target=_stop_when_asked, args=(node, services, daphne, stopping, stopped), name="raftlog-stop", daemon=True
-    ).start()
+    stopper = threading.Thread(
+        target=_stop_when_asked, args=(node, services, daphne, stopping), name="raftlog-stop", daemon=True
+    )
+    stopper.start()
     services.start()
     try:
         daphne.run()
     finally:
         stopping.set()
-        stopped.wait(STOP_TIMEOUT + JOIN_TIMEOUT + 1)
+        stopper.join(STOP_TIMEOUT + JOIN_TIMEOUT + 1)
         inbound.close()
         set_current_node(None)
     if node.failed.is_set():
@@ -192,19 +192,7 @@ def is_listening(settings: Settings) -> bool:
     return True
 
 
-def make_live(node: Node, report: Callable[[], dict[str, Any]]) -> Live:
-    settings, state = node.settings, node.service.state
-
-    def sample() -> tuple[int, Mapping[str, Any], int, str]:
-        raft = state.raft
-        return raft.commit_index, state.measures.as_data(), raft.current_term, raft.leader_id
-
-    return Live(group(settings.cluster, settings.node_id), report, sample)
-
-
-def _stop_when_asked(
-    node: Node, services: NodeServices, daphne: DaphneServer, stopping: threading.Event, stopped: threading.Event
-) -> None:
+def _stop_when_asked(node: Node, services: NodeServices, daphne: DaphneServer, stopping: threading.Event) -> None:
     while not stopping.wait(0.2):
         if node.failed.is_set() or node.removed.is_set():
             break
@@ -218,5 +206,4 @@ def _stop_when_asked(
                 extra=log_fields("threads_left", about=", ".join(left)),
             )
     finally:
-        stopped.set()
         daphne.stop()

@@ -43,13 +43,11 @@ class NodeServiceContext:
 Service = Callable[[NodeServiceContext], None]
 
 _registered: dict[str, Service] = {}  # name with its module -> function. Changes: node_service()
-_guard = threading.Lock()  # protects _registered
 
 
 def node_service(function: Service) -> Service:
     """Decorator: run `function` beside this host's node. Thread-safe."""
-    with _guard:
-        _registered[f"{function.__module__}.{function.__qualname__}"] = function
+    _registered[f"{function.__module__}.{function.__qualname__}"] = function
     return function
 
 
@@ -59,9 +57,7 @@ class NodeServices(Part):
     def __init__(self, node_id: str, is_leader: Callable[[], bool]) -> None:
         super().__init__(node_id, on_death=lambda name, error: None)  # the node goes on
         self._context = NodeServiceContext(node_id, is_leader, self.stopping)
-        with _guard:
-            services = dict(_registered)
-        for name, service in sorted(services.items()):
+        for name, service in sorted(_registered.copy().items()):
             self.add_thread(f"service-{name}", partial(self._run, name, service))
 
     def _run(self, name: str, service: Service, now_doing: Callable[[str], None]) -> None:
