@@ -13,14 +13,13 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple, TypeVar
 
-from websockets.frames import Frame, Opcode
 from websockets.protocol import Protocol, Side, State
 
 from raftlog.exceptions import FrameRefused, TransportError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.runtime.afterwards import at_the_end
-from raftlog.transport.close_codes import BAD_FRAME, INTERNAL_ERROR
+from raftlog.transport.close_codes import INTERNAL_ERROR
 from raftlog.transport.framed_socket import MAX_WHOLE_BYTES, FramedSocket, protocol_logger
 from raftlog.transport.frames import MAX_FRAME_BYTES
 from raftlog.transport.handshake import Session
@@ -82,9 +81,6 @@ class AcceptedConnection(FramedSocket[T]):
         self._sending = False
         # Close code and reason, once the connection was refused. Changes once.
         self._refusal: tuple[int, str] | None = None
-        # Seconds since the last byte came in, and whether a ping was sent since then. Only the own thread uses both.
-        self._silent_for = 0.0
-        self._pinged = False
 
     def incoming(self, last_answers: Sequence[bytes]) -> Iterator[Sequence[T]]:
         """End the handshake with `last_answers`. Then yield the messages that come in, until the connection ends.
@@ -159,22 +155,12 @@ class AcceptedConnection(FramedSocket[T]):
 
     def _on_silence(self) -> None:
         """Ping a silent host, and give it up after a while. A host that has lost its power closes no connection."""
-        self._silent_for += SLICE
         if self._silent_for > LOST_AFTER:
             raise TransportError(f"nothing was heard for {self._silent_for:.0f} s")
-        if self._silent_for > PING_AFTER and not self._pinged:
-            self._pinged = True
+        if PING_AFTER < self._silent_for <= PING_AFTER + SLICE:  # once in each silence
             with self._state_lock:
                 self._protocol.send_ping(b"")
             self._answer()
-
-    def _on_data(self) -> None:
-        self._silent_for = 0.0
-        self._pinged = False
-
-    def _on_other(self, frame: Frame) -> None:
-        if frame.opcode is Opcode.TEXT:
-            raise FrameRefused("a text frame came in, but raftlog's frames are binary", BAD_FRAME)
 
     def refuse(self, code: int, reason: str) -> None:
         """End the connection with a close code and a reason. Its own thread notices soon. Any thread."""
@@ -187,11 +173,7 @@ class AcceptedConnection(FramedSocket[T]):
 
     def _say_refusal(self, refusal: tuple[int, str], wait: float = 0.0) -> None:
         self._say_why(*refusal, wait)
-        assert self._socket is not None
-        try:
-            self._socket.shutdown(socket.SHUT_WR)
-        except OSError:
-            pass  # the other side has ended the connection already
+        self._shut_down(socket.SHUT_WR)
 
     def end(self) -> None:
         """Close the socket and give it back. The connection's own thread calls this last."""

@@ -13,6 +13,7 @@ After a fork, the child starts with nothing outstanding, and makes a connection 
 
 from __future__ import annotations
 
+import itertools
 import logging
 import math
 import os
@@ -93,7 +94,7 @@ class Question(NamedTuple):
 
 
 class NodeClient:
-    """Thread-safe.
+    """One connection to one node, for all threads of a process. Thread-safe.
 
     Args:
         target: "unix:/path", a path, "ws://host:port" or "wss://host:port" of the node.
@@ -141,7 +142,7 @@ class NodeClient:
         self._proposals: dict[int, Proposal] = {}
         self._questions: dict[int, Question] = {}
         self._waiting = 0  # payloads without an outcome
-        self._next_id = 1
+        self._ids = itertools.count(1)
 
     # Public
 
@@ -157,7 +158,7 @@ class NodeClient:
             if self._waiting + len(payloads) > self._max_waiting:
                 text = f"{self._waiting} proposals of this process wait, the limit is {self._max_waiting}"
                 raise Overloaded(f"{text}: try again later")
-            request_id = self._take_id()
+            request_id = next(self._ids)
             proposal = self._proposals[request_id] = Proposal(payloads, deadline, done)
             self._waiting += len(proposal.payloads)
             sends_itself = self._enqueue(Propose(request_id, timeout, payloads))
@@ -198,7 +199,7 @@ class NodeClient:
 
     def _ask(self, name: str, arguments: dict[str, Any], question: Question) -> int:
         with self._usable():
-            request_id = self._take_id()
+            request_id = next(self._ids)
             self._questions[request_id] = question
             sends_itself = self._enqueue(Request(request_id, name, arguments))
         if sends_itself:
@@ -210,7 +211,7 @@ class NodeClient:
         with self._lock:
             if self._connection is None or self._closed:
                 return
-            sends_itself = self._enqueue(Request(self._take_id(), name, arguments))
+            sends_itself = self._enqueue(Request(next(self._ids), name, arguments))
         if sends_itself:
             self._send_waiting()
 
@@ -244,12 +245,6 @@ class NodeClient:
             reader.join(self._connect_timeout + 1.0)
 
     # Sending
-
-    def _take_id(self) -> int:
-        """Lock: held."""
-        request_id = self._next_id
-        self._next_id += 1
-        return request_id
 
     def _enqueue(self, message: ClientMessage) -> bool:
         """Lock: held. True: the caller must call _send_waiting()."""
@@ -467,12 +462,6 @@ class NodeClient:
                 outcomes = [not_proposed(key, NodeUnavailable, text) for key in proposal.payloads]
             _call(proposal.done, outcomes)
 
-    def _after_fork(self) -> None:
-        """In the child: the connection belongs to the parent, and the parent's threads do not exist here."""
-        if self._connection is not None:
-            self._connection.abandon()
-        self._start_over()
-
 
 def _call(done: Callable[[Any], None], argument: Any) -> None:
     try:
@@ -485,8 +474,11 @@ _clients: weakref.WeakSet[NodeClient] = weakref.WeakSet()
 
 
 def _after_fork_in_child() -> None:
+    """A connection belongs to the parent, and the parent's threads do not exist here."""
     for client in list(_clients):
-        client._after_fork()
+        if client._connection is not None:
+            client._connection.abandon()
+        client._start_over()
 
 
 os.register_at_fork(after_in_child=_after_fork_in_child)

@@ -54,7 +54,7 @@ class Connection(FramedSocket[T]):
             if self._target.scheme == "wss":
                 wire = TlsWire(self._client_tls(), self._target.host)
                 wire.handshake(self._socket, deadline)
-                self._wire = wire
+                self._tls = wire
             self._socket.settimeout(SLICE)
             self._upgrade(deadline)
             self._authenticate(handshake, deadline)
@@ -67,20 +67,15 @@ class Connection(FramedSocket[T]):
     def _connect(self, deadline: float) -> socket.socket:
         error: OSError | None = None
         for family, address in self._target.sockets():
-            sock = socket.socket(family, socket.SOCK_STREAM)
+            sock = self._socket = socket.socket(family, socket.SOCK_STREAM)  # close() and release() find it there
+            if self._closed:
+                raise TransportError("closed while connecting")
             try:
-                self._socket = sock  # close() may shut it down from now on
-                if self._closed:
-                    raise TransportError("closed while connecting")
                 connect_socket(sock, address, deadline)
+                return sock
             except OSError as failure:
                 sock.close()
                 error = failure
-                continue
-            except BaseException:
-                sock.close()
-                raise
-            return sock
         raise error or TransportError(f"{self._url} has no address")
 
     def _upgrade(self, deadline: float) -> None:
@@ -89,7 +84,7 @@ class Connection(FramedSocket[T]):
         with self._send_lock:
             self._flush()
         while protocol.state is State.CONNECTING and protocol.handshake_exc is None:
-            self._read_socket(deadline)
+            self._read_before(deadline)
         if protocol.handshake_exc is not None:
             raise TransportError(
                 f"{self._url} took no WebSocket, so it may be no node of raftlog: {protocol.handshake_exc}"
@@ -103,12 +98,13 @@ class Connection(FramedSocket[T]):
             if handshake.session is not None:
                 break
             while not self._binary:
-                self._read_socket(deadline)
+                self._read_before(deadline)
             outgoing = handshake.receive(self._binary.pop(0))
         assert self._socket is not None
         block_by_slices(self._socket)
         self._session = handshake.session
 
-    def _check_deadline(self, deadline: float | None) -> None:
-        if deadline is not None and clock.monotonic() >= deadline:
+    def _read_before(self, deadline: float) -> None:
+        if clock.monotonic() >= deadline:
             raise HandshakeRefused(TIMEOUT, "no answer within the time limit")
+        self._read_socket()

@@ -26,6 +26,7 @@ from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.runtime.ports import Outcome, PeerMessage, Proposal, not_proposed
 from raftlog.runtime.server import RaftServer
+from raftlog.runtime.threads import NowDoing
 from raftlog.transport.accepted import SOCKET_EXTENSION, AcceptedConnection, Lend
 from raftlog.transport.client_messages import CLIENT_CODEC, Answer, ClientMessage, Outcomes, Propose, Request
 from raftlog.transport.close_codes import (
@@ -36,10 +37,10 @@ from raftlog.transport.close_codes import (
     REPLACED,
     TIMEOUT,
     UNKNOWN_NODE,
-    WRONG_NODE,
     close_reason,
 )
-from raftlog.transport.frames import MAX_MESSAGE_BYTES, PEER_CODEC, Codec
+from raftlog.transport.framed_socket import NO_TEXT
+from raftlog.transport.frames import MAX_MESSAGE_BYTES, PEER_CODEC, Codec, check_ends
 from raftlog.transport.handshake import (
     CLIENT,
     CLIENT_PATH,
@@ -64,7 +65,6 @@ MAX_TIMEOUT: Final = 86_400.0  # seconds that a proposal may ask to wait
 Receive = Callable[[], Awaitable[Any]]
 Send = Callable[[Any], Awaitable[None]]
 ASGIApplication = Callable[[dict[str, Any], Receive, Send], Awaitable[None]]
-NowDoing = Callable[[str], None]
 # A request that may block. A pool of threads runs it.
 BlockingRequest = Callable[[dict[str, Any]], Any]
 # A request that must not block: (connection, arguments, done). It calls `done` once with the result, from any thread.
@@ -220,7 +220,9 @@ class RaftConsumer(AsyncConsumer):  # type: ignore[misc]
             event = await receive()
             if event["type"] != "websocket.receive":
                 return None
-            answers = handshake.receive(_binary(event))
+            if event.get("bytes") is None:
+                raise FrameRefused(NO_TEXT, BAD_FRAME)
+            answers = handshake.receive(event["bytes"])
             if handshake.session is not None:
                 if self.role == PEER and inbound.admit is not None:
                     await inbound.admit(handshake.session.remote)
@@ -254,7 +256,7 @@ class RaftConsumer(AsyncConsumer):  # type: ignore[misc]
         raise NotImplementedError
 
     def on_open(self) -> None:
-        raise NotImplementedError
+        """The handshake is over. The event loop calls this, and on_end()."""
 
     def serve_messages(self, messages: Sequence[Any], arrived_at: float) -> None:
         """Carry the messages out. The connection's thread calls this. Raises FrameRefused."""
@@ -289,20 +291,10 @@ class PeerConsumer(RaftConsumer):
         inbound.report(inbound.service.peer_connected, peer)
 
     def serve_messages(self, messages: Sequence[PeerMessage], arrived_at: float) -> None:
-        self._check(messages)
         peer = self.session.remote.node_id
+        check_ends(messages, peer, self.inbound.identity.node_id)
         if not self.inbound.service.serve(peer, messages, arrived_at, self.put):
             raise FrameRefused(f"a message of {peer!r}, which is no member of this cluster", UNKNOWN_NODE)
-
-    def _check(self, messages: Sequence[PeerMessage]) -> None:
-        peer, own = self.session.remote.node_id, self.inbound.identity.node_id
-        for message in messages:
-            if message.sender != peer or message.recipient != own:
-                raise FrameRefused(
-                    f"a message from {message.sender[:40]!r} to {message.recipient[:40]!r} "
-                    f"on the connection from {peer!r} to {own!r}",
-                    WRONG_NODE,
-                )
 
     def on_end(self) -> None:
         inbound, peer = self.inbound, self.session.remote.node_id
@@ -329,18 +321,10 @@ class ClientConsumer(RaftConsumer):
         # Each message that waits ends a proposal or a request, and the numbers of those are limited.
         return 2 * (self.inbound.max_waiting_proposals + MAX_REQUESTS)
 
-    def on_open(self) -> None:
-        """The node needs to know of a client only once it asks for something."""
-
     def on_end(self) -> None:
         self.inbound.report(self.inbound.client_gone, self)
 
     def serve_messages(self, messages: Sequence[ClientMessage], arrived_at: float) -> None:
-        if proposals := self._take(messages):
-            self.inbound.service.propose_here(proposals)
-
-    def _take(self, messages: Sequence[ClientMessage]) -> list[Proposal]:
-        """Begin to answer the requests. Returns the proposals."""
         proposals: list[Proposal] = []
         for message in messages:
             if type(message) is Propose:
@@ -349,7 +333,8 @@ class ClientConsumer(RaftConsumer):
                 self._request(message)
             else:
                 raise FrameRefused(f"{type(message).__name__} is not for a client to send", BAD_FRAME)
-        return proposals
+        if proposals:
+            self.inbound.service.propose_here(proposals)
 
     def on_sent(self, messages: Sequence[ClientMessage]) -> None:
         for message in messages:
@@ -417,13 +402,6 @@ class ClientConsumer(RaftConsumer):
                     extra=log_fields("request_failed", peer=str(self._client), reason=str(error)),
                 )
             self.put(Answer(request_id, b"", type(error).__name__, text))
-
-
-def _binary(event: dict[str, Any]) -> bytes:
-    frame = event.get("bytes")
-    if frame is None:
-        raise FrameRefused("a text frame came in, but raftlog's frames are binary", BAD_FRAME)
-    return frame  # type: ignore[no-any-return]
 
 
 async def _until_disconnected(receive: Receive) -> None:

@@ -59,7 +59,6 @@ class DaphneServer(Server):  # type: ignore[misc]
         tls: serve wss and https instead of ws and http on host and port.
         on_listening: called in the main thread with [(host, port)] once everything is served.
         background: a coroutine function that runs on the event loop from then on. It must not raise.
-        options: more arguments for daphne.server.Server (http_timeout, root_path, …).
     """
 
     def __init__(
@@ -72,16 +71,16 @@ class DaphneServer(Server):  # type: ignore[misc]
         tls: TlsFiles | None = None,
         on_listening: Callable[[list[tuple[str, int]]], None] = lambda addresses: None,
         background: Callable[[], Coroutine[Any, Any, None]] | None = None,
-        **options: Any,
     ) -> None:
-        defaults = {"ping_interval": PING_INTERVAL, "ping_timeout": PING_TIMEOUT, "server_name": "raftlog"}
         super().__init__(
             application,
             endpoints=["this class listens by itself"],
             signal_handlers=False,
             websocket_timeout=-1,
             ready_callable=self._listen,
-            **(defaults | options),
+            ping_interval=PING_INTERVAL,
+            ping_timeout=PING_TIMEOUT,
+            server_name="raftlog",
         )
         self.endpoints: list[str] = []
         self._address = host, port
@@ -128,7 +127,7 @@ class DaphneServer(Server):  # type: ignore[misc]
             raise AddressInUse(
                 f"cannot listen on {host}:{port}: {failure.socketError}. Stop the program that uses it, or set BIND"
             ) from failure
-        the_reactor.callWhenRunning(self._has_begun, [(listening.host, listening.port)])
+        the_reactor.callWhenRunning(self._has_begun, listening.host, listening.port)
 
     def _listen_on_unix_socket(self) -> None:
         remove_stale_socket(self._unix_socket)
@@ -139,12 +138,10 @@ class DaphneServer(Server):  # type: ignore[misc]
         finally:
             os.umask(previous)
 
-    def _has_begun(self, addresses: list[tuple[str, int]]) -> None:
-        where = ", ".join(
-            [f"{host}:{port}" for host, port in addresses] + [self._unix_socket] * bool(self._unix_socket)
-        )
+    def _has_begun(self, host: str, port: int) -> None:
+        where = f"{host}:{port}, {self._unix_socket}".removesuffix(", ")
         logger.info("listening on %s", where, extra=log_fields("listening", about=where))
-        self._on_listening(addresses)
+        self._on_listening([(host, port)])
         if self._background is not None:
             # Twisted calls this function before the event loop runs.
             the_reactor.callLater(0, self._start_background, self._background)
@@ -282,7 +279,7 @@ class LendingProtocol(WebSocketProtocol):  # type: ignore[misc]
         ours, theirs = socket.socketpair()
         with ours:
             ours.setblocking(False)
-            relay: Any = Relay()
+            relay: Any = Proxy()  # passes on what the connection's thread sends, until one of the two sides ends
             relay.setPeer(self)
             the_reactor.adoptStreamConnection(ours.fileno(), socket.AF_UNIX, Factory.forProtocol(lambda: relay))
         self.relay = relay
@@ -315,10 +312,6 @@ class LendingProtocol(WebSocketProtocol):  # type: ignore[misc]
     def sendData(self, data: bytes, sync: bool = False, chopsize: int | None = None) -> None:
         if not self.is_lent:  # else it may be a close frame, when the process ends
             super().sendData(data, sync, chopsize)
-
-
-class Relay(Proxy):
-    """Passes on what a connection's thread sends, until one of the two sides ends."""
 
 
 def is_plain(transport: Any) -> bool:

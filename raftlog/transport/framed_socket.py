@@ -18,17 +18,17 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final, Generic, TypeVar
 
-from websockets.exceptions import InvalidHandshake, WebSocketException
+from websockets.exceptions import WebSocketException
 from websockets.frames import Frame, Opcode
 from websockets.protocol import Protocol, Side, State
 
 from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
 from raftlog.runtime import clock
 from raftlog.transport.binary_frames import binary_frame, next_frame
-from raftlog.transport.close_codes import close_reason, with_hint
+from raftlog.transport.close_codes import BAD_FRAME, close_reason, with_hint
 from raftlog.transport.frames import MAX_FRAME_BYTES
 from raftlog.transport.handshake import RemoteHello, Session
-from raftlog.transport.streams import RECEIVE_BYTES, PlainWire
+from raftlog.transport.streams import RECEIVE_BYTES, SLICE, TlsWire
 
 SEND_TIMEOUT: Final = 5.0  # seconds without the socket taking a byte
 
@@ -36,6 +36,7 @@ SEND_TIMEOUT: Final = 5.0  # seconds without the socket taking a byte
 MAX_WHOLE_BYTES: Final = 2 * MAX_FRAME_BYTES
 
 CLOSED_HERE: Final = "closed by this side"
+NO_TEXT: Final = "a text frame came in, but raftlog's frames are binary"
 
 # The protocol would log each frame at debug level. Its failures come out as exceptions.
 protocol_logger = logging.getLogger("raftlog.transport.websockets")
@@ -56,13 +57,14 @@ class FramedSocket(Generic[T]):
         self._receive_lock = threading.Lock()
         self._send_lock = threading.Lock()
         self._state_lock = threading.Lock()
-        self._wire = PlainWire()
+        self._tls: TlsWire | None = None  # None: the bytes go over the socket as they are
         self._socket: socket.socket | None = None  # None: open() has not begun
         self._closed = False  # set by close() or abandon(), and never unset
         # Complete WebSocket messages, the parts of one that is not, and the beginning of a frame. Receive lock: held.
         self._binary: list[bytes] = []
         self._fragments: list[bytes] = []
         self._unread = b""
+        self._silent_for = 0.0  # seconds that reads have waited since the last byte. Receive lock: held
         # Messages that read_ahead() has found, and the error that ended it. They are for the next receive().
         self._ahead: list[T] = []
         self._failure: Exception | None = None
@@ -121,10 +123,7 @@ class FramedSocket(Generic[T]):
         with self._state_lock:
             if self._protocol.state is not State.OPEN:
                 raise TransportError(self._why_closed())
-            frame = binary_frame(data, is_masked=self._protocol.side is Side.CLIENT)
-            if self._protocol.writes:  # a pong, for example
-                return self._take() + self._wire.wrap(frame)
-            return self._wire.wrap(frame)
+            return self._take(binary_frame(data, is_masked=self._protocol.side is Side.CLIENT))
 
     def _flush(self) -> None:
         """Send the protocol's own frames, such as pongs. Send lock: held."""
@@ -133,10 +132,11 @@ class FramedSocket(Generic[T]):
         if out:
             self._write(out)
 
-    def _take(self) -> bytes:
-        """State lock: held."""
-        parts = self._protocol.data_to_send()
-        return self._wire.wrap(parts[0] if len(parts) == 1 else b"".join(parts))
+    def _take(self, frame: bytes = b"") -> bytes:
+        """The bytes for the socket: the protocol's own frames, if any wait, then `frame`. State lock: held."""
+        if self._protocol.writes:
+            frame = b"".join([*self._protocol.data_to_send(), frame])
+        return frame if self._tls is None else self._tls.wrap(frame)
 
     def _write_at_once(self, data: bytes) -> memoryview:
         """Returns the bytes that the socket does not take now. Send lock: held."""
@@ -175,7 +175,7 @@ class FramedSocket(Generic[T]):
             if self._failure is not None:
                 raise self._failure
             if not self._binary:
-                self._read_socket(None)
+                self._read_socket()
             return self._messages()
 
     def read_ahead(self) -> Sequence[T]:
@@ -188,7 +188,7 @@ class FramedSocket(Generic[T]):
             return ()  # the thread is receiving, so nothing lies unread
         try:
             while self._failure is None and not self._closed and is_ready(sock, select.POLLIN):
-                self._read_socket(None)
+                self._read_socket()
                 self._ahead += self._messages()
         except (OSError, TransportError) as error:
             self._failure = error
@@ -209,24 +209,25 @@ class FramedSocket(Generic[T]):
             raise
         return messages
 
-    def _read_socket(self, deadline: float | None) -> None:
+    def _read_socket(self) -> None:
         """Read once. Complete frames go to `_binary`. Raises if the connection has ended."""
         sock = self._socket
         assert sock is not None
-        self._check_deadline(deadline)
         try:
             data = sock.recv(RECEIVE_BYTES)
         except (TimeoutError, BlockingIOError):
+            self._silent_for += SLICE
             self._on_silence()
             return
         except OSError as error:
             raise TransportError(f"{self._why_closed()} ({error})" if not self._closed else CLOSED_HERE) from error
-        self._on_data()
-        if self._wire.is_plain and data and self._session is not None:
-            self._split(data)
-            return
-        with self._state_lock:
-            data = self._wire.unwrap(data) if data else self._at_end()
+        self._silent_for = 0.0
+        if not data:
+            with self._state_lock:
+                self._protocol.receive_eof()
+        elif self._tls is not None:
+            with self._state_lock:
+                data = self._tls.unwrap(data)
         if data and self._session is not None:
             self._split(data)
         else:
@@ -255,49 +256,28 @@ class FramedSocket(Generic[T]):
                 self._protocol.receive_data(data)
             events = self._protocol.events_received()
             ended = self._protocol.state in (State.CLOSING, State.CLOSED) or self._protocol.parser_exc is not None
-        answer = self._wire.pending
         for event in events:
-            if not isinstance(event, Frame):  # the response to the upgrade
-                continue
-            if event.opcode in (Opcode.BINARY, Opcode.CONT):
+            if isinstance(event, Frame):  # else it is the response to the upgrade
                 self._collect(event)
-            else:
-                answer = True
-                self._on_other(event)
-        if answer or ended:
-            self._answer()
+        self._answer()
         if ended and not self._binary:
             raise self._ended()
-
-    def _check_deadline(self, deadline: float | None) -> None:
-        """Called while the connection is being opened. May raise HandshakeRefused."""
 
     def _on_silence(self) -> None:
         """Called after SLICE seconds without a byte. May raise TransportError."""
 
-    def _on_data(self) -> None:
-        """Called when bytes have come in."""
-
-    def _on_other(self, frame: Frame) -> None:
-        """Called for a frame without messages: a ping, a pong, a close, or text. May raise FrameRefused."""
-
-    def _at_end(self) -> bytes:
-        """State lock: held."""
-        self._protocol.receive_eof()
-        return b""
-
     def _collect(self, frame: Frame) -> None:
-        data = bytes(frame.data)
-        if frame.fin and not self._fragments:
-            self._binary.append(data)
-            return
-        self._fragments.append(data)
-        if frame.fin:
-            self._binary.append(b"".join(self._fragments))
-            self._fragments = []
+        """The protocol itself answers a ping or a close. Raises FrameRefused."""
+        if frame.opcode is Opcode.TEXT:
+            raise FrameRefused(NO_TEXT, BAD_FRAME)
+        if frame.opcode in (Opcode.BINARY, Opcode.CONT):
+            self._fragments.append(bytes(frame.data))
+            if frame.fin:
+                self._binary.append(b"".join(self._fragments))
+                self._fragments = []
 
     def _answer(self) -> None:
-        """Send pongs and close frames. If another thread sends just now, the next send takes them along."""
+        """Send pongs, close frames and TLS's own bytes. If another thread sends, the next send takes them along."""
         if self._send_lock.acquire(blocking=False):
             try:
                 self._flush()
@@ -335,11 +315,11 @@ class FramedSocket(Generic[T]):
         self._say_why(code, reason)
         self._shut_down()
 
-    def _shut_down(self) -> None:
+    def _shut_down(self, how: int = socket.SHUT_RDWR) -> None:
         sock = self._socket
         if sock is not None:
             try:
-                sock.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(how)
             except OSError:
                 pass  # not connected, or closed already
 
@@ -368,7 +348,7 @@ class FramedSocket(Generic[T]):
                 self._protocol.send_close(code, close_reason(code, reason) if code != 1000 else "")
             if is_ready(sock, select.POLLOUT, wait):
                 self._flush()
-        except (OSError, WebSocketException, InvalidHandshake):
+        except (OSError, WebSocketException):
             pass  # the connection ends without a reason
         finally:
             self._send_lock.release()

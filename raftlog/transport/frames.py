@@ -29,7 +29,7 @@ import msgspec
 from raftlog.consensus.messages import AppendEntries
 from raftlog.exceptions import FrameRefused, InvalidEntry
 from raftlog.runtime.ports import PeerMessage
-from raftlog.transport.close_codes import BAD_FRAME, BAD_TAG, FRAME_TOO_LARGE
+from raftlog.transport.close_codes import BAD_FRAME, BAD_TAG, FRAME_TOO_LARGE, WRONG_NODE
 
 KIB: Final = 1024
 TAG_BYTES: Final = 16
@@ -87,8 +87,15 @@ def check_message(message: Any) -> None:
 PEER_CODEC: Final[Codec[PeerMessage]] = Codec(PeerMessage)
 
 
-def _nothing_urgent() -> tuple[()]:
-    return ()
+def check_ends(messages: Sequence[PeerMessage], peer: str, own: str) -> None:
+    """Raises FrameRefused unless each message is from `peer`, whom the handshake has proved, and for the node `own`."""
+    for message in messages:
+        if message.sender != peer or message.recipient != own:
+            raise FrameRefused(
+                f"a message from {message.sender[:40]!r} to {message.recipient[:40]!r} "
+                f"on the connection from {peer!r} to {own!r}",
+                WRONG_NODE,
+            )
 
 
 class FrameWriter(Generic[T]):
@@ -99,7 +106,7 @@ class FrameWriter(Generic[T]):
         self._codec = codec
         self.sequence = 0  # of the next frame
 
-    def frames(self, messages: Sequence[T], urgent: Callable[[], Sequence[T]] = _nothing_urgent) -> Iterator[bytearray]:
+    def frames(self, messages: Sequence[T], urgent: Callable[[], Sequence[T]] = tuple) -> Iterator[bytearray]:
         """Frames with `messages` in order. Send each one before you take the next.
 
         The messages that `urgent()` returns go between the chunks of a large message.

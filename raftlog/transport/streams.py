@@ -55,29 +55,8 @@ class Target:
         return [(family, address) for family, _, _, _, address in found]
 
 
-class PlainWire:
-    """Turns the bytes to send into the bytes on the socket, and back. One thread at a time calls it."""
-
-    # Whether both are the same.
-    is_plain = True
-
-    def wrap(self, data: bytes) -> bytes:
-        return data
-
-    def unwrap(self, data: bytes) -> bytes:
-        """b"": nothing is complete yet."""
-        return data
-
-    @property
-    def pending(self) -> bool:
-        """Whether the wire has something to send by itself. Then call wrap(b"")."""
-        return False
-
-
-class TlsWire(PlainWire):
-    """A TLS session between two memory buffers."""
-
-    is_plain = False
+class TlsWire:
+    """A TLS session between two memory buffers. One thread at a time calls it."""
 
     def __init__(self, context: ssl.SSLContext, server_hostname: str) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -104,11 +83,13 @@ class TlsWire(PlainWire):
             self._incoming.write(data)
 
     def wrap(self, data: bytes) -> bytes:
+        """The bytes for the socket. TLS may have some of its own, even without `data`."""
         if data:
             self._tls.write(data)
         return self._outgoing.read()
 
     def unwrap(self, data: bytes) -> bytes:
+        """Decrypt bytes of the socket. b"": nothing is complete yet."""
         self._incoming.write(data)
         parts = []
         try:
@@ -119,10 +100,6 @@ class TlsWire(PlainWire):
         except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
             pass  # the other side has ended TLS. Frames have their own way to show that something is missing
         return b"".join(parts)
-
-    @property
-    def pending(self) -> bool:
-        return self._outgoing.pending > 0
 
 
 def _left(deadline: float) -> float:

@@ -170,7 +170,7 @@ def test_a_silent_client_gets_a_ping_and_then_loses_its_connection(pair: Pair, m
     """A host that loses power does not close its connections. So a ping must find out."""
     monkeypatch.setattr(accepted, "PING_AFTER", 0.1)
     assert pair.connection.receive() == []
-    assert pair.connection._pinged
+    assert pair.client._socket.recv(16, socket.MSG_PEEK) == b"\x89\x00"  # one ping
     assert pair.client.receive() == []  # the client gets the ping, and answers it
     assert pair.connection.receive() == []  # the pong
     assert pair.connection._silent_for == 0.0

@@ -84,7 +84,7 @@ def test_a_refused_frame_is_reported(echo_node: EchoNode) -> None:
         echo_node.address(), answers, on_refused=lambda code, reason, peer: refused.append((code, peer))
     )
     channel.connect()
-    channel._peer_id = "c"
+    channel.peer_id = "c"
     channel.send([vote(1)])
     answers.wait(lambda: bool(answers.closed))
     assert refused == [(WRONG_NODE, "c")]
