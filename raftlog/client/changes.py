@@ -119,7 +119,7 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
             )
         self.index = since
         self._tables = tables
-        self._timeout = timeout
+        self._timeout = float("inf") if timeout is None else timeout
         self._progress = progress
         # The cluster whose log was read last. "": not known yet. Another id means that indexes begin anew.
         self._cluster_id = ""
@@ -136,17 +136,11 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
 
     # Iterating
 
-    def __iter__(self) -> ChangeFeed:
-        return self
-
     def __next__(self) -> Value:
         while (value := self._take()) is None:
             if not self._read():
                 clock.sleep(self._next_pause(StopIteration))
         return value
-
-    def __aiter__(self) -> ChangeFeed:
-        return self
 
     async def __anext__(self) -> Value:
         while (value := self._take()) is None:
@@ -157,12 +151,9 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
     def _next_pause(self, end: type[Exception]) -> float:
         """Seconds until the next read. Raises `end` if the time is over."""
         now = clock.monotonic()
-        if self._timeout is None:
-            left = float("inf")
-        else:
-            if self._ends_at is None:
-                self._ends_at = now + self._timeout
-            left = self._ends_at - now
+        if self._ends_at is None:
+            self._ends_at = now + self._timeout
+        left = self._ends_at - now
         if left <= 0:
             self._ends_at = None
             raise end
@@ -322,12 +313,6 @@ def models_by_table() -> dict[str, type[models.Model]]:
     return {model._meta.db_table: model for model in found if not model._meta.proxy}
 
 
-@functools.cache
-def _key_fields(table: str) -> Sequence[models.Field[Any, Any]]:
-    model = models_by_table().get(table)
-    return [] if model is None else list(getattr(model._meta, "pk_fields", None) or [model._meta.pk])
-
-
 def rows_of(groups: Iterable[Group], tables: frozenset[str]) -> tuple[ChangedRow, ...]:
     """The rows of the wanted tables; of all, if `tables` is empty."""
     rows: list[ChangedRow] = []
@@ -342,7 +327,8 @@ def rows_of(groups: Iterable[Group], tables: frozenset[str]) -> tuple[ChangedRow
 
 
 def _as_python(table: str, key: Sequence[Any]) -> tuple[Any, ...]:
-    fields = _key_fields(table)
+    model = models_by_table().get(table)
+    fields = [] if model is None else model._meta.pk_fields
     if len(fields) != len(key):
         return tuple(key)
     return tuple(_value(field, stored) for field, stored in zip(fields, key, strict=True))

@@ -49,7 +49,8 @@ class Request:
         self.result: Any = None
         self._alias = alias
         self._keyed = name.asking("transaction", asked)
-        self._is_discarded = False
+        self._is_discarded = False  # Changes: discard()
+        # _find() adds `_log_time`, and `_before`: the key's row, or None. `_recorded` is the encoded result.
 
     def discard(self) -> None:
         """Roll back all changes inside, and record nothing. The key stays free."""

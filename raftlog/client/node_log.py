@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 
@@ -103,43 +102,37 @@ def verdict_of(outcome: Outcome) -> Verdict:
     raise TransactionNotProposed(f"nothing was done: {failure}") from failure
 
 
-# Database alias -> its log. `_guard` protects it.
+# Database alias -> its log. Each change is one operation of the dict, so no lock is needed that a fork could copy.
 _logs: dict[str, TransactionLog] = {}
-_guard = threading.Lock()
 
 
 def log_for(alias: str) -> TransactionLog:
     """The log that use_log() has set. By default it is the cluster's for the replicated alias, else an InlineLog."""
-    with _guard:
-        log = _logs.get(alias)
-        if log is None:
-            log = _logs[alias] = NodeLog() if load_settings().database == alias else InlineLog()
-        return log
+    log = _logs.get(alias)
+    if log is None:
+        log = _logs.setdefault(alias, NodeLog() if load_settings().database == alias else InlineLog())
+    return log
 
 
 def use_log(alias: str, log: TransactionLog) -> None:
     """From now on, new connections of `alias` send their transactions to `log`."""
-    with _guard:
-        _logs[alias] = log
+    _logs[alias] = log
 
 
 def use_default_log(alias: str, log: TransactionLog) -> None:
     """As use_log(), unless `alias` has a log."""
-    with _guard:
-        _logs.setdefault(alias, log)
+    _logs.setdefault(alias, log)
 
 
 @contextmanager
 def log_replaced(alias: str, log: TransactionLog) -> Iterator[None]:
     """For tests: inside, new connections of `alias` use `log`. Afterwards the earlier log is back."""
-    with _guard:
-        before = _logs.get(alias)
-        _logs[alias] = log
+    before = _logs.get(alias)
+    _logs[alias] = log
     try:
         yield
     finally:
-        with _guard:
-            if before is None:
-                del _logs[alias]
-            else:
-                _logs[alias] = before
+        if before is None:
+            del _logs[alias]
+        else:
+            _logs[alias] = before

@@ -10,8 +10,8 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from functools import partial
-from typing import Final, NamedTuple
+from functools import lru_cache, partial
+from typing import Any, Final, NamedTuple
 
 from raftlog.client import propose
 from raftlog.client.answer import Answer
@@ -141,28 +141,14 @@ def _result(answer: Confirmed | Exception | None, timeout: float) -> Confirmed:
     return answer
 
 
-# The ReadRounds of this process. None: it has not asked yet. `_guard` protects the name.
-_rounds: ReadRounds | None = None
-_guard = threading.Lock()
+# Keeps the ReadRounds of the newest proposer. Threads that race for the first may get one each, which costs a question.
+_rounds_of = lru_cache(maxsize=1)(ReadRounds)
+# A forked child begins without questions, since the parent gets the answers to its own.
+os.register_at_fork(after_in_child=_rounds_of.cache_clear)
 
 
 def current_rounds() -> ReadRounds:
     """The ReadRounds of this process. Raises NodeUnavailable if 'raftlog' is not in INSTALLED_APPS."""
-    global _rounds
-    proposer = propose.current_session().proposer
+    proposer: Any = propose.current_session().proposer
     # Tests may have several hosts in one process (raftlog.testing.cluster). Each confirms its own reads.
-    proposer = getattr(proposer, "of_this_thread", proposer)
-    with _guard:
-        if _rounds is None or _rounds.proposer is not proposer:
-            _rounds = ReadRounds(proposer)
-        return _rounds
-
-
-def _forked() -> None:
-    """A forked child begins without questions, since the parent gets the answers to its own."""
-    global _rounds, _guard
-    _guard = threading.Lock()
-    _rounds = None
-
-
-os.register_at_fork(after_in_child=_forked)
+    return _rounds_of(getattr(proposer, "of_this_thread", proposer))

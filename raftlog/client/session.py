@@ -109,9 +109,7 @@ class ClientSession:
     def reserve(self) -> int:
         """A sequence for a later proposal. Pass it to submit() or to forget()."""
         with self._lock:
-            sequence = self._next_sequence
-            self._make_room(sequence + 1)
-            self._next_sequence = sequence + 1
+            sequence = self._take_sequence()
             self._waiting[sequence] = None
         return sequence
 
@@ -129,10 +127,7 @@ class ClientSession:
         Raises Overloaded, and what Proposer.propose() raises: then nothing was proposed.
         """
         with self._lock:
-            sequence = reserved or self._next_sequence
-            if not reserved:
-                self._make_room(sequence + 1)
-                self._next_sequence = sequence + 1
+            sequence = reserved or self._take_sequence()
             pending = self._waiting[sequence] = Pending(self, sequence)
             below = self._acknowledged_below()
         try:
@@ -190,11 +185,12 @@ class ClientSession:
         """The lowest sequence without a final answer. Called with the lock held."""
         return min(next(iter(self._waiting), self._next_sequence), *self._doubtful[:1], self._next_sequence)
 
-    def _make_room(self, next_sequence: int) -> None:
-        """Keep the window bounded: end the oldest doubts. Called with the lock held. Raises Overloaded.
+    def _take_sequence(self) -> int:
+        """The next sequence. The oldest doubts end, to bound the window. Called with the lock held. Raises Overloaded.
 
         An entry that is acknowledged is never applied later.
         """
+        next_sequence = self._next_sequence + 1
         while self._doubtful:
             lowest = self._doubtful[0]
             window = next_sequence - lowest
@@ -207,3 +203,5 @@ class ClientSession:
                 f"{len(self._waiting)} proposals of this process wait for an answer, the limit is {MAX_WINDOW}; "
                 "nothing was done. Propose fewer at a time"
             )
+        self._next_sequence = next_sequence
+        return next_sequence - 1

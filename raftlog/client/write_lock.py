@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import os
 import threading
-import weakref
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final
@@ -75,6 +74,10 @@ class ClusterWriteLocks:
     """The cluster's write locks that this process holds: at most one for each thread. Thread-safe."""
 
     def __init__(self) -> None:
+        self._start_over()
+        os.register_at_fork(after_in_child=self._start_over)  # the parent still has its locks
+
+    def _start_over(self) -> None:
         # Protects the fields below.
         self._lock = threading.Lock()
         # Thread -> the lock that it has.
@@ -83,7 +86,6 @@ class ClusterWriteLocks:
         self._renewer: threading.Thread | None = None
         # Limits the threads that ask the leader at once.
         self._asking = threading.BoundedSemaphore(MAX_ASKED)
-        _all.add(self)
 
     def of_this_thread(self) -> HeldWriteLock | None:
         """The lock that the calling thread has; None: it has none. Only this thread changes its own item."""
@@ -150,18 +152,6 @@ class ClusterWriteLocks:
                     write_lock.session.proposer.renew_write_lock(write_lock.key, is_fence=write_lock.is_fence)
                 except NotProposed:
                     continue
-
-
-_all: weakref.WeakSet[ClusterWriteLocks] = weakref.WeakSet()
-
-
-def _forked() -> None:
-    """A forked child begins without locks, since the parent still has them."""
-    for write_locks in list(_all):
-        write_locks.__init__()  # type: ignore[misc]
-
-
-os.register_at_fork(after_in_child=_forked)
 
 
 class TransactionWriteLock:

@@ -10,7 +10,6 @@ from tests.client.one_node import one_node, sqlite_settings
 
 @pytest.fixture(autouse=True)
 def _models(monkeypatch):
-    reading._key_fields.cache_clear()
     monkeypatch.setattr(reading, "models_by_table", lambda: {model._meta.db_table: model for model in MODELS})
 
 
