@@ -47,7 +47,7 @@ class Snapshot:
     def __init__(self, path: Path, header: SnapshotHeader) -> None:
         self.path = path
         self.header = header
-        self.id = f"{header.index}-{header.digest.hex()[:16]}"
+        self.id = path.name
         self.bytes = path.stat().st_size
         self.read_at = clock.monotonic()
         # Nodes that opened it and have not closed it.
@@ -179,7 +179,8 @@ class SnapshotServer:
             self._check_room()
             path = self._directory / "new"
             header = self._make_snapshot(path, self._describe, self._on_progress)
-            path = path.rename(self._directory / f"{header.index}")
+            # Two snapshots at one entry may differ, and a puller may still read the first. So the name has the digest.
+            path = path.rename(self._directory / f"{header.index}-{header.digest.hex()[:16]}")
         except (RaftlogError, OSError, ValueError, IndexError) as error:
             if not self._stopping:
                 self._tally.ended("make", tally.FAILED, clock.monotonic() - began)

@@ -36,7 +36,7 @@ class Host:
             raise self.problem
         on_progress(1, 2)
         self.made += 1
-        return write_snapshot(path, [b"x"] * 100, describe(self.index, 1))
+        return write_snapshot(path, [b"x"] * (100 + self.made), describe(self.index, 1))
 
     def tell(self):
         return self.size
@@ -83,14 +83,23 @@ def test_a_puller_reads_the_whole_file(host):
     snapshot = host.open()
     data = host.ask("snapshot_read", snapshot=snapshot["snapshot"], offset=0)
     data += host.ask("snapshot_read", snapshot=snapshot["snapshot"], offset=len(data))
-    assert data == (host.server._directory / "10").read_bytes()
+    assert data == (host.server._directory / snapshot["snapshot"]).read_bytes()
     assert len(data) == snapshot["bytes"]
     assert host.ask("snapshot_read", snapshot=snapshot["snapshot"], offset=len(data)) == b""
 
 
+def test_a_second_snapshot_at_the_same_entry_leaves_the_first_one_as_it_is(host):
+    """A puller asks for an entry that this node has not applied yet. Two dumps of one state have different bytes."""
+    first = host.open()["snapshot"]
+    data = host.ask("snapshot_read", snapshot=first, offset=0)
+    host.ask("snapshot_open", minimum_index=11, snapshot="", by="c")
+    wait_until(lambda: len(host.server.status()["snapshots"]) == 2)
+    assert host.ask("snapshot_read", snapshot=first, offset=0) == data
+
+
 def test_files_of_an_earlier_process_are_removed(host):
-    host.open()
-    assert [path.name for path in host.server._directory.iterdir()] == ["10"]
+    snapshot = host.open()["snapshot"]
+    assert [path.name for path in host.server._directory.iterdir()] == [snapshot]
 
 
 def test_a_snapshot_is_removed_once_all_pullers_have_closed_it(host, monkeypatch):
