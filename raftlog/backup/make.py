@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
 
@@ -14,12 +14,13 @@ from raftlog.backup.store import BackupError, BackupStore, open_storage_named, s
 from raftlog.cluster.ask import ask
 from raftlog.conf import Settings
 from raftlog.consensus.log_base import LogBase
-from raftlog.exceptions import NodeUnavailable, RaftlogError, StorageError
+from raftlog.exceptions import DirectoryInUse, NodeUnavailable, RaftlogError, StorageError
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.snapshots.file import Progress, SnapshotHeader, check_signature, verify_snapshot
 from raftlog.snapshots.make import Describe, make_snapshot
 from raftlog.snapshots.signing import signing_keys
 from raftlog.storage import open_for_reading
+from raftlog.storage.filesystem import RealFileSystem
 from raftlog.storage.interface import LogStore
 from raftlog.storage.raft_log import load_raft_log
 
@@ -96,18 +97,22 @@ def back_up_to_storage(
     """
     folder = settings.data_dir / OUTGOING
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    for left in folder.glob("snapshot-*"):
-        left.unlink(missing_ok=True)
-    path = folder / "snapshot-new"
     try:
+        lock = RealFileSystem().lock(str(folder / "lock"))
+    except DirectoryInUse as error:
+        raise BackupError(f"another backup is being made in {folder}: try again when it has ended") from error
+    path = folder / "snapshot-new"
+    with ExitStack() as stack:
+        stack.callback(lock.release)
+        stack.callback(path.unlink, missing_ok=True)
+        for left in folder.glob("snapshot-*"):
+            left.unlink()
         header = make_snapshot(settings.database, path, describe, on_progress=on_progress)
         if not header.cluster_id:
             raise BackupError("the database belongs to no cluster yet: start the node first")
         name = snapshot_name(header)
         store = BackupStore(storage, settings.cluster, header.cluster_id)
         store.save(name, path)
-    finally:
-        path.unlink(missing_ok=True)
     return header, name, store.prune(keep) if keep else []
 
 

@@ -11,7 +11,7 @@ from django.test import override_settings
 
 from raftlog import conf
 from raftlog.backup.empty import empty_database
-from raftlog.backup.make import back_up_to_file, describe_from_folder, verify_file
+from raftlog.backup.make import back_up_to_file, back_up_to_storage, describe_from_folder, verify_file
 from raftlog.backup.restore import refuse_data, restore
 from raftlog.backup.schedule import BackupSchedule
 from raftlog.backup.store import BackupError, BackupStore
@@ -187,3 +187,22 @@ def test_the_leader_makes_due_backups_and_keeps_the_newest(backup, tmp_path, mon
     path.write_bytes(b"x" + path.read_bytes()[1:])
     with pytest.raises(BackupError):
         verify_file(conf.load_settings(raw), path, lambda done, total: None)
+
+
+def test_a_second_backup_is_refused_while_one_is_under_way_on_this_host(backup, settings):
+    """Cron and the leader's schedule may meet. Both would write the same file in DATA_DIR."""
+    storage = InMemoryStorage()
+
+    def back_up(describe):
+        return back_up_to_storage(settings, storage, describe, lambda done, total: None, None)[0]
+
+    def describe(index, term):
+        return LogBase(index=index, term=term)
+
+    def begin_another(index, term):
+        with pytest.raises(BackupError, match="another backup"):
+            back_up(describe)
+        return describe(index, term)
+
+    assert back_up(begin_another).index == 6
+    assert back_up(describe).index == 6
