@@ -79,6 +79,7 @@ class Node:
 
     Args:
         settings: of this node.
+        state_machine: what applies the log, in place of the one that the settings name.
         channel_factory: makes connections to peers, in place of WebSockets.
         keeps_backups: make backups and archive entries as the settings say.
     """
@@ -87,7 +88,12 @@ class Node:
     peer_channel = WebSocketPeerChannel
 
     def __init__(
-        self, settings: Settings, *, channel_factory: ChannelFactory | None = None, keeps_backups: bool = False
+        self,
+        settings: Settings,
+        *,
+        state_machine: StateMachine | None = None,
+        channel_factory: ChannelFactory | None = None,
+        keeps_backups: bool = False,
     ) -> None:
         self.settings = settings
         # Set by start(), like `describe` and `_storage`.
@@ -109,9 +115,13 @@ class Node:
         )
         self._peers = Connections(settings, self.whereabouts.of)
         self._keeps_backups = keeps_backups
+        self._machine = state_machine
         self._channel_factory = channel_factory
         self._storage: Storage
         self._started_at = clock.monotonic()
+        # The commands that each member can apply. Set by start(). None: the state machine has no commands.
+        self._abilities: Abilities | None = None
+        self._count_sessions: Callable[[], int] = lambda: 0  # of the state machine. Set by start()
         # For the event thread: Raft's events, and the members' commands to save. None ends the thread.
         self._events: queue.SimpleQueue[Event | MemberCommands | None] = queue.SimpleQueue()
         self._event_thread = threading.Thread(
@@ -127,7 +137,7 @@ class Node:
         """
         settings = self.settings
         if not (settings.data_dir / METADATA).exists():
-            refuse_unreplicated(settings)  # before the folder is made
+            self._refuse_unreplicated()  # before the folder is made
         self._storage = open_storage(
             settings.data_dir,
             node_id=settings.node_id,
@@ -136,7 +146,7 @@ class Node:
             segment_bytes=settings.segment_bytes,
         )
         try:
-            refuse_unreplicated(settings)
+            self._refuse_unreplicated()
             self.service = self._assemble(self._storage)
             refuse(self.service.state.raft)
         except BaseException:
@@ -147,6 +157,10 @@ class Node:
         self.service.start()
         for part in self.parts:
             part.start()
+
+    def _refuse_unreplicated(self) -> None:
+        if self._machine is None:
+            refuse_unreplicated(self.settings)
 
     def stop(self, timeout: float = STOP_TIMEOUT) -> None:
         """Hand leadership over, answer the waiting callers, end all threads, close the folder."""
@@ -208,11 +222,9 @@ class Node:
 
     def counts(self) -> dict[str, int]:
         """For metrics: what was counted since the start, and the client sessions that are open."""
-        history, machine = self.history, self.service.machine
+        history = self.history
         counted = {"applied": history.applied, "failed": history.failed, "leader_changes": history.leader_changes}
-        return counted | {
-            "sessions": len(machine.sessions.committed) if isinstance(machine, DatabaseStateMachine) else 0
-        }
+        return counted | {"sessions": self._count_sessions()}
 
     # Assembly
 
@@ -225,7 +237,7 @@ class Node:
                 extra=log_fields("torn_tail", node=settings.node_id, reason=storage.log.torn),
             )
         log = load_raft_log(storage.log)
-        machine = make_state_machine(settings, self.is_leader)
+        machine = self._machine or make_state_machine(settings, self.is_leader)
         hard_state = storage.hard_state.load()
         is_recovering = hard_state.recovery_id != 0
         check_position(machine, log, storage.metadata.cluster_id, may_be_ahead=is_recovering)
@@ -282,9 +294,10 @@ class Node:
         if not isinstance(machine, DatabaseStateMachine):
             return
         machine.on_unknown_entry = service.withdraw
+        self._count_sessions = lambda: len(machine.sessions.committed)
         remembered = load_members(storage.filesystem, storage.directory)
         state = service.state
-        state.proposals.abilities = Abilities(
+        self._abilities = state.proposals.abilities = Abilities(
             state.raft, state.monitor, self.identity.commands, remembered, self._events.put
         )
         comparison = Comparison(service, machine, self._peers.ask, self._has_diverged, service.died)
@@ -334,8 +347,8 @@ class Node:
         self._learn_commands(remote)
 
     def _learn_commands(self, remote: RemoteHello) -> None:
-        if (abilities := self.service.state.proposals.abilities) is not None:  # else the state machine has no commands
-            abilities.hear(remote.node_id, remote.commands)
+        if self._abilities is not None:
+            self._abilities.hear(remote.node_id, remote.commands)
 
     def _handle_events(self) -> None:
         """Body of the event thread. It sends Django signals, so that slow receivers hold up no other thread."""

@@ -18,19 +18,13 @@ CLUSTER, OTHER_CLUSTER = "c" * 32, "d" * 32
 
 def settings(tmp_path, **changes):
     return conf.load_settings(
-        {
-            "NODE_ID": "a",
-            "MEMBERS": {"a": "ws://127.0.0.1:1"},
-            "DATA_DIR": str(tmp_path / "raft"),
-            "STATE_MACHINE": "log",
-            **changes,
-        }
+        {"NODE_ID": "a", "MEMBERS": {"a": "ws://127.0.0.1:1"}, "DATA_DIR": str(tmp_path / "raft"), **changes}
     )
 
 
 @pytest.fixture
 def node(tmp_path):
-    node = Node(settings(tmp_path))
+    node = Node(settings(tmp_path), state_machine=LogOnlyStateMachine())
     node.start()
     yield node
     node.stop()
@@ -47,7 +41,7 @@ def test_a_cluster_of_one_leads_and_says_so_to_django(tmp_path):
 
     signals.leader_changed.connect(leader)
     signals.membership_changed.connect(members)
-    node = Node(settings(tmp_path))
+    node = Node(settings(tmp_path), state_machine=LogOnlyStateMachine())
     node.start()
     try:
         received = set()
@@ -70,7 +64,7 @@ def test_an_error_in_a_signal_receiver_is_logged_and_other_receivers_run(tmp_pat
 
     signals.leader_changed.connect(broken)
     signals.leader_changed.connect(whole)
-    node = Node(settings(tmp_path))
+    node = Node(settings(tmp_path), state_machine=LogOnlyStateMachine())
     node.start()
     try:
         while heard.get(timeout=10) != "a":
@@ -98,16 +92,16 @@ def test_leader_after_names_the_leader_that_an_event_shows(event, known):
 
 def test_a_second_node_on_the_same_folder_is_refused(node, tmp_path):
     with pytest.raises(DirectoryInUse):
-        Node(settings(tmp_path)).start()
+        Node(settings(tmp_path), state_machine=LogOnlyStateMachine()).start()
 
 
 def test_a_folder_of_another_node_is_refused(tmp_path):
-    first = Node(settings(tmp_path))
+    first = Node(settings(tmp_path), state_machine=LogOnlyStateMachine())
     first.start()
     first.stop()
     other = settings(tmp_path, NODE_ID="b", MEMBERS={"b": "ws://127.0.0.1:1"})
     with pytest.raises(IdentityMismatch, match=r"'a'.*'b'|'b'.*'a'"):
-        Node(other).start()
+        Node(other, state_machine=LogOnlyStateMachine()).start()
 
 
 class MachineAt(LogOnlyStateMachine):

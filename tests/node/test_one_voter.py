@@ -16,6 +16,7 @@ from raftlog.node.node import Node
 from raftlog.node.one_voter import HostProposer
 from raftlog.node.run import start_when_free
 from raftlog.runtime import clock
+from raftlog.runtime.log_only import LogOnlyStateMachine
 from raftlog.runtime.ports import APPLIED, NOT_PROPOSED
 from raftlog.storage import open_storage
 from raftlog.storage.interest import Interest
@@ -54,7 +55,7 @@ def propose(proposer, timeout=20.0):
 
 def is_free(settings):
     """Whether no process is the node now."""
-    node = Node(settings)
+    node = Node(settings, state_machine=LogOnlyStateMachine())
     try:
         node.start()
     except DirectoryInUse:

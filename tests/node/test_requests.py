@@ -6,6 +6,7 @@ from raftlog import conf
 from raftlog.exceptions import ConfigurationChangeRefused
 from raftlog.node.node import Node
 from raftlog.node.requests import NodeRequests
+from raftlog.runtime.log_only import LogOnlyStateMachine
 from raftlog.runtime.part import requests_of
 from tests.waiting import wait_until
 
@@ -14,7 +15,7 @@ from tests.waiting import wait_until
 def ask(tmp_path_factory):
     """Asks a node that leads a cluster of one: (name, arguments) -> answer."""
     folder = tmp_path_factory.mktemp("node") / "raft"
-    node = Node(conf.load_settings({"NODE_ID": "a", "DATA_DIR": str(folder), "STATE_MACHINE": "log"}))
+    node = Node(conf.load_settings({"NODE_ID": "a", "DATA_DIR": str(folder)}), state_machine=LogOnlyStateMachine())
     node.start()
     wait_until(lambda: node.service.state.raft.last_applied)
     requests = node.requests() | requests_of(NodeRequests(node))
