@@ -3,7 +3,7 @@
 The backup is made on this host, of its database, whether its node leads or not. Nobody's writes wait for it. With
 --storage it goes to one of Django's STORAGES (object stores, through django-storages), in a folder of this cluster.
 
-A backup is a snapshot: the database at one entry of the log, with a checksum for each 256 KiB. New members fetch the
+A backup is a snapshot: the database at one entry of the log, with a digest of its content. New members fetch the
 same kind of file from a peer. A snapshot of SQLite is a database, and one of PostgreSQL is an archive. So
 `sqlite3 -readonly FILE` or `pg_restore --list FILE` reads it.
 
