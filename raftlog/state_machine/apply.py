@@ -51,7 +51,7 @@ from raftlog.exceptions import (
 )
 from raftlog.log_fields import log_fields
 from raftlog.runtime.ports import APPLIED, FAILED, Outcome
-from raftlog.state_machine.batch import SHORT, Entry, Mode, Run, RunAgain, after_commit, entries
+from raftlog.state_machine.batch import Entry, Mode, Run, RunAgain, after_commit, entries
 from raftlog.state_machine.call import find_command, judge
 from raftlog.state_machine.call import run as run_command
 from raftlog.state_machine.certify import VerdictKind, encode_verdict
@@ -248,8 +248,7 @@ class DatabaseStateMachine:
     def _transact(self, database: ApplyConnection, part: EntryBatch, mode: Mode, failed: IntegrityError | None) -> Run:
         """`failed`: the error of an earlier commit that held this entry alone. So it is the verdict on the entry."""
         run = Run(self.sessions, self._applied)
-        is_short = mode is not Mode.ALONE and all(payload[0] in SHORT for payload in part.payloads)
-        with database.transaction(mode, part.payloads[0], is_short=is_short) as cursor:
+        with database.transaction(mode, part.payloads) as cursor:
             self._run_entries(database, part, mode, run, failed)
             database.end(mode)
             changes = run.write(cursor, self.feed)

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from django.db import connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import Error as DjangoDatabaseError
 
-from raftlog.consensus.entries import HEADER_BYTES, WRITE_SET_KINDS
+from raftlog.consensus.entries import COMMAND, HEADER_BYTES, WRITE_SET_KINDS
 from raftlog.exceptions import ApplyStopped, DatabaseReplaced, InvalidEntry
-from raftlog.state_machine.batch import Mode, RunAgain
+from raftlog.state_machine.batch import SHORT, Mode, RunAgain
 from raftlog.state_machine.certify import Verdict
 from raftlog.state_machine.failures import is_infrastructure
 from raftlog.state_machine.foreign_keys import Guard, make_guard
@@ -68,34 +68,35 @@ class ApplyConnection:
         self.connection.close()
 
     @contextlib.contextmanager
-    def transaction(self, mode: Mode, payload: bytes, *, is_short: bool = False) -> Iterator[Any]:
-        """One transaction of apply, with a cursor for raftlog's own tables. `payload`: of its first entry.
+    def transaction(self, mode: Mode, payloads: Sequence[bytes]) -> Iterator[Any]:
+        """One transaction of apply, with a cursor for raftlog's own tables. `payloads`: of its entries.
 
-        `is_short`: no entry runs code of the project or changes the schema. Such entries do without savepoints, hooks
-        and wrappers of Django, which cost more than applying a row.
+        It is a short one if no entry runs code of the project or changes the schema. Such entries do without
+        savepoints, hooks and wrappers of Django, which cost more than applying a row.
         Raises RunAgain, and what the driver raises, in Django's classes.
         """
         self.failure = None
-        short = self.transactions.short_transaction() if is_short else None
+        kinds = {payload[0] for payload in payloads}
+        short = self.transactions.short_transaction() if mode is not Mode.ALONE and kinds <= SHORT else None
         self._is_short = short is not None
         if short is not None:
             with self.connection.wrap_database_errors, short as cursor:
-                self._begin(mode)
+                self._begin(mode, kinds)
                 yield cursor
             return
         around: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
-        if mode is Mode.ALONE and payload[0] in WRITE_SET_KINDS:
-            around = self.transactions.foreign_keys_for(payload[HEADER_BYTES:])
+        if mode is Mode.ALONE and payloads[0][0] in WRITE_SET_KINDS:
+            around = self.transactions.foreign_keys_for(payloads[0][HEADER_BYTES:])
         watched = self.connection.execute_wrapper(self._watch)
         atomic = transaction.atomic(using=self.alias, durable=True)
         with self.connection.wrap_database_errors, around, watched, atomic:
-            self._begin(mode)
+            self._begin(mode, kinds)
             with self.connection.cursor() as cursor:
                 yield cursor
 
-    def _begin(self, mode: Mode) -> None:
-        if not self.guard.begin():
-            self.is_open = False  # the guard was prepared for another schema: connect anew
+    def _begin(self, mode: Mode, kinds: set[int]) -> None:
+        if not self.guard.begin(has_commands=COMMAND in kinds):
+            self.is_open = False  # so the next attempt connects anew
             raise RunAgain(mode)
         if mode is not Mode.ALONE and not self.guard.can_batch:
             raise RunAgain(Mode.ALONE)

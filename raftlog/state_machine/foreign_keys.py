@@ -11,7 +11,10 @@ the entry as *suspect*. Such an entry is run again in a transaction of its own, 
 alarm costs time only. The triggers compare values as SQLite's own check does, by affinity and collation of the parent.
 
 If the project has triggers in the schema, `recursive_triggers` stays off, so that they behave as before. Then a REPLACE
-can delete a parent unseen. So entries do not share transactions there.
+can delete a parent unseen. So commands do not share transactions there.
+
+Only commands need all this on SQLite, since certification checks the references of other entries. So after a schema
+change the triggers wait for the next command. Making them takes longer than most migrations.
 """
 
 from __future__ import annotations
@@ -36,8 +39,8 @@ class Guard(Protocol):
     def connected(self) -> None:
         """After each connect, outside a transaction."""
 
-    def begin(self) -> bool:
-        """At the start of each transaction. False: the schema has changed since connected()."""
+    def begin(self, *, has_commands: bool = True) -> bool:
+        """At the start of each transaction. False: the guard needs a new connection for it."""
 
     def forget_entry(self) -> None:
         """The last entry needs no check_entry(), since certification has checked its references."""
@@ -63,7 +66,7 @@ class PostgresqlGuard:
         # After a crash the node applies the lost entries again, from its own log.
         self._execute("SET synchronous_commit = off")
 
-    def begin(self) -> bool:
+    def begin(self, *, has_commands: bool = True) -> bool:
         # check_entry() leaves all constraints deferred. That is wrong for those that are deferrable but immediate at
         # first, and PostgreSQL cannot restore their default.
         self.can_batch = not self._has_initially_immediate()
@@ -98,6 +101,8 @@ class SqliteGuard:
         # The driver's connection, and the schema_version for which its triggers were made. Changes: connected().
         self._raw: sqlite3.Connection
         self._schema_version = -1
+        self._sees_all = True  # whether the triggers notice each broken reference. Changes: connected()
+        self._watches = True  # whether connected() makes the triggers. Changes: begin(), if it returns False
         # Set by the triggers. Changes: raised by _raise_flag(), lowered by check_entry() and begin().
         self._suspect = False
 
@@ -109,21 +114,27 @@ class SqliteGuard:
         # After a power cut the node applies the lost entries again, from its own log.
         raw.execute("PRAGMA synchronous = NORMAL")
         raw.execute("PRAGMA temp_store = MEMORY")
+        if not self._watches:
+            return
         raw.create_function(FLAG_FUNCTION, 0, self._raise_flag)
         self._schema_version = self._read_schema_version()
         keys = foreign_keys(raw)
         has_triggers = "SELECT EXISTS (SELECT 1 FROM main.sqlite_master WHERE type = 'trigger')"
         is_recursive = not raw.execute(has_triggers).fetchone()[0]
-        self.can_batch = is_recursive or not keys
+        self._sees_all = is_recursive or not keys
         # Else the rows that REPLACE deletes would not fire DELETE triggers.
         raw.execute(f"PRAGMA recursive_triggers = {'ON' if is_recursive else 'OFF'}")
         for number, (key, is_same_affinity) in enumerate(keys):
             for statement in watching_triggers(number, key, is_same_affinity=is_same_affinity):
                 raw.execute(statement)
 
-    def begin(self) -> bool:
+    def begin(self, *, has_commands: bool = True) -> bool:
         self._suspect = False
-        return self._read_schema_version() == self._schema_version
+        self.can_batch = self._sees_all or not has_commands
+        is_ready = self._read_schema_version() == self._schema_version if self._watches else not has_commands
+        if not is_ready:
+            self._watches = has_commands
+        return is_ready
 
     def forget_entry(self) -> None:
         self._suspect = False
@@ -134,7 +145,7 @@ class SqliteGuard:
 
     def has_missed(self) -> bool:
         (is_deferring,) = self._raw.execute("PRAGMA defer_foreign_keys").fetchone()
-        return is_deferring or self._read_schema_version() != self._schema_version
+        return is_deferring or (self._watches and self._read_schema_version() != self._schema_version)
 
     def _read_schema_version(self) -> int:
         return int(self._raw.execute("PRAGMA main.schema_version").fetchone()[0])

@@ -3,6 +3,7 @@
 import random
 import sqlite3
 import types
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -69,6 +70,7 @@ def guarded(raw: sqlite3.Connection) -> SqliteGuard:
 def test_what_a_commit_refuses_was_flagged(raw, name):
     raw.executescript(SCHEMAS[name])
     guard = guarded(raw)
+    assert guard.begin()
     assert guard.can_batch
     rng = random.Random(name)
     refused = false_alarms = clean = 0
@@ -142,3 +144,26 @@ def test_a_deferral_that_is_left_on_is_noticed_before_the_commit(raw):
     assert not guard.has_missed()
     raw.execute("PRAGMA defer_foreign_keys = ON")
     assert guard.has_missed()
+
+
+def test_after_a_migration_only_a_command_brings_the_triggers_back(tmp_path):
+    connection = types.SimpleNamespace(connection=None)
+    guard = SqliteGuard(connection)
+
+    def triggers_of_a_new_connection() -> int:
+        connection.connection = stack.enter_context(closing(sqlite3.connect(tmp_path / "db", isolation_level=None)))
+        guard.connected()
+        return connection.connection.execute("SELECT count(*) FROM sqlite_temp_master").fetchone()[0]
+
+    with ExitStack() as stack:
+        triggers_of_a_new_connection()
+        connection.connection.execute("CREATE TABLE tree (id integer PRIMARY KEY, parent REFERENCES tree (id))")
+        assert not guard.begin(has_commands=False)
+        assert not triggers_of_a_new_connection()
+        connection.connection.execute("CREATE TRIGGER own AFTER INSERT ON tree BEGIN SELECT 1; END")
+        assert guard.begin(has_commands=False)
+        assert not guard.begin(has_commands=True)
+        assert triggers_of_a_new_connection()
+        for has_commands in (True, False):  # beside the project's trigger, only commands are applied one by one
+            assert guard.begin(has_commands=has_commands)
+            assert guard.can_batch is not has_commands

@@ -290,6 +290,8 @@ def test_a_schema_that_a_command_has_changed_does_not_stop_the_next_transactions
         log.transaction(Inserts(0, [[1000, "t", 0]]), base=4)
         [outcome] = apply_all(machine, log.writer.payloads)
         assert outcome.status == 0
+        command = log.writer.add(commands.add_item, name="watched again", stock=1)  # only commands need the triggers
+        assert [outcome.status for outcome in apply_all(machine, [command])] == [0]
         names = connection.connection.execute("SELECT group_concat(sql) FROM sqlite_temp_master").fetchone()[0]
         assert "downstairs" in names
         assert "upstairs" not in names
