@@ -7,7 +7,7 @@ import sqlite3
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from typing import Any, Protocol
+from typing import Any, Literal, Protocol
 
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
@@ -32,7 +32,10 @@ class StatementControl(Protocol):
 
 
 class GuardedCursor(sqlite3.Cursor):
-    """A cursor whose statements go through Control."""
+    """A cursor whose statements go through Control, which resets both fields for each statement.
+
+    The callers of read_ahead() and lose() hold the connection's lock. The other methods take it.
+    """
 
     connection: Connection
     # The rest of a result that was read ahead; None: the rows are still in SQLite.
@@ -111,7 +114,7 @@ class Cursor(SQLiteCursorWrapper, GuardedCursor):  # type: ignore[misc]  # Guard
 class Connection(sqlite3.Connection):
     """The raw connection. Its shortcuts make guarded cursors, too."""
 
-    control: StatementControl
+    control: StatementControl  # DatabaseWrapper sets it once, right after it has opened the connection
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         # raftlog's own cursors: close_files() closes them.
@@ -137,6 +140,11 @@ class Connection(sqlite3.Connection):
 
     def rollback(self) -> None:
         self.control.rollback()
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> Literal[False]:
+        # The sqlite3 module's own would end SQLite's transaction, and leave the captured changes for the next commit.
+        (self.commit if kind is None else self.rollback)()
+        return False
 
     def executescript(self, script: str) -> Any:
         return self.cursor().executescript(script)

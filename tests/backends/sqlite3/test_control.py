@@ -370,3 +370,21 @@ def test_rows_whose_key_is_null_are_told_apart(database):
         assert database.run("SELECT n FROM legacy ORDER BY n") == [(3,), (4,)]
         database.run("DROP TABLE legacy")
     database.assert_equal()
+
+
+def test_the_raw_connection_ends_its_with_block_through_the_log(database):
+    raw = database.connection.connection
+
+    def add(name, *, fails):
+        with raw:
+            raw.execute("BEGIN")
+            raw.execute("INSERT INTO parent (name) VALUES (?)", (name,))
+            if fails:
+                raise LookupError
+
+    with pytest.raises(LookupError):
+        add("taken back", fails=True)
+    raw.commit()
+    assert database.run("SELECT name FROM parent") == []
+    add("kept", fails=False)
+    assert database.replica.connection.execute("SELECT name FROM parent").fetchall() == [("kept",)]
