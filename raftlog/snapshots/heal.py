@@ -36,8 +36,8 @@ class OfferedSnapshot:
         self.path = path
         self.progress = (0, 0)  # bytes: done, total
         self.is_over = threading.Event()
-        # Why it could not be installed; "": it was.
-        self.failure = ""
+        # Why it could not be installed; "": it was. It counts once `is_over` is set.
+        self.failure = "the installation was broken off"
 
 
 @dataclass
@@ -52,9 +52,12 @@ class Healing:
     _check_position: Callable[[], None]
     _find_edits: Callable[[], str]  # reads every table, and returns what something else than the log has written
     _tally: Tally
-    # The result of _find_edits() for the database that is there now. None: it was not called yet.
-    _edits: str | None = None
-    # The snapshot to install next. None: there is none.
+    # No lock is needed below, since each change is one assignment.
+    # Counts the databases that were there. Changes: the state-machine thread.
+    _generation: int = 0
+    # The result of _find_edits(), after the generation at which it began. Changes: edits().
+    _edits: tuple[int, str] = (-1, "")
+    # The snapshot to install next. The pull thread sets it, and waits until the state-machine thread has taken it.
     _snapshot: OfferedSnapshot | None = None
 
     def offer(self, path: Path) -> OfferedSnapshot:
@@ -70,9 +73,9 @@ class Healing:
 
         Reads every table, once (rule: rows set aside). Any thread.
         """
-        if self._edits is None:
-            self._edits = self._find_edits() if self._machine.last_applied else ""
-        return self._edits
+        while (found := self._edits)[0] != self._generation:
+            self._edits = (self._generation, self._find_edits() if self._machine.last_applied else "")
+        return found[1]
 
     def notice_other_writers(self) -> None:
         self._machine.notice_other_writers()
@@ -87,8 +90,8 @@ class Healing:
         """
         machine, before = self._machine, self._machine.last_applied
         self._refuse_unreplicated()
-        self._edits = None
         machine.reopen()
+        self._generation += 1
         self._check_position()
         refuse_lost(self._raft, machine.last_applied)
         logger.warning(
@@ -118,9 +121,10 @@ class Healing:
         try:
             size = snapshot.path.stat().st_size
             header = self._install(snapshot.path, on_progress)
+            snapshot.failure = ""
         except (SnapshotError, OSError) as error:
             logger.error(
-                "%s: the snapshot could not be installed: %s",
+                "%s: the snapshot could not be installed: %s. The node tries again",
                 *(self._raft.node_id, error),
                 extra=log_fields("snapshot_failed", node=self._raft.node_id, reason=str(error)),
             )
@@ -129,7 +133,7 @@ class Healing:
             return 0, []
         finally:
             snapshot.is_over.set()
-        self._edits = None
+        self._generation += 1
         self._tally.ended("install", DONE, clock.monotonic() - began, size)
         logger.warning(
             "%s: the database is now a snapshot at entry %d, with %d rows",

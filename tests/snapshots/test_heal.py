@@ -1,4 +1,6 @@
-"""The only member of a cluster has no peer for a snapshot. So it does not start, and names the ways out."""
+"""A node whose database is gone needs a peer's snapshot, which replaces no rows that somebody has edited."""
+
+from unittest.mock import Mock
 
 import pytest
 from django.db import connections
@@ -7,8 +9,9 @@ from raftlog import conf
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.state import HardState
-from raftlog.exceptions import DatabaseLost
+from raftlog.exceptions import DatabaseLost, DatabaseReplaced
 from raftlog.node.node import Node
+from raftlog.snapshots.heal import Healing
 from raftlog.storage import open_storage
 from tests.state_machine.conftest import default_database
 
@@ -37,3 +40,28 @@ def test_a_node_without_its_database_starts_only_if_there_are_other_members(
                 node.stop()
         finally:
             connections["default"].close()
+
+
+def healing_with(**given) -> Healing:
+    raft = Mock(**{"log.base.index": 0, "log.last_index": 5})
+    others = {name: Mock() for name in ("_install", "_refuse_unreplicated", "_check_position", "_find_edits", "_tally")}
+    return Healing(_machine=Mock(last_applied=5), _raft=raft, **others | given)
+
+
+def test_a_scan_of_a_database_that_was_replaced_meanwhile_does_not_count():
+    def scans():
+        healing.recover(DatabaseReplaced("during the first scan"))
+        yield ""
+        yield "a row of the new database"
+
+    healing = healing_with(_find_edits=scans().__next__)
+    assert [healing.edits(), healing.edits()] == ["a row of the new database"] * 2
+
+
+def test_a_snapshot_does_not_count_as_installed_after_an_unexpected_error(tmp_path):
+    healing = healing_with(_install=Mock(side_effect=MemoryError))
+    snapshot = healing.offer(tmp_path)
+    with pytest.raises(MemoryError):
+        healing.install([])
+    assert snapshot.is_over.is_set()
+    assert snapshot.failure
