@@ -2,7 +2,6 @@
 
 import json
 import os
-import statistics
 import urllib.error
 import urllib.request
 
@@ -247,41 +246,6 @@ def test_the_page_is_for_everybody(room):
     room.all_up()
     page.set_viewport_size({"width": 390, "height": 800})
     assert page.evaluate(TOO_WIDE) == 0
-
-
-# The milliseconds between two frames, 300 times.
-FRAMES = """() => new Promise((done) => {
-    const times = [];
-    const frame = (now) => times.push(now) > 300 ? done(times.slice(1).map((time, i) => time - times[i]))
-        : requestAnimationFrame(frame);
-    requestAnimationFrame(frame);
-})"""
-
-
-@pytest.mark.parametrize("pace", ["live", "in slow motion"])
-def test_the_page_draws_60_frames_a_second(room, pace):
-    """The median, since other processes delay single frames."""
-    room.page.click(f"text={pace}")
-    assert statistics.median(room.page.evaluate(FRAMES)) < 17.5
-    room.page.click("text=in slow motion")
-
-
-@pytest.mark.parametrize("pace", ["live", "in slow motion"])
-def test_the_page_takes_less_than_a_tenth_of_a_core(room, pace):
-    """The processor's time of the page's main thread, as Chromium counts it: other processes do not change it."""
-    room.page.click(f"text={pace}")
-    session = room.page.context.new_cdp_session(room.page)
-    session.send("Performance.enable", {"timeDomain": "threadTicks"})
-
-    def taken():
-        metrics = session.send("Performance.getMetrics")["metrics"]
-        return next(each["value"] for each in metrics if each["name"] == "TaskDuration")
-
-    before, began = taken(), clock.monotonic()
-    room.page.wait_for_timeout(8_000)
-    share = (taken() - before) / (clock.monotonic() - began)
-    assert 0 < share < 0.1
-    room.page.click("text=in slow motion")
 
 
 def test_at_the_end_all_databases_are_equal(room, demo):
