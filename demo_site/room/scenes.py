@@ -145,14 +145,14 @@ async def lonely(scenes: Scenes) -> None:
     with scenes.nobody_else_pays():
         old = await write_alone(scenes)
         written = room.seen[old]["last"]
-    scenes.say(f"Nobody was told that these payments are done: {old} alone is no majority.")
+    scenes.say("Nobody was told that these payments are done: one server is no majority.")
     await room.until(lambda: room.leader not in ("", old))
     await room.until(lambda: room.committed > written)
     scenes.say(f"The others have other entries at the same places. Now {old} comes back.")
     await scenes.read()
     room.bring_back(old)
     await scenes.caught_up(old)
-    scenes.say(f"{old} has the same entries as all others. The three payments have to be made again.")
+    scenes.say(f"{old} has the same entries as all others. Its lost payments have to be made again.")
 
 
 async def write_alone(scenes: Scenes) -> str:

@@ -200,8 +200,8 @@ class ClientSession:
             self._end_doubt(lowest)
         if self._waiting and next_sequence - next(iter(self._waiting)) > MAX_WINDOW:
             raise Overloaded(
-                f"{len(self._waiting)} proposals of this process wait for an answer, the limit is {MAX_WINDOW}; "
-                "nothing was done. Propose fewer at a time"
+                f"{len(self._waiting)} proposals of this process wait for an answer, the limit is {MAX_WINDOW} since "
+                "the oldest of them; nothing was done. Propose fewer at a time"
             )
         self._next_sequence = next_sequence
         return next_sequence - 1

@@ -49,8 +49,8 @@ class TableMarks(NamedTuple):
 
     changed: int
     schema_changed: int
-    all_rows: int
-    key_epoch: int
+    all_rows: int  # the last one that changed or locked too many rows to mark each
+    key_epoch: int  # the last one that made reserved automatic keys void
     fingerprint: bytes
 
 

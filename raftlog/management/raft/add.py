@@ -1,7 +1,7 @@
 """Take nodes into the cluster: they learn first, and become voters once they have caught up.
 
 Start the node on its host first, with an empty folder and database. There NODE_ID is its name, ADDRESS is where the
-others reach it, and MEMBERS names the members without it. SECRET_KEYS is the same as theirs. The node then waits to
+others reach it, and MEMBERS names the present members. SECRET_KEYS is the same as theirs. The node then waits to
 be added.
 
 An added node never costs the cluster its majority, because it counts only once it has caught up. If it makes no

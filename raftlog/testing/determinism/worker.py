@@ -1,6 +1,6 @@
-"""A process that runs cases under conditions: `python -m raftlog.testing.determinism.worker TASK ANSWER`.
+"""A process that runs recorded commands with another clock, chance or host, to see whether their results change.
 
-checker.py writes the JSON file TASK and reads the JSON file ANSWER. Each run has a fresh copy of its case's database.
+checker.py starts it with two JSON files, TASK and ANSWER. Each run has a fresh copy of its case's database.
 """
 
 from __future__ import annotations
@@ -67,7 +67,10 @@ def attempt(alias: str, of_case: dict[str, Any], path: Path, conditions: list[st
     name, version = body.name, body.version
     command = registry.get(name, version)
     if command is None:
-        raise LookupError(f"the command {name!r} version {version} is in none of this project's modules `commands`")
+        raise LookupError(
+            f"the command {name!r} version {version} is in none of this project's modules `commands`; "
+            "move it into commands.py of an installed app"
+        )
     context = CommandContext(index=of_case["index"], term=of_case["term"], log_time=of_case["log_time"], command=name)
     statements: list[list[Any]] = []
     returned = Returned(command.function)
@@ -158,7 +161,7 @@ def install_functions(connection: sqlite3.Connection, under: sources.Run) -> Non
 
         return call
 
-    for function in ("strftime", "datetime", "date", "time", "julianday"):
+    for function in ("strftime", "datetime", "date", "time", "julianday", "unixepoch"):
         connection.create_function(function, -1, dated(function))
     connection.create_function("random", 0, lambda: under.generator("random").getrandbits(62))
     connection.create_function("randomblob", 1, lambda size: under.generator("random").randbytes(size))
