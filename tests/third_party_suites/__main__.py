@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 import tempfile
+from dataclasses import replace
 from pathlib import Path
 
 from tests.packages.__main__ import install
@@ -16,8 +17,13 @@ DISTRIBUTIONS = {
     "reversion": "django-reversion==6.4.0",
     "drf": "djangorestframework==3.18.3",
 }
-# It has thousands of tests, and its migrations take long. So only the tests of its search run, and only if it is named.
-WAGTAIL = "wagtail"
+# Wagtail has thousands of tests. Only these run, and only if the suite is named.
+WAGTAIL = {
+    "wagtail": "tests/test_page_search.py tests/test_page_queryset.py tests/test_page_model.py::TestMovePage",
+    "wagtail_search": "search/tests/test_sqlite_backend.py",
+}
+# Later releases have their search in the package modelsearch, which comes without the fixture of its tests.
+WAGTAIL_WITH_SEARCH = "wagtail==7.0.10"
 # Test -> the reason for its difference, which the documentation names.
 DIFFERS: dict[str, str] = {}
 
@@ -25,14 +31,17 @@ DIFFERS: dict[str, str] = {}
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.third_party_suites", description=__doc__)
     parser.add_argument(
-        "suites", nargs="?", default=",".join(DISTRIBUTIONS), help="comma-separated; or wagtail (default: %(default)s)"
+        "suites",
+        nargs="?",
+        default=",".join(DISTRIBUTIONS),
+        help="comma-separated; or wagtail, wagtail_search (default: %(default)s)",
     )
     parser.add_argument("--tests", default="", help="of one suite: only this file or folder, from where its tests are")
     add_options(parser)
     options = parser.parse_args()
     names = options.suites.split(",")
-    if unknown := sorted(set(names) - {*DISTRIBUTIONS, WAGTAIL}):
-        parser.error(f"unknown suites {', '.join(unknown)}; there are {', '.join([*DISTRIBUTIONS, WAGTAIL])}")
+    if unknown := sorted(set(names) - {*DISTRIBUTIONS, *WAGTAIL}):
+        parser.error(f"unknown suites {', '.join(unknown)}; there are {', '.join([*DISTRIBUTIONS, *WAGTAIL])}")
     with tempfile.TemporaryDirectory(prefix="third_party_suites") as folder:
         suites = [suite(name, source_of(name, Path(folder)), options.tests) for name in names]
         return finish(compare_all(suites, options, Path(folder), DIFFERS))
@@ -41,8 +50,8 @@ def main() -> int:
 def source_of(name: str, folder: Path) -> Path:
     if name in DISTRIBUTIONS:
         return fetch(DISTRIBUTIONS[name], folder)
-    (wagtail,) = (package for package in PACKAGES if package.name == name)
-    return install(wagtail, folder)
+    (wagtail,) = (package for package in PACKAGES if package.name == "wagtail")
+    return install(wagtail if name == "wagtail" else replace(wagtail, requirement=WAGTAIL_WITH_SEARCH), folder)
 
 
 def suite(name: str, source: Path, tests: str) -> Suite:
@@ -51,15 +60,14 @@ def suite(name: str, source: Path, tests: str) -> Suite:
     if name == "reversion":
         folder = source / "tests"
         return pytest_suite(name, folder, f"test_app/tests/{tests}", "suite_child.settings_reversion", source)
-    if name == WAGTAIL:
-        return pytest_suite(
-            name, source, f"wagtail/tests/{tests or 'test_page_search.py'}", "suite_child.settings_wagtail"
-        )
+    if name in WAGTAIL:
+        paths = " ".join(f"wagtail/{each}" for each in (tests or WAGTAIL[name]).split())
+        return pytest_suite(name, source, paths, f"suite_child.settings_{name}")
     return pytest_suite(name, source, f"tests/{tests}", "")  # the suite's conftest makes the settings
 
 
 def pytest_suite(name: str, folder: Path, tests: str, settings: str, *path: Path) -> Suite:
-    arguments = ["-m", "pytest", "-q", "-p", "suite_child.pytest_plugin", "-p", "no:cacheprovider", tests]
+    arguments = ["-m", "pytest", "-q", "-p", "suite_child.pytest_plugin", "-p", "no:cacheprovider", *tests.split()]
     return Suite(name, arguments, folder, {"DJANGO_SETTINGS_MODULE": settings}, (folder, *path))
 
 
