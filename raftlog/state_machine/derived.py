@@ -39,12 +39,13 @@ _EVENTS: Final = ("INSERT", "UPDATE", "DELETE")
 
 
 class Copy(NamedTuple):
-    """The part of a trigger that writes to derived tables, as a statement that makes a TEMP trigger."""
+    """The part of a trigger that writes to derived tables, as the text of a TEMP trigger."""
 
     table: str
     event: str  # INSERT, UPDATE or DELETE
     columns: frozenset[str]  # of UPDATE OF, in lower case
-    sql: str
+    head: str  # from after its name up to BEGIN
+    body: str
 
 
 @dataclass(frozen=True)
@@ -119,7 +120,7 @@ def read_derived(rows: Callable[[str], list[tuple[Any, ...]]]) -> Derived:
         if reason := trigger.refusal():
             refused[table] = f"trigger {name!r} of {table} {reason}"
         elif trigger.targets:
-            copies.append(trigger.copy(f"{COPY_PREFIX}{len(copies)}", table))
+            copies.append(trigger.copy(table))
             if trigger.is_pure:
                 pure.add(name)
         for target in trigger.targets:
@@ -239,15 +240,16 @@ class Trigger:
                 return f"fills {min(self.targets)}, and uses {function}"
         return f"fills {min(self.targets)}, and {self._reason}" if self._reason else ""
 
-    def copy(self, name: str, table: str) -> Copy:
-        """CREATE TEMP TRIGGER with the statements for derived tables."""
+    def copy(self, table: str) -> Copy:
         tokens = self._words.tokens
-        header = self._sql[tokens[3].start : tokens[self._on].start]
-        when = self._sql[tokens[self._behind].start : tokens[self._begin].stop]
+        event = self._words[self._event]
+        of = self._sql[tokens[self._event + 1].start : tokens[self._on].start]
+        first = self._behind + (3 if self._words[self._behind] == "FOR" else 0)  # FOR EACH ROW says nothing
+        when = self._sql[tokens[first].start : tokens[self._begin].start]
         body = "".join(f" {self._sql[part[0].start : part[-1].stop]};" for part in self._kept)
         quoted = table.replace('"', '""')
-        sql = f'CREATE TEMP TRIGGER "{name}" {header}ON main."{quoted}" {when}{body} END'
-        return Copy(table, self._words[self._event], frozenset(_texts(tokens[self._event + 2 : self._on : 2])), sql)
+        head = f'{"AFTER" if self._is_after else "BEFORE"} {event} {of}ON main."{quoted}" {when}'
+        return Copy(table, event, frozenset(_texts(tokens[self._event + 2 : self._on : 2])), head, body)
 
 
 class Copies:
@@ -258,10 +260,13 @@ class Copies:
         self._made = 0
 
     def make(self, derived: Derived, needed: Callable[[Copy], bool] = lambda copy: True) -> None:
-        for copy in derived.copies:
-            if needed(copy):
-                self._cursor.execute(copy.sql)
-                self._made += 1
+        """Copies with one head become one trigger, since the order of TEMP triggers depends on how many there are."""
+        bodies: dict[str, str] = {}
+        for copy in filter(needed, derived.copies):
+            bodies[copy.head] = bodies.get(copy.head, "") + copy.body
+        for head, body in bodies.items():
+            self._cursor.execute(f"CREATE TEMP TRIGGER {COPY_PREFIX}{self._made} {head}BEGIN{body} END")
+            self._made += 1
 
     def drop(self) -> None:
         if self._made:

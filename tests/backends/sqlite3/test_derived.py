@@ -311,9 +311,11 @@ PROGRAMS = {
         "CREATE TRIGGER t AFTER UPDATE OF y, Title ON note BEGIN INSERT INTO own VALUES (new.body); END",
         ["UPDATE note SET x = 1", "UPDATE note SET x = x", "UPDATE note SET title = title, body = 'new' WHERE id = 1"],
     ),
-    "two triggers fire for one row": (
-        "CREATE TRIGGER t AFTER INSERT ON note BEGIN INSERT INTO own VALUES ('older'); END;"
-        "CREATE TRIGGER u AFTER INSERT ON note BEGIN INSERT INTO own VALUES ('newer'); DELETE FROM seen; END",
+    "many triggers fire for one row": (
+        "".join(
+            f"CREATE TRIGGER t{n} AFTER INSERT ON note BEGIN INSERT INTO own VALUES ({n}); DELETE FROM seen; END;"
+            for n in range(15)
+        ),
         [],
     ),
     "a pragma decides": (
