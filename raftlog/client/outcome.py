@@ -9,12 +9,12 @@ from asgiref.sync import sync_to_async
 from django.db import connections
 
 from raftlog.client import propose
-from raftlog.client.exceptions import TransactionOutcomeUnknown, conflict
+from raftlog.client.exceptions import TransactionNotProposed, TransactionOutcomeUnknown, conflict
 from raftlog.client.node_log import TRANSACTION_SUFFIX, verdict_of
 from raftlog.consensus.entries import proposal_key
 from raftlog.exceptions import OutcomeUnknown, SessionExpired
 from raftlog.runtime import clock
-from raftlog.runtime.ports import FAILED, Outcome
+from raftlog.runtime.ports import FAILED, NOT_PROPOSED, Outcome
 from raftlog.state_machine import codec
 from raftlog.state_machine.certify import VerdictKind
 from raftlog.state_machine.failures import decode_failure
@@ -39,7 +39,7 @@ def outcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = "", scope
         The result of a command; None for a transaction that was committed.
 
     Raises:
-        TransactionConflict, UniqueConflict, IntegrityError: the transaction changed nothing.
+        TransactionConflict, UniqueConflict, IntegrityError, TransactionNotProposed: the transaction changed nothing.
         CommandFailed, and the other errors of propose(): the command failed.
         OutcomeUnknown: this host has not applied it (yet).
         SessionExpired: its result is not kept any more, or its session has ended.
@@ -83,12 +83,18 @@ async def aoutcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = ""
 def _outcome(proposal_id: str) -> tuple[Any, Exception | None]:
     is_transaction = proposal_id.endswith(TRANSACTION_SUFFIX)
     session_id, sequence = propose.parse_proposal_id(proposal_id.removesuffix(TRANSACTION_SUFFIX))
-    found = propose.late_answer(session_id, sequence) or _stored(session_id, sequence)
+    found = propose.late_answer(session_id, sequence)
+    # A command that was not proposed may have been proposed again since, under the same id.
+    if found is None or (found.status == NOT_PROPOSED and not is_transaction):
+        found = _stored(session_id, sequence)
     if found is None:
         unknown = TransactionOutcomeUnknown if is_transaction else OutcomeUnknown
         raise unknown("not applied on this host so far", proposal_id)
     if is_transaction:
-        verdict = verdict_of(found)
+        try:
+            verdict = verdict_of(found)
+        except TransactionNotProposed as error:
+            return None, error
         return None, None if verdict.kind is VerdictKind.APPLIED else conflict(verdict)
     if found.status == FAILED:
         return None, decode_failure(found.result)

@@ -4,8 +4,10 @@ import pytest
 from django.db import IntegrityError, OperationalError
 
 import raftlog
-from raftlog.client.node_log import NodeLog
-from raftlog.runtime.ports import APPLIED, FAILED
+from raftlog.client.node_log import TRANSACTION_SUFFIX, NodeLog
+from raftlog.client.outcome import find
+from raftlog.runtime.ports import APPLIED, FAILED, NOT_PROPOSED, Outcome
+from raftlog.state_machine import codec
 from raftlog.state_machine.certify import Verdict, VerdictKind, encode_verdict
 from raftlog.state_machine.write_set import FORMAT, WriteSet
 from tests.client.test_session import node  # noqa: F401  (a fixture)
@@ -46,6 +48,20 @@ def test_outcome_raises_the_error_of_a_transaction_that_changed_nothing(node, lo
     node.answer(0, FAILED, encode_verdict(Verdict(kind, "somebody was first")))
     with pytest.raises(error, match="somebody was first"):
         raftlog.outcome(proposal_id)
+
+
+def test_a_late_refusal_is_the_end_of_a_transaction(node, log):  # noqa: F811
+    proposal_id = give_up(log)
+    node.answer(0, NOT_PROPOSED, b"")
+    _, error = find(proposal_id, timeout=0, key="", scope="")
+    assert isinstance(error, raftlog.NotProposed)
+
+
+def test_a_late_refusal_does_not_hide_a_command_that_was_proposed_again(node, log, monkeypatch):  # noqa: F811
+    proposal_id = give_up(log).removesuffix(TRANSACTION_SUFFIX)
+    node.answer(0, NOT_PROPOSED, b"")
+    monkeypatch.setattr("raftlog.client.outcome._stored", lambda *_: Outcome(b"", APPLIED, 9, codec.encode("done")))
+    assert raftlog.outcome(proposal_id) == "done"
 
 
 def test_an_answer_that_comes_just_as_its_caller_gives_up_is_not_lost(node, log, monkeypatch):  # noqa: F811

@@ -157,6 +157,8 @@ class Worker:
             return records.UNANSWERED, None
         except raftlog.TransactionConflict:
             return records.NOTHING, CONFLICT
+        except raftlog.NotProposed:
+            return records.NOTHING, None
         return records.APPLIED, None
 
     def _ended(self, called: Called, end: records.End, output: Any = None) -> None:
