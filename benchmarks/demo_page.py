@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import statistics
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Any
+from unittest.mock import patch
 
 from benchmarks.cases import Gathered, Row, Run, case, not_measured
 from raftlog.runtime import clock
@@ -31,7 +33,9 @@ def demo_page(run: Run) -> Iterator[Row]:
         yield not_measured("demo", "frames", "raftlog", "per second", "apt install chromium")
         return
     gathered = Gathered("demo")
-    with closing(Demo(run.folder, nodes=7)) as demo, sync_playwright() as playwright:
+    with patch.dict(os.environ, DJANGO_SETTINGS_MODULE="demo_site.settings"):
+        demo = Demo(run.folder, nodes=7)
+    with closing(demo), sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=chromium, args=["--disable-gpu"])
         page = RoomPage(browser, demo.address()).open().page
         for pace in ("live", "in slow motion") * run.repeats:
