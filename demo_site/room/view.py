@@ -50,7 +50,7 @@ def health_of(nodes: int, up: int, together: int, leader: str) -> str:
         return health({"voters": nodes, "voters_up": up, "leader_id": leader or None})
     run = f"All {nodes} run" if up == nodes else f"{up} of {nodes} run"
     end = "still a majority" if together > nodes // 2 else "no majority, so no payment counts"
-    return f"{run}, but only {together} can reach each other: {end}."
+    return f"{run}, {together} are in touch: {end}."
 
 
 def held_messages(room: "Room") -> list[list[Any]]:

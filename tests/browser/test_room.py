@@ -87,7 +87,7 @@ def test_in_a_split_network_only_the_majority_writes(room, demo):
     with room.film("split", FILMS), room.scene("split"):
         room.wait("document.querySelectorAll('.lane.cut').length === 3")
         few = room.lanes("cut")
-        told = "All 7 run, but only 4 can reach each other: still a majority."
+        told = "All 7 run, 4 are in touch: still a majority."
         room.wait("document.getElementById('health').textContent === arg", told)
         room.wait("document.getElementById('lines').textContent.includes('It refuses')")
         assert all(demo.status(node_id)["role"] != "leader" for node_id in few)
