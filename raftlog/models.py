@@ -2,9 +2,9 @@
 
 from django.db import models
 
-from raftlog.state_machine.tables import AppliedIndex, ClientSession, IdempotencyKey, SessionResult
+from raftlog.state_machine.tables import AppliedIndex, IdempotencyKey
 
-__all__ = ["AppliedIndex", "ClientSession", "Cluster", "IdempotencyKey", "ReplicatedModel", "SessionResult"]
+__all__ = ["AppliedIndex", "Cluster", "IdempotencyKey", "ReplicatedModel"]
 
 
 class ReplicatedModel(models.Model):

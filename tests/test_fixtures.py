@@ -8,7 +8,7 @@ from django.apps import apps
 from django.core.management import call_command
 from django.db import connection
 
-from raftlog.state_machine.tables import AppliedIndex, ClientSession, ensure_tables
+from raftlog.state_machine.tables import AppliedIndex, ensure_tables
 
 INTERNAL = ("raftlog_appliedindex", "raftlog_clientsession", "raftlog_sessionresult")
 
@@ -36,13 +36,10 @@ def test_a_fixture_neither_holds_nor_changes_raftlogs_own_rows(no_tables, option
     from demo_site.bank.models import Account
 
     ensure_tables("default")
-    ClientSession.objects.bulk_create(
-        [ClientSession(session=b"s" * 16, opened_index=3, last_log_time=5, acknowledged_below=0)]
-    )
     AppliedIndex.objects.update(applied_index=7)
     Account.objects.bulk_create([Account(name="Ada", balance=1, paid_in=1)])
     rows = dumped(*option)
-    assert not {row["model"] for row in rows} & {"raftlog.appliedindex", "raftlog.clientsession", "raftlog.cluster"}
+    assert not {row["model"] for row in rows} & {"raftlog.appliedindex", "raftlog.cluster"}
     fixture = tmp_path / "all.json"
     fixture.write_text(json.dumps(rows))
     AppliedIndex.objects.update(applied_index=9)  # the node has applied more entries since
@@ -50,11 +47,10 @@ def test_a_fixture_neither_holds_nor_changes_raftlogs_own_rows(no_tables, option
     call_command("loaddata", str(fixture), verbosity=0, skip_checks=True)
     assert Account.objects.filter(name="Ada").exists()
     assert AppliedIndex.objects.get().applied_index == 9
-    assert ClientSession.objects.count() == 1
 
 
 def test_every_unmanaged_model_of_raftlog_is_left_out():
     found = [model for model in apps.get_app_config("raftlog").get_models() if not model._meta.managed]
-    assert sorted(model._meta.db_table for model in found) == sorted(INTERNAL)
+    assert sorted(model._meta.db_table for model in found) == ["raftlog_appliedindex"]
     for model in found:
         assert model._default_manager.name == model._base_manager.name == "no_rows"

@@ -6,14 +6,13 @@ from typing import Any, Final
 
 from django.apps import apps
 from django.db import connections
-from django.db.models import Count
 from django.http import HttpRequest, HttpResponseBase
 
 from raftlog.admin.elections import moment
 from raftlog.admin.pages import render
 from raftlog.conf import load_settings
-from raftlog.state_machine.sessions import SESSION_TTL
-from raftlog.state_machine.tables import AppliedIndex, ClientSession, SessionResult, has_tables
+from raftlog.state_machine.sessions import SESSION_TTL, read_sessions
+from raftlog.state_machine.tables import AppliedIndex, has_tables
 
 SHOWN: Final = 100
 LOCKS: Final = "raftlog_locks"  # label of the battery
@@ -26,28 +25,23 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
 
 
 def found(alias: str) -> dict[str, Any]:
-    applied = AppliedIndex.objects.using(alias).get()
-    sessions = ClientSession.objects.using(alias).order_by("-last_log_time")
-    newest = list(sessions[:SHOWN])
-    counted = SessionResult.objects.using(alias).filter(session__in=[bytes(each.session) for each in newest])
-    results = {bytes(each["session"]): each["count"] for each in counted.values("session").annotate(count=Count("*"))}
-    return {
-        "applied": applied,
-        "total": sessions.count(),
-        "ttl": f"{SESSION_TTL / 3600e6:g} hours",
-        "sessions": [
+    with read_sessions(connections[alias]) as sessions, connections[alias].cursor() as cursor:
+        cursor.execute("SELECT session, opened_by FROM raftlog_clientsession ORDER BY last_log_time DESC")
+        programs = {bytes(key): program for key, program in cursor.fetchall()}
+        newest = {key: each for key in [*sessions.recent, *programs][: 2 * SHOWN] if (each := sessions.find(key))}
+        rows = [
             {
-                "id": bytes(each.session).hex(),
-                "opened_by": each.opened_by,
+                "id": key.hex(),
+                "opened_by": programs.get(key),
                 "opened_index": each.opened_index,
                 "last_seen": moment(each.last_log_time / 1_000_000),
                 "acknowledged_below": each.acknowledged_below,
-                "results": results.get(bytes(each.session), 0),
+                "results": sessions.count_results(key, each, each.acknowledged_below),
             }
-            for each in newest
-        ],
-        "locks": locks(alias),
-    }
+            for key, each in sorted(newest.items(), key=lambda item: -item[1].last_log_time)[:SHOWN]
+        ]
+    applied, ttl = AppliedIndex.objects.using(alias).get(), f"{SESSION_TTL / 3600e6:g} hours"
+    return {"applied": applied, "total": len(programs), "ttl": ttl, "sessions": rows, "locks": locks(alias)}
 
 
 def locks(alias: str) -> list[tuple[str, list[str], list[list[Any]]]]:

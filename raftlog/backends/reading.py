@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from raftlog.fingerprints.differences import Row
-from raftlog.state_machine.marks import LastChanged
+from raftlog.state_machine.marks import Marks
 from raftlog.state_machine.shapes import UnsupportedTable
 from raftlog.state_machine.slots import slots_of
 
@@ -20,7 +20,7 @@ from raftlog.state_machine.slots import slots_of
 class BaseSnapshot(ABC):
     """Implements fingerprints.differences.Snapshot. `schema`: the vendor's Schema."""
 
-    def __init__(self, schema: Any, marks: LastChanged) -> None:
+    def __init__(self, schema: Any, marks: Marks) -> None:
         self._schema = schema
         self._marks = marks
 

@@ -19,6 +19,7 @@ from raftlog.state_machine import codec
 from raftlog.state_machine.certify import VerdictKind
 from raftlog.state_machine.failures import decode_failure
 from raftlog.state_machine.idempotency import row_id
+from raftlog.state_machine.sessions import read_sessions
 from raftlog.state_machine.tables import IdempotencyKey
 
 POLL_INTERVAL: Final = 0.05  # seconds between two looks at the database
@@ -107,18 +108,14 @@ def _stored(session_id: bytes, sequence: int) -> Outcome | None:
     inline = propose.inline_proposer()
     if inline is not None:
         return inline.find(key)
-    with connections[propose.limits().alias].cursor() as cursor:
-        cursor.execute(
-            "SELECT status, entry_index, result FROM raftlog_sessionresult WHERE session = %s AND sequence = %s",
-            [session_id, sequence],
-        )
-        row = cursor.fetchone()
-        if row is not None:
-            return Outcome(key, row[0], row[1], bytes(row[2]))
-        cursor.execute("SELECT acknowledged_below FROM raftlog_clientsession WHERE session = %s", [session_id])
-        row = cursor.fetchone()
-    if row is None or row[0] > sequence:
-        why = "its session has ended" if row is None else "it was acknowledged"
+    connection = connections[propose.limits().alias]
+    with read_sessions(connection) as sessions:
+        if found := sessions.outcome(key):
+            return found
+    with read_sessions(connection) as sessions:  # anew, since the result may have been forgotten just now
+        session = sessions.find(session_id)
+    if session is None or session.acknowledged_below > sequence:
+        why = "its session has ended" if session is None else "it was acknowledged"
         raise SessionExpired(
             f"the result of proposal {session_id.hex()}:{sequence} is not kept: {why}. Look into the database to see "
             "whether it was applied"

@@ -1,9 +1,5 @@
 from django.db import migrations, models
 
-# raftlog makes these tables by itself. `dumpdata` leaves their rows out.
-INTERNAL = {"managed": False, "base_manager_name": "no_rows"}
-MANAGERS = [("no_rows", models.Manager()), ("objects", models.Manager())]
-
 
 class Migration(migrations.Migration):
     initial = True
@@ -24,33 +20,8 @@ class Migration(migrations.Migration):
                 ("fingerprint_since", models.BigIntegerField()),
                 ("diverged", models.TextField()),
             ],
-            {"verbose_name_plural": "applied index", **INTERNAL},
-            managers=MANAGERS,
-        ),
-        migrations.CreateModel(
-            "ClientSession",
-            [
-                ("session", models.BinaryField(max_length=16, primary_key=True, serialize=False)),
-                ("opened_index", models.BigIntegerField()),
-                ("last_log_time", models.BigIntegerField()),
-                ("acknowledged_below", models.BigIntegerField()),
-                ("opened_by", models.TextField()),
-            ],
-            INTERNAL,
-            managers=MANAGERS,
-        ),
-        migrations.CreateModel(
-            "SessionResult",
-            [
-                ("pk", models.CompositePrimaryKey("session", "sequence", blank=True, editable=False)),
-                ("session", models.BinaryField(max_length=16)),
-                ("sequence", models.BigIntegerField()),
-                ("status", models.SmallIntegerField()),
-                ("index", models.BigIntegerField(db_column="entry_index")),
-                ("result", models.BinaryField()),
-            ],
-            INTERNAL,
-            managers=MANAGERS,
+            {"verbose_name_plural": "applied index", "managed": False, "base_manager_name": "no_rows"},
+            managers=[("no_rows", models.Manager()), ("objects", models.Manager())],
         ),
         migrations.CreateModel(
             "IdempotencyKey",

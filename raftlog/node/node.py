@@ -294,7 +294,7 @@ class Node:
         if not isinstance(machine, DatabaseStateMachine):
             return
         machine.on_unknown_entry = service.withdraw
-        self._count_sessions = lambda: len(machine.sessions.committed)
+        self._count_sessions = lambda: machine.session_count
         remembered = load_members(storage.filesystem, storage.directory)
         state = service.state
         self._abilities = state.proposals.abilities = Abilities(

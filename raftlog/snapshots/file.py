@@ -47,7 +47,7 @@ class SnapshotHeader(msgspec.Struct, frozen=True, kw_only=True):
     cluster: str  # RAFTLOG["CLUSTER"] where it was made
     cluster_id: str  # as the database has it
     base: LogBase  # the entry that the database has applied last
-    tables_version: int  # of raftlog's own tables (tables.SCHEMA_VERSION)
+    tables_version: int  # of raftlog's own tables (books.SCHEMA_VERSION)
     raftlog: str  # version that made it
     server: str  # version of SQLite or PostgreSQL that made it
     created_at: int  # wall clock, microseconds since the epoch; for people

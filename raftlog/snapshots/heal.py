@@ -140,7 +140,7 @@ class Healing:
             *(self._raft.node_id, header.index, header.total_rows),
             extra=log_fields("snapshot_installed", node=self._raft.node_id, index=header.index),
         )
-        return header.index, self._machine.sessions.outcomes(keys)
+        return header.index, self._machine.outcomes(keys)
 
 
 def refuse_lost(raft: Raft, last_applied: int) -> None:

@@ -20,8 +20,10 @@ import contextlib
 import logging
 import threading
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
+import msgspec
 from django.db import IntegrityError, connections, transaction
 from django.db.utils import Error as DjangoDatabaseError
 
@@ -37,6 +39,7 @@ from raftlog.consensus.entries import (
     SCHEMA,
     TIME_SET_BACK,
     WRITE_SET_KINDS,
+    ClientHeader,
     EntryBatch,
     client_header,
 )
@@ -51,7 +54,8 @@ from raftlog.exceptions import (
 )
 from raftlog.log_fields import log_fields
 from raftlog.runtime.ports import APPLIED, FAILED, Outcome
-from raftlog.state_machine.batch import Entry, Mode, Run, RunAgain, after_commit, entries
+from raftlog.state_machine.batch import Entry, Run, after_commit, entries
+from raftlog.state_machine.books import NOT_ALONE, Applied, read_applied
 from raftlog.state_machine.call import find_command, judge
 from raftlog.state_machine.call import run as run_command
 from raftlog.state_machine.certify import VerdictKind, encode_verdict
@@ -60,11 +64,11 @@ from raftlog.state_machine.connection import ApplyConnection
 from raftlog.state_machine.context import CommandContext, applying, is_applying
 from raftlog.state_machine.failures import is_infrastructure
 from raftlog.state_machine.held import Held, Watch
-from raftlog.state_machine.port import port_of
+from raftlog.state_machine.port import Mode, RunAgain, port_of
 from raftlog.state_machine.registry import Registry, registry
 from raftlog.state_machine.running_hash import History
-from raftlog.state_machine.sessions import Result, Sessions
-from raftlog.state_machine.tables import NOT_ALONE, Applied, ensure_tables, read_applied, read_diverged, write_diverged
+from raftlog.state_machine.sessions import Result, read_sessions
+from raftlog.state_machine.tables import ensure_tables, read_diverged, write_diverged
 
 __all__ = ["DatabaseStateMachine", "is_applying"]
 logger = logging.getLogger("raftlog.apply")
@@ -80,8 +84,8 @@ MAKE_ANEW: Final = (
 class DatabaseStateMachine:
     """Implements ports.StateMachine over `connections[alias]`.
 
-    Any thread may make it, and read `last_applied`, `healthy` and `last_error`. All other methods belong to the thread
-    that applies, unless they say otherwise.
+    Any thread may make it, and read `last_applied`, `session_count`, `healthy` and `last_error`. All other methods
+    belong to the thread that applies, unless they say otherwise.
     """
 
     max_entries = 256  # one transaction of about 25 to 250 ms
@@ -99,7 +103,7 @@ class DatabaseStateMachine:
         # None: apply() raises instead.
         self.on_unknown_entry: Callable[[str, type[NotProposed]], None] | None = None
         self._commands = commands
-        self.sessions = Sessions()
+        self.session_count = 0  # how many sessions are open. Changes: _load(), _finish()
         # None until it is first needed, and after close().
         self._database: ApplyConnection | None = None
         self._stopping = threading.Event()
@@ -126,8 +130,8 @@ class DatabaseStateMachine:
             if not port.captures:
                 self.feed.bound = 0
             self.feed.begin(connection, applied.index)
-            with connection.cursor() as cursor:
-                self.sessions.load(cursor)
+            with read_sessions(connection) as sessions:
+                self.session_count = sessions.count()
         if not was_open:
             connection.close()
         return applied, diverged
@@ -161,6 +165,11 @@ class DatabaseStateMachine:
         self._start_over()
         database, _ = self._open()
         database.was_changed_elsewhere()  # from here on: the installation is no change by somebody else
+
+    def outcomes(self, keys: list[bytes]) -> list[Outcome]:
+        """The outcomes of those of these proposals that were applied, also by a snapshot."""
+        with read_sessions(self._open()[0].connection) as sessions:
+            return list(filter(None, map(sessions.outcome, keys)))
 
     def stop(self) -> None:
         """End every wait: apply() raises ApplyStopped. Thread-safe."""
@@ -246,24 +255,20 @@ class DatabaseStateMachine:
         return run
 
     def _transact(self, database: ApplyConnection, part: EntryBatch, mode: Mode, failed: IntegrityError | None) -> Run:
-        """`failed`: the error of an earlier commit that held this entry alone. So it is the verdict on the entry."""
-        run = Run(self.sessions, self._applied)
         with database.transaction(mode, part.payloads) as cursor:
-            self._run_entries(database, part, mode, run, failed)
+            run = Run(cursor, self._applied, mode, failed)
+            self._run_entries(database, part, run)
             database.end(mode)
-            changes = run.write(cursor, self.feed)
-            database.moved_to(run.applied.index, changes)
+            run.write(cursor, database.transactions.close_marks(run.applied.index), self.feed)
             run.hooks = database.take_hooks()
             self._committing = run
         return run
 
-    def _run_entries(
-        self, database: ApplyConnection, part: EntryBatch, mode: Mode, run: Run, failed: IntegrityError | None
-    ) -> None:
+    def _run_entries(self, database: ApplyConnection, part: EntryBatch, run: Run) -> None:
         """Run all entries, or those before the first that cannot be part of this transaction."""
         for entry in entries(part):
             try:
-                self._run_entry(database, entry, mode, run, failed)
+                self._run_entry(database, entry, run)
             except (RunAgain, ApplyStopped) as cut:
                 is_first = run.applied is run.before
                 if is_first or (isinstance(cut, RunAgain) and cut.mode is Mode.GUARDED):
@@ -272,39 +277,35 @@ class DatabaseStateMachine:
                 return
             run.passed(entry, keeps_hash=database.port.captures)
 
-    def _run_entry(
-        self, database: ApplyConnection, entry: Entry, mode: Mode, run: Run, failed: IntegrityError | None
-    ) -> None:
+    def _run_entry(self, database: ApplyConnection, entry: Entry, run: Run) -> None:
         kind = entry.payload[0]
         if kind == COMMAND or kind in WRITE_SET_KINDS:
             header = client_header(entry.payload)
-            result = run.stage.admit(header, entry.log_time)
-            if result is None:
-                try:
-                    if kind == COMMAND:
-                        result = self._run_command(database, entry, mode, run, failed)
-                    else:
-                        result = self._run_transaction(database, entry, mode, run, failed)
-                except (RunAgain, ApplyStopped):
-                    run.stage.undo_admit()
-                    raise
-                run.fold(entry, result, differences := database.transactions.take_differences())
-                if (groups := database.transactions.take_changes()) or differences:
-                    run.changed(entry, header, groups)
-                run.stage.record(header, result)
-            run.outcomes.append(Outcome(entry.payload[KEY], *result))
+            first_time = partial(self._run_proposal, database, entry, run, header)
+            run.outcomes.append(Outcome(entry.payload[KEY], *run.sessions.once(header, entry.log_time, first_time)))
         elif kind == OPEN_SESSION:
-            result = run.stage.open(client_header(entry.payload), entry.index, entry.log_time, entry.payload)
+            session_id, program = client_header(entry.payload).session, entry.payload[HEADER_BYTES:]
+            result = run.sessions.open(session_id, entry.index, entry.log_time, program)
             run.outcomes.append(Outcome(entry.payload[KEY], *result))
+            run.session_count = run.sessions.count()
         elif kind == CONFIGURATION:
             self._adopt_cluster(database, entry, run)
         elif kind == TIME_SET_BACK:
-            run.stage.set_time_back(entry.log_time, run.applied.log_time - entry.log_time)
+            run.sessions.set_time_back(entry.log_time, run.applied.log_time - entry.log_time)
         elif kind != NO_OP:
             raise UnknownEntry(
                 f"entry {entry.index} is of kind {kind}, which this version of raftlog cannot apply. Install the "
                 "version that the other hosts have, and start the node again"
             )
+
+    def _run_proposal(self, database: ApplyConnection, entry: Entry, run: Run, header: ClientHeader) -> Result:
+        """Run a command or a transaction that is no repeat."""
+        result = (self._run_command if header.kind == COMMAND else self._run_transaction)(database, entry, run)
+        differences, groups = database.transactions.take_effects()
+        run.fold(entry, result, differences)
+        if groups or differences:
+            run.changed(entry, header, groups)
+        return result
 
     def _adopt_cluster(self, database: ApplyConnection, entry: Entry, run: Run) -> None:
         """The database takes the cluster's id from the first configuration entry, and keeps it.
@@ -323,11 +324,10 @@ class DatabaseStateMachine:
                 )
             database.transactions.void_reserved_keys(entry.index)
             run.feed_begins(entry.index)
-        run.applied = run.applied._replace(cluster_id=new)
+        run.applied = msgspec.structs.replace(run.applied, cluster_id=new)
 
-    def _run_transaction(
-        self, database: ApplyConnection, entry: Entry, mode: Mode, run: Run, failed: IntegrityError | None
-    ) -> Result:
+    def _run_transaction(self, database: ApplyConnection, entry: Entry, run: Run) -> Result:
+        mode, failed = run.mode, run.failed
         if failed is not None:
             raise ApplyStopped(
                 f"entry {entry.index}: this database refused the commit of a transaction that was certified: {failed}. "
@@ -349,9 +349,8 @@ class DatabaseStateMachine:
             raise Held(entry.index, run.running_hash, cause)
         return result
 
-    def _run_command(
-        self, database: ApplyConnection, entry: Entry, mode: Mode, run: Run, failed: IntegrityError | None
-    ) -> Result:
+    def _run_command(self, database: ApplyConnection, entry: Entry, run: Run) -> Result:
+        mode, failed = run.mode, run.failed
         command, body = find_command(self._commands, entry)
         context = CommandContext(index=entry.index, term=entry.term, log_time=entry.log_time, command=command.name)
         applying.command = context
@@ -375,7 +374,7 @@ class DatabaseStateMachine:
     def _finish(self, run: Run) -> None:
         """The transaction of `run` is in the database."""
         self._committing = None
-        self.sessions.take(run.stage)
+        self.session_count = run.session_count or self.session_count
         self._applied = run.applied
         self.watch.history.extend(run.links, run.applied.index)
         if not self.healthy:
@@ -428,7 +427,7 @@ class DatabaseStateMachine:
 
         Also a transaction that turns out to be committed, although the answer to its commit was lost.
         """
-        database = self._database = self._database or self._make_connection()
+        database = self._database = self._database or ApplyConnection(self.alias)
         if database.is_open:
             return database, None
         applied = database.open()
@@ -444,13 +443,10 @@ class DatabaseStateMachine:
             )
         return database, None
 
-    def _make_connection(self) -> ApplyConnection:
-        return ApplyConnection(self.alias, gathers_changes=self.feed.bound > 0)
-
     def reopen(self) -> None:
         """After DatabaseReplaced: go on from the database that is there now, or make one. Raises ApplyStopped."""
         delay = FIRST_RETRY
-        self._database = self._database or self._make_connection()
+        self._database = self._database or ApplyConnection(self.alias)
         while True:
             self._database.close()
             try:

@@ -1,8 +1,7 @@
-"""One database transaction of apply: in which mode its entries run, what they did, and what follows its commit."""
+"""One database transaction of apply: what its entries did, and what follows its commit. In the state-machine thread."""
 
 from __future__ import annotations
 
-import enum
 import logging
 from collections.abc import Callable, Iterator
 from typing import Any, Final
@@ -15,34 +14,19 @@ from raftlog.exceptions import ApplyStopped
 from raftlog.log_fields import log_fields
 from raftlog.runtime.ports import Outcome
 from raftlog.state_machine import running_hash
+from raftlog.state_machine.books import Applied, write_applied
 from raftlog.state_machine.changes import EntryChanges, FeedWriter, Group
 from raftlog.state_machine.context import CommandContext, applying
 from raftlog.state_machine.fingerprint import EMPTY
+from raftlog.state_machine.port import Mode, RunAgain
 from raftlog.state_machine.registry import CommandFunction
 from raftlog.state_machine.running_hash import Link
-from raftlog.state_machine.sessions import Result, Sessions, Stage
-from raftlog.state_machine.tables import Applied, write_applied
+from raftlog.state_machine.sessions import Result, Sessions
 
 logger = logging.getLogger("raftlog.apply")
 
 # Kinds of entries that run no code of the project and change no schema.
 SHORT: Final = frozenset({TRANSACTION, RESERVE, NO_OP, OPEN_SESSION})
-
-
-class Mode(enum.Enum):
-    """How the entries of one transaction are run."""
-
-    TOGETHER = "together"  # without savepoints
-    GUARDED = "guarded"  # each in a savepoint
-    ALONE = "alone"  # one entry only, since its commit is its verdict
-
-
-class RunAgain(Exception):
-    """Raised inside a transaction of apply. Its changes are rolled back, and its entries are run again in `mode`."""
-
-    def __init__(self, mode: Mode) -> None:
-        self.mode = mode
-        super().__init__(mode)
 
 
 class Entry(msgspec.Struct, frozen=True):
@@ -57,8 +41,12 @@ class Entry(msgspec.Struct, frozen=True):
 class Run:
     """The effects of one transaction, kept until its commit. They are dropped after a rollback."""
 
-    def __init__(self, sessions: Sessions, applied: Applied) -> None:
-        self.stage = Stage(sessions)
+    def __init__(self, cursor: Any, applied: Applied, mode: Mode = Mode.ALONE, failed: Exception | None = None) -> None:
+        self.mode = mode
+        # The error of an earlier commit that held this entry alone. So it is the verdict on the entry.
+        self.failed = failed
+        self.sessions = Sessions(cursor, applied.sessions)
+        self.session_count = 0  # how many are open, if an entry has opened one
         self.before = applied
         # Where the database stands after the entries so far. Changes: passed().
         self.applied = applied
@@ -84,16 +72,12 @@ class Run:
         self._feed_begins_after = index
         self.changes.clear()
 
-    def write(self, cursor: Any, feed: FeedWriter) -> bytes:
-        """Write sessions, results and the applied index, in the transaction of the changes.
-
-        Returns the row that the caller still has to write for the change feed. Raises as write_applied().
-        """
-        self.stage.write(cursor)
-        write_applied(cursor, self.before, self.applied)
+    def write(self, cursor: Any, marks: bytes | None, feed: FeedWriter) -> None:
+        """Write the books' row and the change feed, in the transaction of the changes. Raises as write_applied()."""
+        write_applied(cursor, self.before, self.applied, marks)
         if self._feed_begins_after:
             feed.start_anew(cursor, self._feed_begins_after)
-        return feed.take(cursor, self.applied.index, self.changes)
+        feed.write(cursor, self.applied.index, self.changes)
 
     def changed(self, entry: Entry, header: ClientHeader, groups: list[Group]) -> None:
         """Note for the change feed what `entry` changed."""
@@ -112,9 +96,8 @@ class Run:
         if not keeps_hash:
             self.running_hash, since = EMPTY, entry.index
             self.links.append(Link(entry.index, EMPTY, b""))
-        self.applied = Applied(
-            self.applied.cluster_id, entry.index, entry.term, entry.log_time, self.running_hash, since
-        )
+        cluster_id, sessions = self.applied.cluster_id, self.sessions.encoded
+        self.applied = Applied(cluster_id, entry.index, entry.term, entry.log_time, self.running_hash, since, sessions)
 
 
 def entries(batch: EntryBatch) -> Iterator[Entry]:
@@ -132,6 +115,8 @@ def after_commit(run: Run, is_leader: Callable[[], bool], sender: type) -> None:
 
     Their exceptions are logged only, since the entries are applied.
     """
+    if not run.hooks and not run.commands:
+        return
     effects = [(f"an on_commit hook of entries up to {run.applied.index}", hook) for hook in run.hooks]
     if any(context.effects for context, _, _ in run.commands) and is_leader():
         effects += [

@@ -11,11 +11,12 @@ from raftlog.consensus.entries import HEADER_BYTES
 from raftlog.exceptions import ApplyStopped, NotMigrated, UnknownEntry
 from raftlog.runtime.ports import APPLIED, FAILED
 from raftlog.state_machine import codec, idempotency
-from raftlog.state_machine.batch import Entry, Mode, RunAgain
+from raftlog.state_machine.batch import Entry
 from raftlog.state_machine.codec import CommandBody
 from raftlog.state_machine.connection import ApplyConnection
 from raftlog.state_machine.context import CommandContext
 from raftlog.state_machine.failures import Blame, blame, encode_failure, lacks_schema
+from raftlog.state_machine.port import Mode, RunAgain
 from raftlog.state_machine.registry import CommandFunction, Registry
 from raftlog.state_machine.sessions import Result
 from raftlog.state_machine.tables import IdempotencyKey, require_table

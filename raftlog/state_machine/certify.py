@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftlog.state_machine.marks import LastChanged, TableMarks
+from raftlog.state_machine.marks import Marks
 from raftlog.state_machine.shapes import ForeignKey, Schema, TableShape, quoted
 from raftlog.state_machine.slots import slots_of
 
@@ -82,31 +82,23 @@ class Refused(Exception):
 
 
 def check_unchanged_since(
-    marks: LastChanged,
+    marks: Marks,
     base: int,
     read_tables: Iterable[str],
     rows: Iterable[tuple[str, tuple[Any, ...]]],
     written: Iterable[str],
 ) -> None:
     """Raise Refused if a table that was read, the schema of one that was written, or a row changed after `base`."""
-    seen: dict[str, TableMarks] = {}
-
-    def marks_of(name: str) -> TableMarks:
-        found = seen.get(name)
-        if found is None:
-            found = seen[name] = marks.table(name)
-        return found
-
     for name in read_tables:
-        found = marks_of(name)
+        found = marks.table(name)
         if max(found.changed, found.schema_changed) > base:
             raise Refused(VerdictKind.CONFLICT, f"table {name}, which it read, changed after entry {base}")
-    for name in written:
-        if marks_of(name).schema_changed > base:
+    for name in written if marks.positions().last_schema > base else ():
+        if marks.table(name).schema_changed > base:
             raise Refused(VerdictKind.CONFLICT, f"the schema of table {name} changed after entry {base}")
     slots = set()
     for name, keys in _by_table(rows).items():
-        found = marks_of(name)
+        found = marks.table(name)
         if max(found.all_rows, found.schema_changed) > base:
             raise Refused(VerdictKind.CONFLICT, f"many rows of table {name} changed after entry {base}")
         slots |= slots_of(name, keys)

@@ -5,9 +5,7 @@ batch. `raftlog_changefeed` says after which index the feed is complete. Both ta
 snapshot and no fingerprint.
 
 Snapshots, pruning, and a time without the feed leave gaps. The transaction that makes a gap also moves `began_after`,
-so that readers notice it. An older version of raftlog may have applied entries without the feed. The next start notices
-that by tables that were marked after the last row of the feed. So each entry that marks a table has a row, even if no
-value differs.
+so that readers notice it.
 
 The feed has the keys of rows and the names of changed columns, but no values. Readers find those in the row.
 """
@@ -21,7 +19,7 @@ import msgspec
 from django.db import transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from raftlog.state_machine.questions import has_table
+from raftlog.state_machine.books import DIALECTS
 from raftlog.state_machine.shapes import TableShape
 from raftlog.state_machine.write_set import DELETE, INSERT, UPDATE, is_same
 
@@ -40,11 +38,10 @@ MAX_FEED_BYTES: Final = 64 << 20
 PRUNED_PART: Final = 16  # the feed is pruned when it exceeds its bound by this part of it
 
 FEED_TABLES: Final = (
-    "CREATE TABLE IF NOT EXISTS raftlog_change (last_index bigint NOT NULL PRIMARY KEY, changes {bytes} NOT NULL)",
+    "CREATE TABLE IF NOT EXISTS raftlog_change (last_index {key} NOT NULL PRIMARY KEY, changes {bytes} NOT NULL)",
     "CREATE TABLE IF NOT EXISTS raftlog_changefeed (id smallint NOT NULL PRIMARY KEY CHECK (id = 1), "
     "began_after bigint NOT NULL)",
 )
-_BYTES: Final = {"sqlite": "blob", "postgresql": "bytea"}
 # One statement sees one state of the database, on both vendors.
 _READ: Final = """
 SELECT a.cluster_id, a.applied_index, f.began_after, c.last_index, c.changes
@@ -79,14 +76,11 @@ _decoder = msgspec.msgpack.Decoder(list[EntryChanges])
 class Gatherer:
     """Collects what one entry changes, in order."""
 
-    def __init__(self, *, is_on: bool) -> None:
-        self._is_on = is_on
+    def __init__(self) -> None:
         self.groups: list[Group] = []
         self.rows = 0
 
     def add(self, operation: int, shape: TableShape, keys: list[tuple[Any, ...]], columns: Sequence[int] = ()) -> None:
-        if not self._is_on:
-            return
         if shape.hidden_key:  # nobody can find a row by it
             operation, keys, columns = TABLE, [], ()
         names = [shape.columns[position] for position in columns] if columns else []
@@ -100,8 +94,6 @@ class Gatherer:
 
     def update(self, shape: TableShape, old: Sequence[Any], new: Sequence[Any], columns: Sequence[int]) -> None:
         """A row after `columns` of it changed; a row whose key changed is another one."""
-        if not self._is_on:
-            return
         before, after = shape.key_of(old), shape.key_of(new)
         if before == after:
             self.add(UPDATE, shape, [before], columns)
@@ -111,8 +103,6 @@ class Gatherer:
 
     def captured(self, shape: TableShape, operation: int, values: Sequence[Any]) -> None:
         """As capture gives it: see write_set.RowChange."""
-        if not self._is_on:
-            return
         if operation != UPDATE:
             self.add(operation, shape, [shape.key_of(values)])
             return
@@ -124,8 +114,6 @@ class Gatherer:
 
     def finish(self, altered: Collection[str]) -> list[Group]:
         """`altered`: tables whose schema the entry changed."""
-        if not self._is_on:
-            return []
         if altered:
             self.groups.extend(Group(SCHEMA, table, [], []) for table in sorted(altered))
         if self.rows > MAX_ROWS or (self.rows > FEW_ROWS and len(_encode(self.groups)) > MAX_ENTRY_BYTES):
@@ -144,7 +132,7 @@ class FeedWriter:
     def __init__(self, bound: int) -> None:
         self.bound = bound
         self._bytes = 0  # in raftlog_change, and what was written in transactions that were rolled back since
-        self._prune_at = 0
+        self._prune_at = 0  # the index at which the feed is pruned next
 
     def begin(self, connection: BaseDatabaseWrapper, applied_index: int) -> None:
         """Continue the feed of the database, or begin one after `applied_index`. Opens a transaction.
@@ -153,25 +141,15 @@ class FeedWriter:
         """
         with transaction.atomic(using=connection.alias), connection.cursor() as cursor:
             for statement in FEED_TABLES:
-                cursor.execute(statement.format(bytes=_BYTES[connection.vendor]))
+                cursor.execute(statement.format(**DIALECTS[connection.vendor]))
             if not self.bound:
                 cursor.execute("DELETE FROM raftlog_changefeed")
                 cursor.execute("DELETE FROM raftlog_change")
                 return
             cursor.execute("SELECT count(*) FROM raftlog_changefeed")
-            if not cursor.fetchone()[0] or self._has_gap(connection, cursor):
+            if not cursor.fetchone()[0]:
                 self.start_anew(cursor, applied_index)
             self._count(cursor, applied_index)
-
-    def _has_gap(self, connection: BaseDatabaseWrapper, cursor: Any) -> bool:
-        """Whether entries changed tables, the last ones at least, and the feed does not say so."""
-        if not has_table(connection, "raftlog_tables"):
-            return False
-        cursor.execute("SELECT coalesce(max(changed), 0), coalesce(max(schema_changed), 0) FROM raftlog_tables")
-        marked = max(cursor.fetchone())
-        cursor.execute("SELECT began_after, (SELECT coalesce(max(last_index), 0) FROM raftlog_change)"
-                       " FROM raftlog_changefeed")  # fmt: skip
-        return bool(marked > max(cursor.fetchone()))
 
     def start_anew(self, cursor: Any, index: int) -> None:
         """Empty the feed, since the entries after `index` do not follow from it. In the caller's transaction."""
@@ -180,19 +158,16 @@ class FeedWriter:
             cursor.execute("DELETE FROM raftlog_change")
             cursor.execute("INSERT INTO raftlog_changefeed VALUES (1, %s)", [index])
 
-    def take(self, cursor: Any, last_index: int, entries: Sequence[EntryChanges]) -> bytes:
-        """Encode the changes of a transaction of apply, up to entry `last_index`; b"": it changed nothing.
-
-        Prunes the feed if that is due, in the same transaction.
-        """
+    def write(self, cursor: Any, last_index: int, entries: Sequence[EntryChanges]) -> None:
+        """Add the changes of a transaction of apply, up to entry `last_index`. Prunes the feed if that is due."""
         if not entries or not self.bound:
-            return b""
+            return
         changes = _encode(entries)
         self._bytes += len(changes)
         if last_index >= self._prune_at or self._bytes > MAX_FEED_BYTES:
             self._prune(cursor, last_index)
             self._bytes += len(changes)
-        return changes
+        cursor.execute("INSERT INTO raftlog_change VALUES (%s, %s)", (last_index, changes))
 
     def _prune(self, cursor: Any, last_index: int) -> None:
         upto = last_index - self.bound

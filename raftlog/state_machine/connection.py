@@ -12,12 +12,13 @@ from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog.consensus.entries import COMMAND, HEADER_BYTES, WRITE_SET_KINDS
 from raftlog.exceptions import ApplyStopped, DatabaseReplaced, InvalidEntry
-from raftlog.state_machine.batch import SHORT, Mode, RunAgain
+from raftlog.state_machine.batch import SHORT
+from raftlog.state_machine.books import Applied, read_applied
 from raftlog.state_machine.certify import Verdict
 from raftlog.state_machine.failures import is_infrastructure
 from raftlog.state_machine.foreign_keys import Guard, make_guard
-from raftlog.state_machine.port import TransactionPort, port_of
-from raftlog.state_machine.tables import Applied, has_tables, read_applied
+from raftlog.state_machine.port import Mode, RunAgain, TransactionPort, port_of
+from raftlog.state_machine.tables import has_tables
 
 NOT_WHOLE: Final = (
     "the command caught a database error outside an atomic() of its own, so its changes are not whole. Put the "
@@ -28,9 +29,8 @@ NOT_WHOLE: Final = (
 class ApplyConnection:
     """`connections[alias]` of the thread that made it, since Django's connections belong to threads."""
 
-    def __init__(self, alias: str, *, gathers_changes: bool = False) -> None:
+    def __init__(self, alias: str) -> None:
         self.alias = alias
-        self._gathers_changes = gathers_changes
         self.connection: BaseDatabaseWrapper = connections[alias]
         self.guard: Guard = make_guard(self.connection)
         self.driver_error: type[Exception] = self.connection.Database.Error  # type: ignore[attr-defined]
@@ -49,8 +49,6 @@ class ApplyConnection:
         """
         self.close()
         self.transactions = self.port.apply_port()
-        if self._gathers_changes:
-            self.transactions.gather_changes()
         self.connection.ensure_connection()
         if self.connection.vendor == "sqlite":
             # Take the write lock at BEGIN. A wait for it later, under a read lock, can fail at once.
@@ -122,9 +120,7 @@ class ApplyConnection:
     def apply_transaction(self, index: int, body: bytes, mode: Mode) -> Verdict:
         """Apply a transaction or schema entry. Raises RunAgain, ApplyStopped, database errors."""
         try:
-            if mode is not Mode.ALONE and self.transactions.must_be_alone(body):
-                raise RunAgain(Mode.GUARDED if mode is Mode.TOGETHER else Mode.ALONE)
-            verdict = self.transactions.apply(index, body)
+            verdict = self.transactions.apply(index, body, mode)
         except InvalidEntry as error:
             raise ApplyStopped(f"entry {index}: {error}") from error
         self.guard.forget_entry()  # certification has checked the references of the entry by key
@@ -139,9 +135,6 @@ class ApplyConnection:
         """All entries are done. Raises RunAgain where they cannot share a transaction after all."""
         if mode is not Mode.ALONE and not self._is_short and self.guard.has_missed():
             raise RunAgain(Mode.ALONE)
-
-    def moved_to(self, index: int, changes: bytes) -> None:
-        self.transactions.set_applied(index, changes)
 
     def take_hooks(self) -> list[Callable[[], Any]]:
         """The on_commit hooks of this transaction. Apply runs them after the commit: none can look like its failure."""

@@ -148,7 +148,7 @@ class SqliteGuard:
         return is_deferring or (self._watches and self._read_schema_version() != self._schema_version)
 
     def _read_schema_version(self) -> int:
-        return int(self._raw.execute("PRAGMA main.schema_version").fetchone()[0])
+        return int(sqlite3.Cursor(self._raw).execute("PRAGMA main.schema_version").fetchall()[0][0])
 
     def _raise_flag(self) -> None:
         self._suspect = True

@@ -1,6 +1,6 @@
 """Marks: which entry was the last to change a table, or a row. Certification compares them.
 
-They are kept in the replicated database beside the applied index. So they survive a restart and travel with a snapshot.
+They are part of the books in the replicated database (books.py). So they survive a restart and travel with a snapshot.
 A table has a mark for its rows and one for its schema. Rows share 65,536 marks, which are called slots: a hash of table
 and key decides into which slot a row falls (slots.py). Two rows in one slot can cause a needless conflict. That happens
 about once in 65,536 concurrent pairs.
@@ -10,10 +10,12 @@ A value by which rows are looked up (shapes.Lookup) falls into a slot too, as a 
 
 from __future__ import annotations
 
-import sqlite3
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
+from raftlog.state_machine.books import DIALECTS, ROW
 from raftlog.state_machine.fingerprint import EMPTY, add
 from raftlog.state_machine.shapes import MANY_VALUES, TableShape
 from raftlog.state_machine.slots import SLOTS, slots_of
@@ -22,30 +24,18 @@ from raftlog.state_machine.slots import SLOTS, slots_of
 MAX_MARKED_ROWS: Final = 4_096
 # A write set with more old and new rows of one table than this marks one slot for all values of the table's lookups.
 MAX_MARKED_IMAGES: Final = 64
-# Slots in one query.
-_CHUNK: Final = 500
+# More recent slots go into the checkpoint. A table counts as ten of them. So they take about 1 KB of the books' row.
+MAX_RECENT: Final = 120
 
-STATE_TABLES: Final = (
-    "CREATE TABLE IF NOT EXISTS main.raftlog_positions (id INTEGER PRIMARY KEY CHECK (id = 1), "
-    "applied INTEGER NOT NULL, last_data INTEGER NOT NULL, last_schema INTEGER NOT NULL)",
-    "INSERT OR IGNORE INTO main.raftlog_positions VALUES (1, 0, 0, 0)",
-    "CREATE TABLE IF NOT EXISTS main.raftlog_tables (name TEXT PRIMARY KEY, changed INTEGER NOT NULL DEFAULT 0, "
-    "schema_changed INTEGER NOT NULL DEFAULT 0, all_rows INTEGER NOT NULL DEFAULT 0, "
-    "key_epoch INTEGER NOT NULL DEFAULT 0, fingerprint BLOB NOT NULL) WITHOUT ROWID",
-    "CREATE TABLE IF NOT EXISTS main.raftlog_slots (slot INTEGER PRIMARY KEY, changed INTEGER NOT NULL)",
+_CHECKPOINT: Final = (
+    "CREATE TABLE IF NOT EXISTS raftlog_tables (name text PRIMARY KEY, changed bigint NOT NULL, schema_changed bigint "
+    "NOT NULL, all_rows bigint NOT NULL, key_epoch bigint NOT NULL, fingerprint {bytes} NOT NULL){options}",
+    "CREATE TABLE IF NOT EXISTS raftlog_slots (slot integer PRIMARY KEY, changed bigint NOT NULL)",
 )
 
 
-class Positions(NamedTuple):
-    """Indices of entries: the last one applied, the last that changed rows, the last that changed the schema."""
-
-    applied: int
-    last_data: int
-    last_schema: int
-
-
 class TableMarks(NamedTuple):
-    """One row of raftlog_tables. The numbers are indices of entries; 0: there was none."""
+    """The marks of one table. The numbers are indices of entries; 0: there was none."""
 
     changed: int
     schema_changed: int
@@ -57,139 +47,139 @@ class TableMarks(NamedTuple):
 NO_MARKS: Final = TableMarks(0, 0, 0, 0, EMPTY)
 
 
-class LastChanged:
-    """The tables of STATE_TABLES, through one connection, inside the caller's transaction."""
+class Recent(msgspec.Struct, array_like=True):
+    """The marks in the books' row. The numbers are indices of entries."""
 
-    def __init__(self, connection: sqlite3.Connection) -> None:
-        self._cursor = connection.cursor(sqlite3.Cursor)
-        self._cursor.row_factory = None
+    applied: int = 0  # the last one that was applied, by a node or inline
+    last_data: int = 0  # the last one that changed rows
+    last_schema: int = 0  # the last one that changed the schema
+    last_key_epoch: int = 0  # the highest key_epoch of all tables
+    # Marks that were set since the checkpoint.
+    tables: dict[str, TableMarks] = {}
+    slots: dict[int, int] = {}
 
-    def make_tables(self, fingerprints: Callable[[], Mapping[str, bytes]] = dict) -> None:
-        """Make all of the tables in one transaction, since other code looks for one of them only.
 
-        `fingerprints`: of tables that may have rows already. Called outside of a transaction.
-        """
-        self._cursor.execute("BEGIN IMMEDIATE")
-        try:
-            for statement in STATE_TABLES:
-                self._cursor.execute(statement)
-            for name, fingerprint in fingerprints().items():
-                if fingerprint != EMPTY:
-                    # Written at once, also by StagedMarks.
-                    LastChanged.set_table(self, name, LastChanged.table(self, name)._replace(fingerprint=fingerprint))
-        except BaseException:
-            self._cursor.execute("ROLLBACK")
-            raise
-        self._cursor.execute("COMMIT /* raftlog */")
+_encode = msgspec.msgpack.Encoder().encode
+decode_recent = msgspec.msgpack.Decoder(Recent).decode
 
-    def begin(self) -> None:
-        """A transaction has begun: forget marks that were read in an earlier one."""
 
-    def positions(self) -> Positions:
-        rows = self._cursor.execute("SELECT applied, last_data, last_schema FROM raftlog_positions").fetchall()
-        return Positions._make(rows[0])
+class Marks:
+    """The marks of a SQLite database, through one cursor, in its thread and inside the caller's transaction.
 
-    def set_applied(self, index: int) -> None:
-        self._cursor.execute("UPDATE raftlog_positions SET applied = ?", (index,))
+    A reader asks the database each time. A transaction that applies entries keeps the marks in memory, from open() to
+    close(). That is safe, since one connection at a time applies entries. After a rollback the caller calls forget().
+    """
 
-    def set_last_data(self, index: int) -> None:
-        self._cursor.execute("UPDATE raftlog_positions SET last_data = ?", (index,))
+    vendor = "sqlite"
+    placeholder = "?"
+    own = "main."  # stands before the names of raftlog's tables
 
-    def set_last_schema(self, index: int) -> None:
-        self._cursor.execute("UPDATE raftlog_positions SET last_schema = ?", (index,))
+    def __init__(self, cursor: Any) -> None:
+        self._cursor = cursor
+        self.forget()
+
+    def make_tables(self, fingerprints: Callable[[], Mapping[str, bytes]]) -> None:
+        """Make the tables where they are missing. `fingerprints` then gives the sums of the rows that are there."""
+        for statement in (*ROW, *_CHECKPOINT):
+            self._cursor.execute(statement.format(**DIALECTS[self.vendor]))
+        sql = f"UPDATE {self.own}raftlog_appliedindex SET marks = {self.placeholder} WHERE marks IS NULL"
+        if self._cursor.execute(sql, [_encode(Recent())]).rowcount:
+            self._store(
+                "raftlog_tables", [(name, 0, 0, 0, 0, of) for name, of in fingerprints().items() if of != EMPTY]
+            )
+
+    # Questions
+
+    def positions(self) -> Recent:
+        return self._open or decode_recent(self._rows("SELECT marks FROM {}raftlog_appliedindex")[0][0])
 
     def table(self, name: str) -> TableMarks:
-        sql = "SELECT changed, schema_changed, all_rows, key_epoch, fingerprint FROM raftlog_tables WHERE name = ?"
-        found = self._cursor.execute(sql, (name,)).fetchall()
-        return TableMarks._make(found[0]) if found else NO_MARKS
-
-    def set_table(self, name: str, marks: TableMarks) -> None:
-        self._cursor.execute("INSERT OR REPLACE INTO raftlog_tables VALUES (?, ?, ?, ?, ?, ?)", (name, *marks))
+        found = self.positions().tables.get(name) or self._due.tables.get(name)
+        if found is None:
+            rows = self._rows(f"SELECT * FROM {{}}raftlog_tables WHERE name = {self.placeholder}", name)
+            found = TableMarks._make(rows[0][1:]) if rows else NO_MARKS
+        return found
 
     def tables(self) -> dict[str, TableMarks]:
-        sql = "SELECT name, changed, schema_changed, all_rows, key_epoch, fingerprint FROM raftlog_tables"
-        return {name: TableMarks._make(marks) for name, *marks in self._cursor.execute(sql)}
-
-    def fold(self, name: str, index: int, difference: int, *, all_rows: bool) -> None:
-        """Entry `index` changed rows of `name`, and its fingerprint by `difference`."""
-        marks = self.table(name)
-        fingerprint = add(marks.fingerprint, difference)
-        all_rows_index = index if all_rows else marks.all_rows
-        self.set_table(name, marks._replace(changed=index, all_rows=all_rows_index, fingerprint=fingerprint))
-
-    def mark_slots(self, slots: Iterable[int], index: int) -> None:
-        self._cursor.executemany(
-            "INSERT OR REPLACE INTO raftlog_slots VALUES (?, ?)", [(slot, index) for slot in sorted(slots)]
-        )
+        newer = self._due.tables | self.positions().tables
+        return {name: TableMarks._make(marks) for name, *marks in self._rows("SELECT * FROM {}raftlog_tables")} | newer
 
     def newest_slot(self, slots: Sequence[int]) -> int:
         """Index of the last entry that wrote a row in any of these slots (0: none)."""
-        newest = 0
-        for start in range(0, len(slots), _CHUNK):
-            chunk = slots[start : start + _CHUNK]
-            sql = f"SELECT max(changed) FROM raftlog_slots WHERE slot IN ({', '.join('?' * len(chunk))})"
-            newest = max(newest, self._cursor.execute(sql, chunk).fetchall()[0][0] or 0)
-        return newest
+        for newer in (self.positions().slots, self._due.slots):
+            if found := newer.keys() & slots:
+                return max(newer[slot] for slot in found)
+        return self._stored_slot(slots) or 0
 
+    # Changes
 
-class StagedMarks(LastChanged):
-    """Marks of one transaction of apply: read once, kept in memory, and written by set_applied() for all entries.
-
-    That is safe: the transaction holds SQLite's write lock, so no other connection changes these tables. And an entry
-    sets marks only when nothing can refuse it any more. begin() drops the marks of a transaction that was rolled back.
-    """
-
-    def __init__(self, connection: sqlite3.Connection) -> None:
-        super().__init__(connection)
-        self.begin()
-
-    def begin(self) -> None:
-        # As this transaction will write them. None: not read yet.
-        self._positions: Positions | None = None
-        self._known: dict[str, TableMarks] = {}
-        self._set: set[str] = set()  # names in _known that are to be written
-        self._slots: dict[int, int] = {}  # slot -> index of the entry that marked it
-
-    def positions(self) -> Positions:
-        if self._positions is None:
-            self._positions = super().positions()
-        return self._positions
-
-    def set_last_data(self, index: int) -> None:
-        self._positions = self.positions()._replace(last_data=index)
-
-    def set_last_schema(self, index: int) -> None:
-        self._positions = self.positions()._replace(last_schema=index)
-
-    def table(self, name: str) -> TableMarks:
-        found = self._known.get(name)
-        if found is None:
-            found = self._known[name] = super().table(name)
-        return found
+    def open(self) -> Recent:
+        """The recent marks, for this transaction to change."""
+        self._open = self._open or self.positions()
+        return self._open
 
     def set_table(self, name: str, marks: TableMarks) -> None:
-        self._known[name] = marks
-        self._set.add(name)
+        recent = self.open()
+        recent.tables[name] = marks
+        recent.last_key_epoch = max(recent.last_key_epoch, marks.key_epoch)
 
-    def tables(self) -> dict[str, TableMarks]:
-        return super().tables() | {name: self._known[name] for name in self._set if name in self._known}
-
-    def mark_slots(self, slots: Iterable[int], index: int) -> None:
-        self._slots.update(dict.fromkeys(slots, index))
-
-    def newest_slot(self, slots: Sequence[int]) -> int:
-        return max(super().newest_slot(slots), *(self._slots.get(slot, 0) for slot in slots), 0)
-
-    def set_applied(self, index: int) -> None:
-        self._cursor.execute(
-            "UPDATE raftlog_positions SET applied = ?, last_data = ?, last_schema = ?", (index, *self.positions()[1:])
+    def fold(self, name: str, index: int, difference: int, *, all_rows: bool) -> None:
+        """Entry `index` changed rows of `name`, and its fingerprint by `difference`."""
+        _, schema_changed, earlier, key_epoch, fingerprint = self.table(name)
+        marks = TableMarks(
+            index, schema_changed, index if all_rows else earlier, key_epoch, add(fingerprint, difference)
         )
-        self._cursor.executemany(
-            "INSERT OR REPLACE INTO raftlog_tables VALUES (?, ?, ?, ?, ?, ?)",
-            [(name, *self._known[name]) for name in sorted(self._set)],
-        )
-        self._cursor.executemany("INSERT OR REPLACE INTO raftlog_slots VALUES (?, ?)", sorted(self._slots.items()))
-        self.begin()
+        self.open().tables[name] = marks
+
+    def savepoint(self) -> Recent:
+        """For restore(), where an entry is undone."""
+        recent = self.open()
+        return msgspec.structs.replace(recent, tables=dict(recent.tables), slots=dict(recent.slots))
+
+    def restore(self, saved: Recent) -> None:
+        self._open = saved
+
+    def end_entry(self) -> None:
+        """Nothing can undo the entry alone any more. If it has overfilled the row, all recent marks leave the row."""
+        recent = self.open()
+        if len(recent.slots) + 10 * len(recent.tables) > MAX_RECENT:
+            self._due.tables |= recent.tables
+            self._due.slots |= recent.slots
+            recent.tables, recent.slots = {}, {}
+
+    def close(self, index: int) -> bytes:
+        """Entry `index` ends the transaction. Writes the checkpoint if it is due. Returns the marks for the row."""
+        recent, due = self.open(), self._due
+        if due.tables or due.slots:
+            self._store("raftlog_tables", [(name, *marks) for name, marks in due.tables.items()])
+            self._store("raftlog_slots", sorted(due.slots.items()))
+        self.forget()
+        recent.applied, recent.tables = index, dict(sorted(recent.tables.items()))
+        return _encode(recent)
+
+    def write(self, encoded: bytes) -> None:
+        """Write what close() gave, where no node writes the whole row."""
+        self._cursor.execute(f"UPDATE {self.own}raftlog_appliedindex SET marks = {self.placeholder}", [encoded])
+
+    def forget(self) -> None:
+        # The recent marks as this transaction will write them. None: it has applied nothing. Changes: open().
+        self._open: Recent | None = None
+        # Marks for close() to write: newer than the checkpoint, and older than the recent ones. Changes: end_entry().
+        self._due = Recent()
+
+    # Statements
+
+    def _rows(self, sql: str, *parameters: object) -> Any:
+        return self._cursor.execute(sql.format(self.own), parameters).fetchall()
+
+    def _stored_slot(self, slots: Sequence[int]) -> Any:
+        sql = "SELECT max(changed) FROM {}raftlog_slots WHERE slot IN "
+        chunks = (slots[start : start + 500] for start in range(0, len(slots), 500))
+        return max((self._rows(f"{sql}({','.join('?' * len(some))})", *some)[0][0] or 0 for some in chunks), default=0)
+
+    def _store(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
+        if rows:
+            self._cursor.executemany(f"REPLACE INTO main.{table} VALUES ({','.join('?' * len(rows[0]))})", rows)
 
 
 class WrittenValues:

@@ -9,12 +9,29 @@ This module has no models, since backends are imported before Django's apps are 
 from __future__ import annotations
 
 import contextlib
+import enum
 from contextlib import AbstractContextManager
 from typing import Any, Final
 
 from raftlog.exceptions import ApplyStopped
 from raftlog.state_machine.certify import Unexplained, Verdict
 from raftlog.state_machine.changes import Group
+
+
+class Mode(enum.Enum):
+    """How the entries of one transaction are run."""
+
+    TOGETHER = "together"  # without savepoints
+    GUARDED = "guarded"  # each in a savepoint
+    ALONE = "alone"  # one entry only, since its commit is its verdict
+
+
+class RunAgain(Exception):
+    """Raised inside a transaction of apply. Its changes are rolled back, and its entries are run again in `mode`."""
+
+    def __init__(self, mode: Mode) -> None:
+        self.mode = mode
+        super().__init__(mode)
 
 
 class TransactionPort:
@@ -34,16 +51,12 @@ class TransactionPort:
         """
         return None
 
-    def must_be_alone(self, body: bytes) -> bool:
-        """Whether this entry needs a transaction of its own. Raises InvalidEntry."""
-        return False
-
     def foreign_keys_for(self, body: bytes) -> AbstractContextManager[None]:
         """Around the transaction of an entry that is alone: the engine's own foreign keys as the entry needs them."""
         return contextlib.nullcontext()
 
-    def apply(self, index: int, body: bytes) -> Verdict:
-        """Apply a transaction or schema entry. Raises InvalidEntry, ApplyStopped, and what the driver raises."""
+    def apply(self, index: int, body: bytes, mode: Mode) -> Verdict:
+        """Apply a transaction or schema entry. Raises RunAgain, InvalidEntry, ApplyStopped, the driver's errors."""
         raise ApplyStopped(
             f"entry {index} is a transaction, which this database cannot apply: set its ENGINE to "
             "raftlog.backends.sqlite3 or raftlog.backends.postgresql"
@@ -52,25 +65,16 @@ class TransactionPort:
     def record(self, index: int) -> None:
         """The rows changed since the last call were changed by the command at `index`."""
 
-    def set_applied(self, index: int, changes: bytes = b"") -> None:
-        """The last call in a transaction. `changes`: its row of the change feed; b"": it has none."""
+    def close_marks(self, index: int) -> bytes | None:
+        """Entry `index` was the last of the transaction. Returns the marks for the books' row; None: there are none."""
+        return None
 
     def void_reserved_keys(self, index: int) -> None:
         """Entry `index` begins another cluster: no process may use keys that it reserved before."""
 
-    def take_differences(self) -> bytes:
-        """By how much the last entry moved the sums of its tables: running_hash.encode_differences().
-
-        b"" for an entry that changed nothing, and at a second call.
-        """
-        return b""
-
-    def gather_changes(self) -> None:
-        """From now on take_changes() returns what the last entry changed."""
-
-    def take_changes(self) -> list[Group]:
-        """The changes of the last entry, for the change feed. [] at a second call."""
-        return []
+    def take_effects(self) -> tuple[bytes, list[Group]]:
+        """The last entry's running_hash.encode_differences(), and its changes for the feed. Empty at a second call."""
+        return b"", []
 
     def unexplained(self) -> Unexplained | None:
         """Why the last entry was refused, where no entry since its base explains that. None: an entry does.

@@ -15,9 +15,9 @@ from __future__ import annotations
 
 import threading
 from bisect import bisect_right
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from hashlib import blake2b
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
@@ -48,20 +48,19 @@ def extend(value: bytes, index: int, status: int, essence: bytes, differences: b
     return blake2b(_encode((value, index, status, essence, differences)), digest_size=HASH_BYTES).digest()
 
 
-def encode_differences(differences: Iterable[tuple[str, bytes]]) -> bytes:
-    """Encode pairs (table, by how much its sum moved). b"": there are none."""
-    found = sorted(differences)
-    return _encode(found) if found else b""
+def encode_differences(differences: dict[str, bytes]) -> bytes:
+    """Encode by how much the sum of each table moved. b"": none did."""
+    return _encode(sorted(differences.items())) if differences else b""
 
 
 def decode_differences(differences: bytes) -> dict[str, bytes]:
     return dict(_differences_decoder.decode(differences)) if differences else {}
 
 
-class Link(NamedTuple):
+class Link(msgspec.Struct, frozen=True, gc=False):
     """The running hash after one entry, and the differences that led to it."""
 
-    index: int  # type: ignore[assignment]  # a tuple's index(), which nobody misses here
+    index: int
     value: bytes
     differences: bytes
 
@@ -70,21 +69,19 @@ class History:
     """The running hash at each index from `first_index` to `last_index`. One thread extends it, any thread reads it."""
 
     def __init__(self, index: int, value: bytes) -> None:
-        self._lock = threading.Lock()
+        self._lock = threading.Lock()  # protects all fields
         self.first_index = self.last_index = index
-        self._indices = [index]
         self._links = [Link(index, value, b"")]
 
     def extend(self, links: list[Link], last_index: int) -> None:
         """Entries up to `last_index` were applied. `links`: those that moved the value."""
         with self._lock:
-            self._indices += [link.index for link in links]
             self._links += links
             self.last_index = last_index
             surplus = len(self._links) - 2 * REMEMBERED
             if surplus > 0:
-                del self._links[: surplus + REMEMBERED], self._indices[: surplus + REMEMBERED]
-                self.first_index = self._indices[0]
+                del self._links[: surplus + REMEMBERED]
+                self.first_index = self._links[0].index
 
     def value_at(self, index: int) -> bytes | None:
         """None: the index is not remembered any more, or not applied yet."""
@@ -100,7 +97,7 @@ class History:
         with self._lock:
             if not self.first_index <= index <= self.last_index:
                 return None
-            return self._links[bisect_right(self._indices, index) - 1]
+            return self._links[bisect_right(self._links, index, key=lambda link: link.index) - 1]
 
 
 def first_difference(

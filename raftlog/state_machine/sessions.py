@@ -1,33 +1,42 @@
 """Client sessions, by which each entry has its effects exactly once (rule: applied once; dissertation section 6.3).
 
-The tables hold the open sessions and the results of their entries. `Sessions` is a copy in memory. A `Stage` collects
-the changes of one database transaction. They are written in this transaction, and go into the copy after its commit.
+Recent sessions and their results stand in the books' row, and all others in the checkpoint (books.py).
 
 Everything here follows from the log alone. Sessions expire by log time, and the limits are constants of the code.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import socket
 import sys
-from collections.abc import Iterator
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftlog.consensus.entries import HEADER_BYTES, ClientHeader
+from raftlog.consensus.entries import ClientHeader
 from raftlog.runtime.ports import APPLIED, REFUSED, Outcome
+from raftlog.state_machine.books import read_applied
 from raftlog.state_machine.failures import REFUSED_OTHERWISE, SESSION_EXPIRED
 
 SESSION_TTL: Final = 24 * 3600 * 1_000_000  # microseconds of log time without an entry, after which a session expires
 MAX_SESSIONS: Final = 16_384  # one more, and the one that was idle for longest is forgotten
 MAX_SEQUENCE: Final = 2**63 - 1  # what the databases can store
 MAX_RESULTS: Final = 65_536  # stored results of one session. Its client acknowledges those that it has received
+MAX_RECENT_BYTES: Final = 2_500  # more go into the checkpoint, so that the books' row fits into one page
 
 NONE_RESULT: Final = msgspec.msgpack.encode(None)
+# Each open session has a row. `opened_by` names its program and host, for people.
+SESSION_TABLES: Final = (
+    "CREATE TABLE IF NOT EXISTS raftlog_clientsession (session {bytes} NOT NULL PRIMARY KEY, opened_index bigint NOT "
+    "NULL, last_log_time bigint NOT NULL, acknowledged_below bigint NOT NULL, opened_by text NOT NULL){options}",
+    "CREATE TABLE IF NOT EXISTS raftlog_sessionresult (session {bytes} NOT NULL, sequence bigint NOT NULL, status "
+    "smallint NOT NULL, entry_index bigint NOT NULL, result {bytes} NOT NULL, PRIMARY KEY (session, sequence))"
+    "{options}",
+)
 
 
 class Result(NamedTuple):
@@ -38,223 +47,153 @@ class Result(NamedTuple):
     result: bytes
 
 
-@dataclass(slots=True)
-class Session:
-    """One client session as committed. Changes: Sessions.take(). See tables.ClientSession."""
+class Session(msgspec.Struct, array_like=True):
+    """A process that proposes. Changes: Sessions.once()."""
 
     opened_index: int
-    last_log_time: int
-    acknowledged_below: int
-    # By sequence. Invariant: every sequence >= acknowledged_below.
-    results: dict[int, Result] = field(default_factory=dict)
+    last_log_time: int  # of its newest entry; the session expires by it
+    acknowledged_below: int  # each lower sequence was answered, and its result is forgotten
+    last_stored: int  # the checkpoint has no result of a higher sequence
+    results: dict[int, Result] = {}  # those since the checkpoint, by sequence; none is acknowledged
 
 
-@dataclass(slots=True)
-class StagedSession:
-    """A session with the changes of this transaction. Changes: Stage."""
-
-    base: Session | None  # the committed session; None: it was opened in this transaction
-    opened_index: int
-    last_log_time: int
-    acknowledged_below: int
-    opened_by: str = ""  # the program that opened it, for people who look at the table
-    results: dict[int, Result] = field(default_factory=dict)  # those of this transaction only, by sequence
-
-    def result(self, sequence: int) -> Result | None:
-        found = self.results.get(sequence)
-        if found is None and self.base is not None:
-            found = self.base.results.get(sequence)
-        return found
-
-    def is_full(self) -> bool:
-        """Whether MAX_RESULTS are stored that are not acknowledged. Counted exactly only where it may be."""
-        stored = [self.results] if self.base is None else [self.results, self.base.results]
-        if sum(map(len, stored)) < MAX_RESULTS:
-            return False
-        return sum(sequence >= self.acknowledged_below for results in stored for sequence in results) >= MAX_RESULTS
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(dict[bytes, Session]).decode
 
 
 class Sessions:
-    """The committed sessions. Used by one thread."""
+    """The sessions as one database transaction sees and changes them, in its thread. A rollback drops this object.
 
-    def __init__(self) -> None:
-        self.committed: dict[bytes, Session] = {}
+    `cursor` takes Django's placeholders. `encoded`: the recent sessions, from the books' row.
+    """
 
-    def load(self, cursor: Any) -> None:
-        """Read everything from the tables."""
-        committed: dict[bytes, Session] = {}
-        cursor.execute("SELECT session, opened_index, last_log_time, acknowledged_below FROM raftlog_clientsession")
-        for session_id, *fields in cursor.fetchall():
-            committed[bytes(session_id)] = Session(*fields)
-        cursor.execute("SELECT session, sequence, status, entry_index, result FROM raftlog_sessionresult")
-        for session_id, sequence, status, index, result in cursor.fetchall():
-            committed[bytes(session_id)].results[sequence] = Result(status, index, bytes(result))
-        self.committed = committed
+    def __init__(self, cursor: Any, encoded: bytes) -> None:
+        self._cursor = cursor
+        # The sessions with an entry since the checkpoint, and always their encoding. Changes: once(), _checkpoint().
+        self.recent = _decode(encoded) if encoded else {}
+        self.encoded = encoded
 
-    def outcomes(self, keys: list[bytes]) -> list[Outcome]:
-        """The outcomes of those of these proposals that were applied, also by a snapshot."""
-        found = []
-        for key in keys:
-            session = self.committed.get(key[:16])
-            if session is not None:
-                sequence = int.from_bytes(key[16:], "big")
-                is_open = sequence == 0 and Result(APPLIED, session.opened_index, NONE_RESULT)
-                result = is_open or session.results.get(sequence)
-                if result is not None:
-                    found.append(Outcome(key, *result))
-        return found
+    def once(self, header: ClientHeader, log_time: int, run: Callable[[], Result]) -> Result:
+        """The result of an entry: that of `run()`, that of its first copy, or a refusal, which is not recorded.
 
-    def take(self, stage: Stage) -> None:
-        """The transaction of `stage` is committed."""
-        for session_id in stage.removed:
-            self.committed.pop(session_id, None)
-        for session_id, staged in stage.touched.items():
-            session = staged.base
-            if session is None:
-                session = self.committed[session_id] = Session(staged.opened_index, 0, 0)
-            session.last_log_time = staged.last_log_time
-            session.results.update(staged.results)
-            if staged.acknowledged_below > session.acknowledged_below:
-                session.acknowledged_below = staged.acknowledged_below
-                for sequence in [known for known in session.results if known < staged.acknowledged_below]:
-                    del session.results[sequence]
+        If `run()` raises, no session has changed.
+        """
+        session_id, sequence = header.session, header.sequence
+        session = self.find(session_id)
+        if session is None or log_time - session.last_log_time > SESSION_TTL:
+            return refused("its session is unknown, or has expired", SESSION_EXPIRED)
+        if sequence > MAX_SEQUENCE:
+            return refused(f"sequence {sequence} is above {MAX_SEQUENCE}")
+        below = max(session.acknowledged_below, min(header.acknowledged_below, sequence))
+        if sequence < below:
+            return refused(f"sequence {sequence}, below {below}, was answered before and is forgotten")
+        result = self._result(session_id, session, sequence)
+        if result is None:
+            at_most = len(session.results) + max(session.last_stored + 1 - below, 0)
+            if at_most >= MAX_RESULTS and self.count_results(session_id, session, below) >= MAX_RESULTS:
+                result = refused(f"{MAX_RESULTS} results of its session are not acknowledged")
+            else:
+                result = session.results[sequence] = run()
+        if below > session.acknowledged_below:
+            session.results = {known: kept for known, kept in session.results.items() if known >= below}
+        session.last_log_time, session.acknowledged_below = log_time, below
+        self.recent[session_id] = session
+        self.encoded = _encode(self.recent)
+        if len(self.encoded) > MAX_RECENT_BYTES:
+            self._checkpoint()
+        return result
 
-
-class Stage:
-    """The changes of one transaction to the sessions. After a rollback it is dropped."""
-
-    def __init__(self, sessions: Sessions) -> None:
-        self._committed = sessions.committed
-        # The sessions that this transaction opens or changes, and those that it removes. An id in both: opened anew.
-        self.touched: dict[bytes, StagedSession] = {}
-        self.removed: set[bytes] = set()
-        # The session of the last admit(), with its earlier last_log_time and acknowledged_below.
-        self._admitted: tuple[StagedSession, int, int] | None = None
-
-    def open(self, header: ClientHeader, index: int, log_time: int, payload: bytes = b"") -> Result:
-        """An OPEN_SESSION entry. `payload` names the program. A session that is open already gets younger only.
+    def open(self, session_id: bytes, index: int, log_time: int, program: bytes = b"") -> Result:
+        """An OPEN_SESSION entry. A session that is open already gets younger only.
 
         Expired sessions are removed here too. That happens at an entry, and so alike on every node.
         """
-        for session_id, known in list(self._live()):
-            if log_time - known.last_log_time > SESSION_TTL:
-                self._remove(session_id)
-        staged = self._stage(header.session)
-        if staged is None:
-            self._make_room()
-            staged = self.touched[header.session] = StagedSession(None, index, log_time, 0)
-            staged.opened_by = program_of(payload[HEADER_BYTES:])
-        staged.last_log_time = log_time
-        return Result(APPLIED, staged.opened_index, NONE_RESULT)
-
-    def admit(self, header: ClientHeader, log_time: int) -> Result | None:
-        """The answer to an entry that must not run: a repeat, or one that its session refuses. None: run it.
-
-        A refusal has the status REFUSED, and is not recorded.
-        """
-        staged = self.touched.get(header.session) or self._stage(header.session)
-        if staged is None or log_time - staged.last_log_time > SESSION_TTL:
-            self._admitted = None
-            return refused("its session is unknown, or has expired", SESSION_EXPIRED)
-        self._admitted = (staged, staged.last_log_time, staged.acknowledged_below)
-        staged.last_log_time = log_time
-        sequence = header.sequence
-        if sequence > MAX_SEQUENCE:
-            return refused(f"sequence {sequence} is above {MAX_SEQUENCE}")
-        acknowledged_below = min(header.acknowledged_below, sequence)
-        if acknowledged_below > staged.acknowledged_below:
-            staged.acknowledged_below = acknowledged_below
-        if sequence < staged.acknowledged_below:
-            return refused(
-                f"sequence {sequence}, below {staged.acknowledged_below}, was answered before and is forgotten"
-            )
-        stored = staged.result(sequence)
-        if stored is None and staged.is_full():
-            return refused(f"{MAX_RESULTS} results of its session are not acknowledged")
-        return stored
+        self._checkpoint()
+        self._remove("WHERE last_log_time < %s", log_time - SESSION_TTL)
+        known = self.find(session_id)
+        if known is None and self.count() >= MAX_SESSIONS:
+            self._remove("ORDER BY last_log_time, opened_index LIMIT 1")
+        self._cursor.execute(
+            "INSERT INTO raftlog_clientsession VALUES (%s, %s, %s, 0, %s)"
+            " ON CONFLICT (session) DO UPDATE SET last_log_time = excluded.last_log_time",
+            [session_id, index, log_time, program_of(program)],
+        )
+        return Result(APPLIED, known.opened_index if known else index, NONE_RESULT)
 
     def set_time_back(self, log_time: int, by: int) -> None:
         """Log time was set back by `by`, to `log_time`. The sessions keep their age."""
-        for session_id, known in list(self._live()):
-            if known.last_log_time > log_time and (staged := self._stage(session_id)) is not None:
-                staged.last_log_time -= by
+        self._checkpoint()
+        sql = "UPDATE raftlog_clientsession SET last_log_time = last_log_time - %s WHERE last_log_time > %s"
+        self._cursor.execute(sql, [by, log_time])
 
-    def undo_admit(self) -> None:
-        """Undo the last admit(), since its entry is left to a later transaction."""
-        if self._admitted is not None:
-            staged, last_log_time, acknowledged_below = self._admitted
-            staged.last_log_time, staged.acknowledged_below = last_log_time, acknowledged_below
+    # Questions
 
-    def record(self, header: ClientHeader, result: Result) -> None:
-        """Keep the result of an entry that admit() let through."""
-        self.touched[header.session].results[header.sequence] = result
+    def find(self, session_id: bytes) -> Session | None:
+        if session_id in self.recent:
+            return self.recent[session_id]
+        rows = self._rows(
+            "SELECT opened_index, last_log_time, acknowledged_below, (SELECT coalesce(max(sequence), -1)"
+            " FROM raftlog_sessionresult WHERE session = s.session) FROM raftlog_clientsession s WHERE session = %s",
+            session_id,
+        )
+        return Session(*rows[0]) if rows else None
 
-    def write(self, cursor: Any) -> None:
-        """Write the stage to the tables, in the caller's transaction. A few statements do for any number of entries."""
-        if self.removed:
-            ids = [(session_id,) for session_id in self.removed]
-            cursor.executemany("DELETE FROM raftlog_sessionresult WHERE session = %s", ids)
-            cursor.executemany("DELETE FROM raftlog_clientsession WHERE session = %s", ids)
-        if not self.touched:
-            return
-        opened = [item for item in self.touched.items() if item[1].base is None]
-        if opened:
-            cursor.executemany(
-                "INSERT INTO raftlog_clientsession"
-                " (session, opened_index, last_log_time, acknowledged_below, opened_by) VALUES (%s, %s, %s, %s, %s)",
-                [(key, s.opened_index, s.last_log_time, s.acknowledged_below, s.opened_by) for key, s in opened],
-            )
-        kept = [item for item in self.touched.items() if item[1].base is not None]
-        if kept:
-            cursor.executemany(
-                "UPDATE raftlog_clientsession SET last_log_time = %s, acknowledged_below = %s WHERE session = %s",
-                [(s.last_log_time, s.acknowledged_below, key) for key, s in kept],
-            )
-        self._write_results(cursor)
+    def outcome(self, key: bytes) -> Outcome | None:
+        """How the proposal with this key ended. None: it was not applied, or its result is forgotten."""
+        session, sequence = self.find(key[:16]), int.from_bytes(key[16:], "big")
+        if session is not None and sequence == 0:
+            return Outcome(key, APPLIED, session.opened_index, NONE_RESULT)
+        result = self._result(key[:16], session, sequence) if session else None
+        return Outcome(key, *result) if result else None
 
-    def _write_results(self, cursor: Any) -> None:
-        forgotten = []
-        rows = []
-        for session_id, staged in self.touched.items():
-            below = staged.acknowledged_below
-            base = staged.base
-            if base is not None and below > base.acknowledged_below and base.results:
-                forgotten.append((session_id, below))
-            rows += [(session_id, sequence, *end) for sequence, end in staged.results.items() if sequence >= below]
-        if forgotten:
-            cursor.executemany("DELETE FROM raftlog_sessionresult WHERE session = %s AND sequence < %s", forgotten)
-        if rows:
-            cursor.executemany(
-                "INSERT INTO raftlog_sessionresult (session, sequence, status, entry_index, result)"
-                " VALUES (%s, %s, %s, %s, %s)",
-                rows,
-            )
+    def count(self) -> int:
+        return int(self._rows("SELECT count(*) FROM raftlog_clientsession")[0][0])
 
-    def _stage(self, session_id: bytes) -> StagedSession | None:
-        staged = self.touched.get(session_id)
-        if staged is None and session_id not in self.removed:
-            base = self._committed.get(session_id)
-            if base is not None:
-                staged = StagedSession(base, base.opened_index, base.last_log_time, base.acknowledged_below)
-                self.touched[session_id] = staged
-        return staged
+    def count_results(self, session_id: bytes, session: Session, first: int) -> int:
+        """How many results the session has from the sequence `first` on."""
+        sql = "SELECT count(*) FROM raftlog_sessionresult WHERE session = %s AND sequence >= %s"
+        return int(self._rows(sql, session_id, first)[0][0]) + sum(known >= first for known in session.results)
 
-    def _live(self) -> Iterator[tuple[bytes, Session | StagedSession]]:
-        yield from self.touched.items()
-        for session_id, session in self._committed.items():
-            if session_id not in self.touched and session_id not in self.removed:
-                yield session_id, session
+    def _result(self, session_id: bytes, session: Session, sequence: int) -> Result | None:
+        if session.acknowledged_below <= sequence <= session.last_stored:
+            sql = "SELECT status, entry_index, result FROM raftlog_sessionresult WHERE session = %s AND sequence = %s"
+            for status, index, result in self._rows(sql, session_id, sequence):
+                return Result(status, index, bytes(result))
+        return session.results.get(sequence)
 
-    def _remove(self, session_id: bytes) -> None:
-        staged = self.touched.pop(session_id, None)
-        if staged is None or staged.base is not None:
-            self.removed.add(session_id)
+    # The tables
 
-    def _make_room(self) -> None:
-        live = list(self._live())
-        if len(live) >= MAX_SESSIONS:
-            idle_longest = min(live, key=lambda item: (item[1].last_log_time, item[1].opened_index))
-            self._remove(idle_longest[0])
+    def _checkpoint(self) -> None:
+        """Move the recent sessions into the tables."""
+        recent, self.recent, self.encoded = self.recent.items(), {}, b""
+        self._cursor.executemany(
+            "UPDATE raftlog_clientsession SET last_log_time = %s, acknowledged_below = %s WHERE session = %s",
+            [(session.last_log_time, session.acknowledged_below, key) for key, session in recent],
+        )
+        self._cursor.executemany(
+            "DELETE FROM raftlog_sessionresult WHERE session = %s AND sequence < %s",
+            [(key, session.acknowledged_below) for key, session in recent],
+        )
+        self._cursor.executemany(
+            "INSERT INTO raftlog_sessionresult VALUES (%s, %s, %s, %s, %s)",
+            [(key, sequence, *result) for key, session in recent for sequence, result in session.results.items()],
+        )
+
+    def _remove(self, which: str, *parameters: int) -> None:
+        for table in ("raftlog_sessionresult", "raftlog_clientsession"):
+            sql = f"DELETE FROM {table} WHERE session IN (SELECT session FROM raftlog_clientsession {which})"
+            self._cursor.execute(sql, parameters)
+
+    def _rows(self, sql: str, *parameters: object) -> Any:
+        self._cursor.execute(sql, parameters)
+        return self._cursor.fetchall()
+
+
+@contextlib.contextmanager
+def read_sessions(connection: Any) -> Iterator[Sessions]:
+    """The sessions of the database behind one of Django's connections, for questions only."""
+    with connection.cursor() as cursor:
+        yield Sessions(cursor, read_applied(connection).sessions)
 
 
 def refused(text: str, name: str = REFUSED_OTHERWISE) -> Result:

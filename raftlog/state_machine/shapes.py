@@ -28,7 +28,7 @@ from raftlog.state_machine.sqlite_settings import can_switch_triggers_off
 NODE_LOCAL_TABLES: Final = ("raftlog_change", "raftlog_changefeed")  # their content differs between nodes
 OWN_TABLES: Final = (
     *("raftlog_appliedindex", "raftlog_clientsession", "raftlog_sessionresult"),
-    *("raftlog_positions", "raftlog_tables", "raftlog_slots", "raftlog_counters"),
+    *("raftlog_tables", "raftlog_slots", "raftlog_counters"),
     *NODE_LOCAL_TABLES,
 )
 OWN_TABLES_SQL: Final = ", ".join(f"'{name}'" for name in OWN_TABLES)

@@ -1,17 +1,17 @@
 """One transaction or schema change on its way into a SQLite database: certified, then applied step by step.
 
-TransactionApplier makes one for each entry, inside a savepoint, and undoes that if run() raises. PostgreSQL's inherits
+An applier makes one for each entry, in its own thread, and undoes the changes if run() raises. PostgreSQL's inherits
 from it (backends/postgresql/apply.py). Rule: order of changes.
 """
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Sequence
-from typing import Any, Final, Protocol
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
 
 from raftlog.exceptions import InvalidEntry
-from raftlog.state_machine.altered import Rows, adopt
+from raftlog.state_machine.altered import adopt
 from raftlog.state_machine.certify import (
     APPLIED,
     ForeignKeyCheck,
@@ -22,10 +22,10 @@ from raftlog.state_machine.certify import (
     check_unchanged_since,
     tables_met,
 )
-from raftlog.state_machine.changes import Gatherer
+from raftlog.state_machine.changes import Gatherer, Group
 from raftlog.state_machine.derived import Copies, Copy
 from raftlog.state_machine.fingerprint import EMPTY, as_sum, row_number, sum_of
-from raftlog.state_machine.marks import MAX_MARKED_ROWS, NO_MARKS, LastChanged, TableMarks, WrittenValues
+from raftlog.state_machine.marks import MAX_MARKED_ROWS, NO_MARKS, Marks, TableMarks, WrittenValues
 from raftlog.state_machine.running_hash import encode_differences
 from raftlog.state_machine.shapes import Schema, TableShape, quoted
 from raftlog.state_machine.slots import slots_of
@@ -35,50 +35,40 @@ from raftlog.state_machine.write_set import (
     INSERT,
     UPDATE,
     Altered,
+    Captured,
     Deletes,
     Derive,
     Inserts,
     Reserve,
     SequenceSet,
     Statement,
-    Step,
     Updates,
     WriteSet,
     row_hash,
 )
 
 _LAST_KEY: Final = 2**63 - 1
-
-
-class Applier(Protocol):
-    """The part of a TransactionApplier that its entries use."""
-
-    connection: sqlite3.Connection
-    schema: Schema
-    marks: LastChanged
-    gathers_changes: bool
-    _cursor: sqlite3.Cursor
-
-    @property
-    def rows(self) -> Rows: ...
+# Kind of step -> the method that applies it.
+_STEPS: Final[dict[type, str]] = {Inserts: "insert", Updates: "update", Deletes: "delete", Statement: "statement"}
+_STEPS.update({Derive: "derive", SequenceSet: "sequence", Reserve: "reserve"})
 
 
 class TransactionEntry:
-    """One entry on its way into the database."""
+    """One entry on its way into the database. `applier`: a transactions.BaseApplier."""
 
-    def __init__(self, applier: Applier, index: int, write_set: WriteSet) -> None:
+    reference_check = ForeignKeyCheck
+
+    def __init__(self, applier: Any, index: int, write_set: WriteSet) -> None:
+        self.applier = applier
         self.index = index
         self.write_set = write_set
-        self.schema = applier.schema
-        self.rows: Rows = applier.rows
-        self.marks = applier.marks
-        self.connection = applier.connection
-        # Whether the schema's own triggers fire. Changes: switch_triggers().
-        self.triggers_are_on = True
-        # There while the schema's own triggers are off.
-        self.copies = Copies(applier._cursor)
-        self.cursor = applier._cursor
-        self.references = self.reference_check(applier)
+        self.is_schema = write_set.is_schema
+        self.schema: Schema = applier.schema
+        self.marks: Marks = applier.marks
+        self.cursor: sqlite3.Cursor = applier.cursor
+        # They stand in for the schema's own triggers. None: those are on. Changes: switch_triggers().
+        self.copies: Copies | None = None
+        self.references = self.reference_check(self.cursor, self.schema)
         self.checks_references = not write_set.foreign_keys_off
         # Table -> by how much the entry moves its fingerprint. Table -> keys of the rows that it wrote.
         self.differences: dict[str, int] = {}
@@ -94,28 +84,24 @@ class TransactionEntry:
         self.unlike_origin: list[str] = []
         # Whether certify() let the entry pass, so that a later refusal is about the rows.
         self.is_certified = False
-        self.changes = Gatherer(is_on=applier.gathers_changes)
+        self.changes = Gatherer()
         # Whether old rows must be as the transaction saw them. In a schema entry, rows may differ until they are
         # compared with those of the origin. There certify() has seen that nothing else has changed since its base.
-        self.compares_old = not write_set.is_schema
-
-    def reference_check(self, applier: Applier) -> ForeignKeyCheck:
-        return ForeignKeyCheck(applier._cursor, applier.schema)
+        self.compares_old = not self.is_schema
 
     def run(self) -> Verdict:
         self.certify()
         self.is_certified = True
-        is_schema = self.write_set.is_schema
-        counters = self.counters() if is_schema else {}
+        counters = self.counters() if self.is_schema else {}
         try:
             for step in self.write_set.steps:
                 self.switch_triggers(on=isinstance(step, Statement))
-                self.apply_step(step)
-            self.switch_triggers(on=False)  # the rows of the origin include the changes of its triggers
+                getattr(self, _STEPS[type(step)])(step)
             if self.checks_references and (words := self.references.dangling()):
-                raise Refused(VerdictKind.INTEGRITY if is_schema else VerdictKind.CONFLICT, words)
+                raise Refused(VerdictKind.INTEGRITY if self.is_schema else VerdictKind.CONFLICT, words)
             self.record()
-            if is_schema:
+            if self.is_schema:
+                self.switch_triggers(on=False)  # the rows of the origin include the changes of its triggers
                 self.record_schema(counters)
         finally:
             self.switch_triggers(on=True)
@@ -123,23 +109,24 @@ class TransactionEntry:
 
     def switch_triggers(self, *, on: bool) -> None:
         """Switch the schema's own triggers. They are on for statements only. A change expires prepared statements."""
-        if on != self.triggers_are_on and (on or self._has_triggers()):
-            if on:
-                self.copies.drop()
-            switch_triggers(self.connection, on=on)
-            self.triggers_are_on = on
-            if not on:
-                self.copies.make(self.schema.derived, self._may_fire)
+        if on and self.copies:
+            self.copies.drop()
+            switch_triggers(self.cursor.connection, on=True)
+            self.copies = None
+        elif not on and not self.copies and self._has_triggers():
+            switch_triggers(self.cursor.connection, on=False)
+            self.copies = Copies(self.cursor)
+            self.copies.make(self.schema.derived, self._may_fire)
 
     def _has_triggers(self) -> bool:
         """Whether triggers would write rows that the entry has."""
-        if self.write_set.is_schema:
+        if self.is_schema:
             return self.schema.has_triggers()
         triggered = self.schema.triggered
         return bool(triggered) and any(name in triggered for name, _ in self.write_set.tables)
 
     def _may_fire(self, copy: Copy) -> bool:
-        if self.write_set.is_schema:
+        if self.is_schema:
             return True
         kind = {"INSERT": Inserts, "UPDATE": Updates, "DELETE": Deletes}[copy.event]
         tables = self.write_set.tables
@@ -151,73 +138,50 @@ class TransactionEntry:
         write_set, base = self.write_set, self.write_set.base
         if base >= self.index:
             raise InvalidEntry(f"entry {self.index} says that it is based on entry {base}")
-        _, last_data, last_schema = self.marks.positions()
-        if max(last_data, last_schema) <= base:
+        recent = self.marks.positions()
+        if max(recent.last_data, recent.last_schema) <= base:
             return  # nothing has changed since its base
-        if write_set.is_schema:
+        if self.is_schema:
             raise Refused(VerdictKind.CONFLICT, f"rows or schema changed after entry {base}, on which it is based")
-        check_unchanged_since(
-            self.marks,
-            base,
-            write_set.read_tables,
-            [(self.write_set.tables[number][0], tuple(key)) for number, *key in write_set.read_rows]
-            + list(self._rows_to_write()),
-            {name for name, _ in write_set.tables},
-        )
-
-    def _rows_to_write(self) -> list[tuple[str, tuple[Any, ...]]]:
-        rows = []
-        for step in self.write_set.steps:
+        rows = [(write_set.tables[number][0], tuple(key)) for number, *key in write_set.read_rows]
+        for step in write_set.steps:
             if isinstance(step, (Updates, Deletes)):
                 name, shape = self.shape(step.table)
                 width = len(shape.key)
                 rows += [(name, tuple(row[:width])) for row in step.rows if row[width]]
-        return rows
+        if rows or write_set.read_tables or recent.last_schema > base:
+            check_unchanged_since(self.marks, base, write_set.read_tables, rows, dict(write_set.tables))
+
+    def table(self, name: str) -> Any:
+        try:
+            return self.schema.table(name)
+        except KeyError:
+            raise Refused(VerdictKind.CONFLICT, f"table {name} is gone") from None
 
     def shape(self, number: int) -> tuple[str, TableShape]:
         name, digest = self.write_set.tables[number]
-        try:
-            shape = self.schema.table(name)
-        except KeyError:
-            raise Refused(VerdictKind.CONFLICT, f"table {name} is gone") from None
+        shape = self.table(name)
         if shape.digest != digest:
             raise Refused(VerdictKind.CONFLICT, f"table {name} has other columns than when the transaction ran")
         return name, shape
 
     # The steps
 
-    def apply_step(self, step: Step) -> None:
-        if isinstance(step, Inserts):
-            self.insert(step)
-        elif isinstance(step, Updates):
-            self.update(step)
-        elif isinstance(step, Deletes):
-            self.delete(step)
-        elif isinstance(step, Statement):
-            self.statement(step)
-        elif isinstance(step, Derive):
-            self.derive(step)
-        elif isinstance(step, SequenceSet):
-            self.sequence(step)
-        else:
-            self.reserve(step)
-
     def insert(self, step: Inserts) -> None:
         name, shape = self.shape(step.table)
         rows = step.rows
-        if len(rows) == 1:
-            self.cursor.execute(shape.insert(), rows[0])
-        else:
-            self.cursor.executemany(shape.insert(), rows)
-        keys = self.written.setdefault(name, set())
-        written = [shape.key_of(image) for image in rows]
-        keys.update(written)
+        self.insert_rows(shape, rows)
+        written = list(map(shape.key_of, rows))
+        self.written.setdefault(name, set()).update(written)
         self.changes.add(INSERT, shape, written)
         self.values.add(shape, rows)
         self._fold(name, sum(map(row_number, rows)))
         if shape.foreign_keys and self.checks_references:
             for image in rows:
                 self.references.written(shape, image)
+
+    def insert_rows(self, shape: Any, rows: list[list[Any]]) -> None:
+        self.cursor.executemany(shape.insert(), rows)
 
     def update(self, step: Updates) -> None:
         name, shape = self.shape(step.table)
@@ -309,19 +273,21 @@ class TransactionEntry:
             self.set_back.add(step.table)
 
     def reserve(self, step: Reserve) -> None:
-        try:
-            shape = self.schema.table(step.table)
-        except KeyError:
-            raise Refused(VerdictKind.CONFLICT, f"table {step.table} is gone") from None
-        if not shape.autoincrement:
+        first = self.first_free_key(self.table(step.table))
+        if first is None:
             raise Refused(VerdictKind.CONFLICT, f"table {step.table} has no counter of automatic keys")
-        sql = f"SELECT max({quoted(shape.autoincrement)}) FROM main.{quoted(step.table)}"
-        (highest,) = self.cursor.execute(sql).fetchone()
-        first = max(self.counter(step.table), highest or 0) + 1
         if first + step.count >= _LAST_KEY:
             raise Refused(VerdictKind.INTEGRITY, f"table {step.table} has no {step.count} automatic keys left")
         self.set_counter(step.table, first + step.count - 1)
         self.verdict = Verdict(VerdictKind.APPLIED, "", first, self.marks.table(step.table).key_epoch)
+
+    def first_free_key(self, shape: Any) -> int | None:
+        """None: the table has no counter of automatic keys."""
+        if not shape.autoincrement:
+            return None
+        sql = f"SELECT max({quoted(shape.autoincrement)}) FROM main.{quoted(shape.name)}"
+        (highest,) = self.cursor.execute(sql).fetchone()
+        return max(self.counter(shape.name), highest or 0) + 1
 
     def counters(self) -> dict[str, int]:
         found = self.cursor.execute("SELECT 1 FROM main.sqlite_master WHERE name = 'sqlite_sequence'").fetchall()
@@ -336,8 +302,19 @@ class TransactionEntry:
         if value is not None:
             self.cursor.execute("INSERT INTO main.sqlite_sequence (name, seq) VALUES (?, ?)", (table, value))
 
-    def captured(self, shape: TableShape, operation: int, values: tuple[Any, ...]) -> None:
-        """Note a row that a command has changed."""
+    def captured(self, changes: Iterable[Captured], shapes: Mapping[int, TableShape]) -> bool:
+        """Note what a command has changed. Returns whether it may have changed the schema too."""
+        has_statements = False
+        for change in changes:
+            if isinstance(change, (Statement, SequenceSet)):
+                has_statements = True
+            elif isinstance(change, Derive):
+                self.derived(change)
+            else:
+                self.captured_row(shapes[change[1]], change[0], change[2])
+        return has_statements
+
+    def captured_row(self, shape: TableShape, operation: int, values: tuple[Any, ...]) -> None:
         keys = self.written.setdefault(shape.name, set())
         self.changes.captured(shape, operation, values)
         if operation == UPDATE:
@@ -357,7 +334,7 @@ class TransactionEntry:
         self.differences[name] = self.differences.get(name, 0) + difference
 
     def record(self) -> None:
-        """Set the marks. Nothing may refuse the entry after that, since its savepoint does not undo them."""
+        """Set the marks of the rows that the entry has written or locked."""
         for name in self.set_back:
             self.marks.set_table(name, self.marks.table(name)._replace(key_epoch=self.index))
         for name, difference in self.differences.items():
@@ -375,8 +352,9 @@ class TransactionEntry:
             name = self.write_set.tables[number][0]
             self.marks.fold(name, self.index, 0, all_rows=False)
             slots |= slots_of(name, [tuple(key)])
-        self.marks.mark_slots(slots | self.values.slots, self.index)
-        self.marks.set_last_data(self.index)
+        recent = self.marks.open()
+        recent.slots |= dict.fromkeys(sorted(slots | self.values.slots), self.index)
+        recent.last_data = self.index
 
     def record_schema(self, counters: dict[str, int]) -> None:
         """Mark each table that the entry's statements altered, and give it the rows of the origin.
@@ -384,9 +362,9 @@ class TransactionEntry:
         A table that was made anew keeps its counter of automatic keys. SQLite would set it to the highest key in use.
         """
         self.schema.forget()
-        rows, names = self.rows, set(self.schema.table_names())
+        rows, names = self.applier.rows, set(self.schema.table_names())
         altered: dict[str, Altered | None] = {each.table: each for each in self.write_set.altered}
-        if not self.write_set.is_schema:  # statements of a command may have altered any table
+        if not self.is_schema:  # statements of a command may have altered any table
             altered = dict.fromkeys(names)
         # The entry may have written rows into a table that it renamed or dropped later.
         for name in sorted(altered.keys() | (self.differences.keys() - names)):
@@ -402,12 +380,13 @@ class TransactionEntry:
                 self.unlike_origin.append(name)
             self.counted[name] = fingerprint
             self.marks.set_table(name, TableMarks(self.index, self.index, self.index, self.index, fingerprint))
-        self.marks.set_last_schema(self.index)
+        self.marks.open().last_schema = self.index
 
-    def encoded_differences(self) -> bytes:
-        """See TransactionPort.take_differences()."""
+    def finish(self) -> tuple[bytes, list[Group]]:
+        """Nothing refuses the entry any more. Returns its effects: see TransactionPort.take_effects()."""
+        self.marks.end_entry()
         moved = {name: as_sum(moved) for name, moved in self.differences.items()}
-        return encode_differences((moved | self.counted).items())
+        return encode_differences(moved | self.counted), self.changes.finish(self.counted)
 
     # Refusals that no entry explains
 

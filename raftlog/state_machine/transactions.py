@@ -1,11 +1,11 @@
-"""Applies transactions and schema changes to a SQLite database: certified at their index, then row by row, in order.
+"""Applies transactions and schema changes to a database: certified at their index, then row by row, in order.
 
 `TransactionApplier.apply` runs inside the caller's open transaction, which may hold other entries. Its verdict depends
 only on the database as earlier entries left it, and on no setting. An entry with another verdict than APPLIED changes
 nothing.
 
-The connection has isolation_level None. Its `foreign_keys` are OFF, or ON if the caller checks enforcement(). Triggers
-of the schema are off while rows are applied, since the entry has their changes too.
+SQLite's connection has isolation_level None. Its `foreign_keys` are OFF, or ON if the caller checks enforcement().
+Triggers of the schema are off while rows are applied, since the entry has their changes too.
 
 One thread at a time, as the connection.
 """
@@ -13,121 +13,171 @@ One thread at a time, as the connection.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, Final
 
 from raftlog.state_machine.certify import Refused, Unexplained, Verdict, VerdictKind
 from raftlog.state_machine.changes import Group
 from raftlog.state_machine.failures import is_refusal, refusal_words
 from raftlog.state_machine.fingerprint import scan
-from raftlog.state_machine.marks import LastChanged
+from raftlog.state_machine.marks import Marks
+from raftlog.state_machine.port import Mode, RunAgain
 from raftlog.state_machine.shapes import Schema, TableShape, UnsupportedTable, quoted
 from raftlog.state_machine.transaction_entry import TransactionEntry
-from raftlog.state_machine.write_set import (
-    FORMAT,
-    UNTRIED,
-    Captured,
-    Derive,
-    SequenceSet,
-    Statement,
-    WriteSet,
-    decode_write_set,
-)
+from raftlog.state_machine.write_set import FORMAT, UNTRIED, Captured, WriteSet, decode_write_set
 
 _UNIQUE_ERRORS: Final = frozenset(
     {"SQLITE_CONSTRAINT_UNIQUE", "SQLITE_CONSTRAINT_PRIMARYKEY", "SQLITE_CONSTRAINT_ROWID"}
 )
 
 
-class TransactionApplier:
-    """Applies transaction and schema entries to one database, through one connection."""
+class BaseApplier(ABC):
+    """Applies transaction and schema entries to one database, through one connection. Both vendors share this."""
 
-    def __init__(self, connection: sqlite3.Connection) -> None:
-        self.connection = connection
-        self.schema = Schema(connection)
-        self.rows = TableRows(connection, self.schema)
-        self.marks: LastChanged = LastChanged(connection)
-        self._cursor = connection.cursor(sqlite3.Cursor)
-        self._cursor.row_factory = None
-        # Results of the last entry, for TransactionPort.take_differences() and unexplained().
-        self.differences = b""
+    entry_class: type[TransactionEntry]
+
+    def __init__(self, cursor: Any, schema: Any, rows: Any, marks: Marks) -> None:
+        self.cursor, self.connection = cursor, cursor.connection
+        self.schema, self.rows, self.marks = schema, rows, marks
+        # About the last entry: see TransactionPort.take_effects() and unexplained().
+        self.effects: tuple[bytes, list[Group]] = b"", []
         self.unexplained: Unexplained | None = None
-        # Whether changes are gathered for the change feed, and those of the last entry.
-        self.gathers_changes = False
-        self.changes: list[Group] = []
 
     @property
     def applied_index(self) -> int:
         return self.marks.positions().applied
 
-    def make_tables(self) -> None:
-        """Make raftlog's own tables, with the fingerprints of the rows that are there. Outside of a transaction."""
-        self.marks.make_tables(lambda: scan(self.connection, self.schema))
+    def apply(self, index: int, write_set: WriteSet, mode: Mode = Mode.ALONE) -> Verdict:
+        """Certify and apply the entry at `index`. The caller has begun the transaction, and closes the marks.
 
-    def apply(self, index: int, body: bytes | WriteSet) -> Verdict:
-        """Certify and apply the entry at `index`. Raises sqlite3.Error other than IntegrityError, InvalidEntry.
-
-        The caller has begun the transaction, and moves the applied index before it commits.
+        Raises InvalidEntry before any change. After RunAgain, or an error of the driver, the caller rolls back.
         """
-        write_set = decode_write_set(body) if isinstance(body, bytes) else body
-        self.schema.refresh()
-        self.differences, self.unexplained, self.changes = b"", None, []
-        entry = TransactionEntry(self, index, write_set)
-        self._cursor.execute("SAVEPOINT raftlog_entry")
+        self.marks.open()
+        self.prepare()
+        self.effects, self.unexplained = (b"", []), None
+        entry = self.entry_class(self, index, write_set)
+        saved = None if mode is Mode.TOGETHER else self.marks.savepoint()
+        if saved:
+            self.cursor.execute("SAVEPOINT raftlog_entry")
         try:
             verdict = entry.run()
-        except Refused as refused:
-            self._undo()
-            self.unexplained = entry.unexplained(str(refused), refused.row)
-            return refused.verdict
-        except sqlite3.IntegrityError as error:
-            self._undo()
-            kind = VerdictKind.UNIQUE_CONFLICT if error.sqlite_errorname in _UNIQUE_ERRORS else VerdictKind.INTEGRITY
+        except (Refused, self.connection.Error) as error:
+            verdict = error.verdict if isinstance(error, Refused) else self.verdict_of(error, write_set)
+            if saved:
+                self.undo()
+                self.marks.restore(saved)
+            elif entry.is_certified:  # it may have changed rows
+                raise RunAgain(Mode.GUARDED) from error
+            if verdict.kind is VerdictKind.REFUSED:
+                self.unexplained = Unexplained("", None, str(error), is_schema=True)
             # A CHECK or a missing value may refuse a row that was not tried.
-            if kind is VerdictKind.UNIQUE_CONFLICT or not write_set.flags & UNTRIED:
-                self.unexplained = entry.unexplained(str(error), None)
-            return Verdict(kind, str(error))
-        except sqlite3.Error as error:
-            if self.connection.in_transaction:
-                self._undo()
-            return self.refused(write_set, error)
-        except BaseException:
-            if self.connection.in_transaction:
-                self._undo()
-            raise
-        self._cursor.execute("RELEASE raftlog_entry")
-        self.unexplained = entry.other_rows()
-        self.differences, self.changes = entry.encoded_differences(), entry.changes.finish(entry.counted)
+            elif verdict.kind is not VerdictKind.INTEGRITY or not write_set.flags & UNTRIED:
+                self.unexplained = entry.unexplained(verdict.reason, getattr(error, "row", None))
+        else:
+            self.effects, self.unexplained = entry.finish(), entry.other_rows()
+        if saved:
+            self.cursor.execute("RELEASE raftlog_entry")
         return verdict
 
-    def refused(self, write_set: WriteSet, error: sqlite3.Error) -> Verdict:
-        """The verdict if the database refuses a statement for the schema or a derived table. Raises other errors."""
-        if not is_refusal(error) or not (write_set.is_schema or self.schema.derived.modules):
-            raise error
-        self.unexplained = Unexplained("", None, str(error), is_schema=True)
-        return Verdict(VerdictKind.REFUSED, refusal_words(error))
-
-    def _undo(self) -> None:
-        self._cursor.execute("ROLLBACK TO raftlog_entry")
-        self._cursor.execute("RELEASE raftlog_entry")
-        self.schema.refresh()
+    def record_captured(self, index: int, changes: Iterable[Captured], shapes: Mapping[int, TableShape]) -> None:
+        """Set marks and fingerprints for the rows that a command has changed through this connection."""
+        self.marks.open()
+        entry = self.entry_class(self, index, WriteSet(FORMAT, 0, 0, [], [], [], []))
+        has_statements = entry.captured(changes, shapes)
+        entry.record()
+        if has_statements:
+            self.prepare()
+            entry.record_schema({})
+        self.effects = entry.finish()
 
     def apply_alone(self, index: int, body: bytes | WriteSet) -> Verdict:
-        """Apply an entry and move the applied index, in a transaction of its own.
-
-        Schema statements need that, since their PRAGMA foreign_keys cannot be changed inside a transaction.
-        """
+        """Apply an entry without a node, in a transaction of its own."""
         write_set = decode_write_set(body) if isinstance(body, bytes) else body
-        (enforced,) = self._cursor.execute("PRAGMA foreign_keys").fetchone()
+        try:
+            with self.transaction_for(write_set):
+                verdict = self.apply(index, write_set)
+                self.marks.write(self.marks.close(index))
+        except BaseException:
+            self.marks.forget()
+            self.schema.forget()
+            raise
+        return verdict
+
+    @abstractmethod
+    def prepare(self) -> None:
+        """Before an entry: bring the connection's settings and `schema` up to date."""
+
+    @abstractmethod
+    def undo(self) -> None:
+        """Roll back to the savepoint raftlog_entry."""
+
+    @abstractmethod
+    def verdict_of(self, error: Any, write_set: WriteSet) -> Verdict:
+        """The verdict that every node draws from this error of the driver. Raises an error that is no verdict."""
+
+    @abstractmethod
+    def transaction_for(self, write_set: WriteSet) -> AbstractContextManager[None]:
+        """A transaction for this entry alone."""
+
+
+class TransactionApplier(BaseApplier):
+    """See BaseApplier. This one is SQLite's."""
+
+    entry_class = TransactionEntry
+    schema: Schema
+
+    def __init__(self, connection: sqlite3.Connection) -> None:
+        cursor, schema = connection.cursor(sqlite3.Cursor), Schema(connection)
+        cursor.row_factory = None
+        super().__init__(cursor, schema, TableRows(connection, schema), Marks(cursor))
+
+    def make_tables(self) -> None:
+        """Make all tables of the marks or none, since other code looks for one only. Outside of a transaction."""
+        with self.transaction():
+            self.marks.make_tables(lambda: scan(self.connection, self.schema))
+
+    def prepare(self) -> None:
+        self.schema.refresh()
+
+    def undo(self) -> None:
+        self.cursor.execute("ROLLBACK TO raftlog_entry")
+        self.schema.refresh()
+
+    def verdict_of(self, error: sqlite3.Error, write_set: WriteSet) -> Verdict:
+        if isinstance(error, sqlite3.IntegrityError):
+            kind = VerdictKind.UNIQUE_CONFLICT if error.sqlite_errorname in _UNIQUE_ERRORS else VerdictKind.INTEGRITY
+            return Verdict(kind, str(error))
+        if is_refusal(error) and (write_set.is_schema or self.schema.derived.modules):
+            return Verdict(VerdictKind.REFUSED, refusal_words(error))
+        raise error
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        self.cursor.execute("BEGIN IMMEDIATE")
+        try:
+            self.marks.forget()
+            yield
+            self.cursor.execute("COMMIT /* raftlog */")
+        except BaseException:
+            if self.connection.in_transaction:
+                self.cursor.execute("ROLLBACK")
+            raise
+
+    @contextmanager
+    def transaction_for(self, write_set: WriteSet) -> Iterator[None]:
+        """Schema statements need their PRAGMA foreign_keys, which cannot be changed inside a transaction."""
+        (enforced,) = self.cursor.execute("PRAGMA foreign_keys").fetchone()
         wanted, _ = self.enforcement(write_set, enforced)
         if enforced != wanted:  # each change expires every prepared statement of the connection
-            self._cursor.execute(f"PRAGMA foreign_keys = {wanted}")
+            self.cursor.execute(f"PRAGMA foreign_keys = {wanted}")
         try:
-            return self.in_transaction(index, lambda: self.apply(index, write_set))
+            with self.transaction():
+                yield
         finally:
             if enforced != wanted:
-                self._cursor.execute(f"PRAGMA foreign_keys = {enforced}")
+                self.cursor.execute(f"PRAGMA foreign_keys = {enforced}")
 
     def enforcement(self, write_set: WriteSet, enforced: int) -> tuple[int, bool]:
         """The PRAGMA foreign_keys that an entry needs, and whether the entry may share a transaction then.
@@ -140,40 +190,8 @@ class TransactionApplier:
         if not enforced or write_set.foreign_keys_off:
             return 0, not enforced
         self.schema.refresh()
-        plain = all(self.schema.has_plain_references(name) for name, _ in write_set.tables)
+        plain = all(map(self.schema.has_plain_references, dict(write_set.tables)))
         return int(plain), plain
-
-    def record_captured(self, index: int, changes: Iterable[Captured], shapes: Mapping[int, TableShape]) -> None:
-        """Set marks and fingerprints for the rows that a command has changed through this connection."""
-        entry = TransactionEntry(self, index, WriteSet(FORMAT, 0, 0, [], [], [], []))
-        has_statements = False
-        for change in changes:
-            if isinstance(change, (Statement, SequenceSet)):
-                has_statements = True
-                continue
-            if isinstance(change, Derive):
-                entry.derived(change)
-                continue
-            operation, number, values = change
-            entry.captured(shapes[number], operation, values)
-        entry.record()
-        if has_statements:
-            self.schema.refresh()
-            entry.record_schema({})
-        self.differences, self.changes = entry.encoded_differences(), entry.changes.finish(entry.counted)
-
-    def in_transaction(self, index: int, apply: Callable[[], Verdict]) -> Verdict:
-        self._cursor.execute("BEGIN IMMEDIATE")
-        try:
-            verdict = apply()
-            self.marks.set_applied(index)
-            self._cursor.execute("COMMIT /* raftlog */")
-        except BaseException:
-            if self.connection.in_transaction:
-                self._cursor.execute("ROLLBACK")
-            self.schema.forget()
-            raise
-        return verdict
 
 
 class TableRows:

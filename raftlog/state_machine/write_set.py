@@ -13,7 +13,6 @@ Rules: bounded messages, certification, order of changes.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from functools import cached_property
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
@@ -139,7 +138,7 @@ class Altered(msgspec.Struct, array_like=True, frozen=True):
     is_whole: bool = False
 
 
-class WriteSet(msgspec.Struct, array_like=True, dict=True):
+class WriteSet(msgspec.Struct, array_like=True):
     """One transaction. `base`: the applied index of the state that it saw."""
 
     format: int
@@ -159,9 +158,9 @@ class WriteSet(msgspec.Struct, array_like=True, dict=True):
     locked_tables: list[str] = []
     locked_rows: list[list[Any]] = []
 
-    @cached_property
+    @property
     def is_schema(self) -> bool:
-        return any(isinstance(step, Statement) for step in self.steps)
+        return Statement in map(type, self.steps)
 
     @property
     def foreign_keys_off(self) -> bool:

@@ -31,6 +31,7 @@ from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome
 from raftlog.state_machine import codec
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.batch import Entry, Run, after_commit
+from raftlog.state_machine.books import Applied
 from raftlog.state_machine.call import find_command
 from raftlog.state_machine.call import run as run_command
 from raftlog.state_machine.connection import NOT_WHOLE
@@ -39,8 +40,6 @@ from raftlog.state_machine.failures import Blame, blame, decode_failure, encode_
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.questions import is_inside_transaction
 from raftlog.state_machine.registry import CommandFunction, registry
-from raftlog.state_machine.sessions import Sessions
-from raftlog.state_machine.tables import Applied
 
 _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 TERM: Final = 1
@@ -219,7 +218,7 @@ class Inline:
     def _afterwards(self, context: CommandContext, command: CommandFunction, status: int, hooks_before: int) -> None:
         """Run the command's on_commit() hooks, which Django would drop with the test's transaction, and its effects."""
         connection = connections[self.alias]
-        run = Run(Sessions(), Applied("", context.index, TERM, context.log_time, b"", 0))
+        run = Run(None, Applied("", context.index, TERM, context.log_time, b"", 0))
         run.commands.append((context, command, status))
         hooks = connection.run_on_commit
         connection.run_on_commit, run.hooks = hooks[:hooks_before], [hook[1] for hook in hooks[hooks_before:]]

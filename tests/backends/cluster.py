@@ -35,7 +35,7 @@ class Host:
         register(self.raw)
         self.raw.execute("PRAGMA journal_mode = WAL")
         self.applier = TransactionApplier(self.raw)
-        self.applier.marks.make_tables()
+        self.applier.make_tables()
         self.verdicts: list[Verdict] = []  # of the entries that this host has applied; catch_up() adds to them
 
     def commit(self, write_set, body, applier) -> Verdict:

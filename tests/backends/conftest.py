@@ -38,7 +38,7 @@ class Replica:
         self.connection = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
         register(self.connection)
         self.applier = TransactionApplier(self.connection)
-        self.applier.marks.make_tables()
+        self.applier.make_tables()
         self.entries: list[tuple[int, bytes]] = []
 
     def take(self, index, body, verdict) -> None:
@@ -145,3 +145,9 @@ def database(request, make_database):
 
 
 __all__ = ["VerdictKind"]
+
+
+def end_with(port, index):
+    """Write the marks of a transaction of apply, as a node does after its last entry."""
+    with port._control.internal():
+        port._control.applier.marks.write(port.close_marks(index))

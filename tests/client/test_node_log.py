@@ -20,7 +20,7 @@ from raftlog.client.exceptions import (
 from raftlog.client.node_log import NodeLog
 from raftlog.consensus.entries import RESERVE
 from raftlog.state_machine.fingerprint import scan
-from raftlog.state_machine.marks import LastChanged
+from raftlog.state_machine.marks import Marks
 from raftlog.state_machine.shapes import Schema
 from tests.backends.conftest import SCHEMA
 from tests.client.one_node import one_node, sqlite_settings
@@ -68,9 +68,9 @@ def assert_fingerprints(node):
     node.settle()
     raw = sqlite3.connect(connections["default"].settings_dict["NAME"])
     found = scan(raw, Schema(raw))
-    marks = LastChanged(raw).tables()
+    marks = Marks(raw).tables()
     assert {name: marks[name].fingerprint for name in found} == found
-    assert LastChanged(raw).positions().applied == node.machine.last_applied
+    assert Marks(raw).positions().applied == node.machine.last_applied
     raw.close()
 
 

@@ -29,8 +29,6 @@ SCHEMA = """
 CREATE TABLE t (id integer PRIMARY KEY, v text);
 CREATE TABLE pair (x integer, y text, v blob, PRIMARY KEY (x, y)) WITHOUT ROWID;
 CREATE TABLE plain (v);
-CREATE TABLE raftlog_appliedindex (applied_index integer);
-INSERT INTO raftlog_appliedindex VALUES (0);
 """
 
 

@@ -14,7 +14,6 @@ from raftlog.snapshots.heal import Healing
 from raftlog.snapshots.pull import Puller
 from raftlog.snapshots.serve import SnapshotServer
 from raftlog.snapshots.tally import Tally
-from raftlog.state_machine.sessions import Sessions
 from raftlog.transport.client_messages import RequestFailed
 from tests.runtime import cluster as runtime
 from tests.runtime.cluster import RecordingMachine
@@ -54,7 +53,6 @@ class SnapshotMachine(RecordingMachine):
     def __init__(self):
         super().__init__()
         self.last_error = ""
-        self.sessions = Sessions()
         self.last_term = 0  # of the last applied entry
         self.is_lost = False  # a test sets it; reopen() begins with an empty database
         self.installed = []  # the index of each installed snapshot
@@ -72,6 +70,9 @@ class SnapshotMachine(RecordingMachine):
     def notice_other_writers(self):
         if self.is_lost:
             raise DatabaseReplaced("it is gone")
+
+    def outcomes(self, keys):
+        return []
 
     def reopen(self):
         self.is_lost = False

@@ -15,8 +15,9 @@ from raftlog.consensus.log_base import LogBase
 from raftlog.snapshots import make as snapshots
 from raftlog.snapshots import sqlite
 from raftlog.snapshots.file import BLOCK_BYTES
+from raftlog.state_machine.marks import Marks
 from raftlog.state_machine.tables import ensure_tables
-from tests.backends.conftest import ALIAS, make_database
+from tests.backends.conftest import ALIAS, end_with, make_database
 
 __all__ = ["make_database"]  # the fixture
 
@@ -37,11 +38,11 @@ def replicated(make_database):
 
 
 def stand_at(database, index, cluster_id="c" * 32):
-    with database.connection.applying(), transaction.atomic(using=ALIAS):
+    with database.connection.applying() as port, transaction.atomic(using=ALIAS):
         database.run(
             "UPDATE raftlog_appliedindex SET applied_index = %s, applied_term = 1, cluster_id = %s", index, cluster_id
         )
-        database.run("UPDATE raftlog_positions SET applied = %s", index)
+        end_with(port, index)
 
 
 def names(database):
@@ -71,8 +72,7 @@ def test_an_open_connection_reads_the_new_content_and_captures_under_the_new_sch
     replicated.run("INSERT INTO child (parent_id, note) VALUES (1, 'x')")
     assert names(replicated) == ["after", "first"]
     assert len(changes) == 2
-    marks = sqlite3.connect(tmp_path / "db.sqlite3").execute("SELECT name FROM raftlog_tables ORDER BY 1").fetchall()
-    assert ("child",) in marks
+    assert "child" in Marks(sqlite3.connect(tmp_path / "db.sqlite3")).tables()
 
 
 def test_a_reader_keeps_its_snapshot_while_a_snapshot_is_installed(replicated, tmp_path):

@@ -18,6 +18,7 @@ from raftlog.runtime import known_commands as abilities
 from raftlog.state_machine import codec, idempotency
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.idempotency_key import IdempotencyName, numbered_keys
+from raftlog.state_machine.marks import Marks
 from tests.client.test_propose import is_command, stock
 from tests.state_machine.log import SESSION, START, LogWriter, apply_all, batch, opened, value_or_failure
 from tests.state_machine.warehouse import commands
@@ -196,9 +197,9 @@ def test_keys_are_captured_with_what_was_done_under_them(replicated_sqlite):
                 editor.create_model(IdempotencyKey)
             machine = DatabaseStateMachine("default")
             apply_all(machine, log_of(KEY, KEY).payloads)
-            with connection.cursor() as cursor:
-                cursor.execute("SELECT name, changed FROM raftlog_tables WHERE name LIKE 'raftlog%'")
-                seen.append((cursor.fetchall(), machine._applied.fingerprint))
+            tables = Marks(connection.connection).tables()
+            changed = [(name, marks.changed) for name, marks in tables.items() if name.startswith("raftlog")]
+            seen.append((changed, machine._applied.fingerprint))
             machine.close()
     assert seen[0] == seen[1]
     assert seen[0][0] == [("raftlog_idempotencykey", 5)]

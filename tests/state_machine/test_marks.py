@@ -1,50 +1,46 @@
-"""Marks that are staged over a transaction give the same answers and rows as marks that are written at once."""
+"""Marks give the same answers from memory, from the books' row and from the checkpoint, also after a rollback."""
 
 import random
 import sqlite3
 
-from raftlog.state_machine.marks import LastChanged, StagedMarks, TableMarks
+import pytest
+
+from raftlog.state_machine import marks as marks_module
+from raftlog.state_machine.marks import NO_MARKS, Marks, TableMarks
 
 
-def marks(kind):
-    connection = sqlite3.connect(":memory:", isolation_level=None)
-    made = kind(connection)
-    made.make_tables()
-    return connection, made
+def assert_answers(marks, tables, slots, source):
+    asked = source.sample(range(50), 3)
+    assert marks.newest_slot(asked) == max(slots.get(slot, 0) for slot in asked)
+    assert [marks.table(name) for name in "abc"] == [tables.get(name, NO_MARKS) for name in "abc"]
+    assert marks.tables() == tables
 
 
-def test_staged_marks_answer_as_those_written_at_once():
-    source = random.Random(6)
-    (plain_connection, plain), (staged_connection, staged) = marks(LastChanged), marks(StagedMarks)
-    index = 0
-    for batch in range(40):
-        for connection, kind in ((plain_connection, plain), (staged_connection, staged)):
-            connection.execute("BEGIN")
-            kind.begin()
+@pytest.mark.parametrize("room", [0, 35, 1_000])
+def test_staged_marks_answer_as_those_written_at_once(monkeypatch, room):
+    monkeypatch.setattr(marks_module, "MAX_RECENT", room)
+    source, connection = random.Random(6), sqlite3.connect(":memory:", isolation_level=None)
+    marks, reader = Marks(connection), Marks(connection)
+    marks.make_tables(dict)
+    index, committed = 0, ({}, {})
+    for batch in range(60):
+        connection.execute("BEGIN")
+        tables, slots = map(dict, committed)
         for _ in range(source.randrange(1, 6)):
             index += 1
-            name, slots = source.choice("abc"), [source.randrange(50) for _ in range(3)]
-            change = source.randrange(4)  # 0: of a table's schema, 1: of all its rows, else of single rows
-            for kind in (plain, staged):
-                if change == 0:
-                    kind.set_table(name, TableMarks(index, index, 0, index, bytes(16)))
-                    kind.set_last_schema(index)
-                else:
-                    kind.fold(name, index, index * 7, all_rows=change == 1)
-                    kind.mark_slots(slots, index)
-                    kind.set_last_data(index)
-            asked = [source.randrange(50) for _ in range(3)]
-            assert plain.newest_slot(asked) == staged.newest_slot(asked)
-            assert plain.table(name) == staged.table(name)
-            assert plain.tables() == staged.tables()
-            assert plain.positions() == staged.positions()
-        ends = "ROLLBACK" if batch % 5 == 4 else "COMMIT"
-        for connection, kind in ((plain_connection, plain), (staged_connection, staged)):
-            kind.set_applied(index)
-            connection.execute(ends)
-    for table in ("raftlog_positions", "raftlog_tables", "raftlog_slots"):
-        rows = [
-            connection.execute(f"SELECT * FROM {table} ORDER BY 1").fetchall()
-            for connection in (plain_connection, staged_connection)
-        ]
-        assert rows[0] == rows[1] != []
+            name, written = source.choice("abc"), dict.fromkeys(source.sample(range(50), 3), index)
+            saved, table = marks.savepoint(), TableMarks(index, 0, 0, index, bytes(16))
+            marks.set_table(name, table)
+            marks.open().slots |= written
+            if source.random() < 0.2:
+                marks.restore(saved)
+            else:
+                marks.end_entry()
+                tables[name] = table
+                slots |= written
+            assert_answers(marks, tables, slots, source)
+        marks.write(marks.close(index))
+        connection.execute("ROLLBACK" if batch % 5 == 4 else "COMMIT")
+        committed = committed if batch % 5 == 4 else (tables, slots)
+        assert_answers(reader, *committed, source)
+    connection.close()

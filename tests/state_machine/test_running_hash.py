@@ -10,10 +10,11 @@ from django.db import connection
 from raftlog.consensus.entries import TRANSACTION, client_payload
 from raftlog.state_machine import running_hash
 from raftlog.state_machine.apply import DatabaseStateMachine
+from raftlog.state_machine.books import read_applied
 from raftlog.state_machine.fingerprint import EMPTY, scan
+from raftlog.state_machine.marks import Marks
 from raftlog.state_machine.running_hash import History, Link, decode_differences, extend, first_difference
 from raftlog.state_machine.shapes import Schema
-from raftlog.state_machine.tables import read_applied
 from raftlog.state_machine.write_set import (
     FORMAT,
     Deletes,
@@ -35,7 +36,7 @@ def raw():
 
 def kept_and_scanned():
     other = raw()
-    kept = dict(other.execute("SELECT name, fingerprint FROM raftlog_tables"))
+    kept = {name: marks.fingerprint for name, marks in Marks(other).tables().items()}
     found = {name: kept.get(name, EMPTY) for name in Schema(other).table_names()}, scan(other, Schema(other))
     other.close()
     return found
@@ -130,7 +131,7 @@ def test_rows_that_were_there_before_count(replicated_sqlite):
     with replicated_sqlite():
         commands.Item.objects.create(id=1, name="from before")
         other = raw()
-        for table in ("raftlog_positions", "raftlog_tables", "raftlog_slots"):
+        for table in ("raftlog_appliedindex", "raftlog_tables", "raftlog_slots"):
             other.execute(f"DROP TABLE {table}")
         other.close()
         connection.close()
@@ -237,9 +238,9 @@ def test_the_page_about_fingerprints_has_the_hashes_of_this_version():
     page = Path("docs/internals/fingerprints.md").read_text()
     assert all(vector in page for vector in VECTORS.values())
     assert row_hash([1, "a", None, 2.5, b"\x00"]).hex() == VECTORS["row"]
-    value = extend(EMPTY, 7, 0, b"\xc0", running_hash.encode_differences([("t", EMPTY[:-1] + b"\x01")]))
+    value = extend(EMPTY, 7, 0, b"\xc0", running_hash.encode_differences({"t": EMPTY[:-1] + b"\x01"}))
     assert value.hex() == VECTORS["value"]
-    assert decode_differences(running_hash.encode_differences([("t", b"1")])) == {"t": b"1"}
+    assert decode_differences(running_hash.encode_differences({"t": b"1"})) == {"t": b"1"}
 
 
 VECTORS = {"row": "893d697a17bdddf3836a2f4119763786", "value": "69fdbf9ed3aaaec74273a0da76d30032"}
@@ -265,7 +266,7 @@ def test_a_short_transaction_that_fails_leaves_nothing_and_gives_the_write_lock_
         assert read_applied(connection).index == 3
         with port.short_transaction() as cursor:
             cursor.execute("UPDATE raftlog_appliedindex SET log_time = %s", [77])
-        assert read_applied(connection)[:4] == ("c" * 32, 3, 1, 77)
+        assert (read_applied(connection).index, read_applied(connection).log_time) == (3, 77)
 
 
 def test_a_schema_that_a_command_has_changed_does_not_stop_the_next_transactions(replicated_sqlite):

@@ -1,13 +1,18 @@
 """Sessions are opened, acknowledged, expired and limited alike on every node, also after a restart."""
 
+import sqlite3
+
 import pytest
+from django.db import connection
+from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
 from raftlog.consensus.entries import COMMAND, OPEN_SESSION, client_header, client_payload
 from raftlog.exceptions import ApplyStopped
 from raftlog.runtime.ports import APPLIED, REFUSED
 from raftlog.state_machine import sessions as sessions_module
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.sessions import NONE_RESULT, SESSION_TTL, Result, Sessions, Stage
+from raftlog.state_machine.books import DIALECTS
+from raftlog.state_machine.sessions import NONE_RESULT, SESSION_TABLES, SESSION_TTL, Result, Sessions, read_sessions
 from tests.state_machine.log import SESSION, START, apply_all, batch, dump, opened, value_or_failure
 from tests.state_machine.warehouse import commands
 from tests.state_machine.warehouse.models import Item
@@ -17,44 +22,53 @@ def header(sequence, acknowledged_below=0, session=SESSION, kind=COMMAND):
     return client_header(client_payload(kind, session, sequence, acknowledged_below, b""))
 
 
-def open_header(session=SESSION):
-    return header(0, session=session, kind=OPEN_SESSION)
-
-
 def done(index):
     """The result of a command that was run at `index`, and returned None."""
     return Result(APPLIED, index, NONE_RESULT)
 
 
 class Transactions:
-    """Transactions of apply without a database: `stage` is that of the open one."""
+    """Transactions of apply on tables in memory: `sessions` are those of the open one."""
 
     def __init__(self):
-        self.sessions = Sessions()
-        self.stage = Stage(self.sessions)
+        self.cursor = sqlite3.connect(":memory:").cursor(SQLiteCursorWrapper)
+        for statement in SESSION_TABLES:
+            self.cursor.execute(statement.format(**DIALECTS["sqlite"]))
+        self.committed = b""
+        self.rollback()
 
     def commit(self):
-        self.sessions.take(self.stage)
-        self.stage = Stage(self.sessions)
+        self.cursor.connection.commit()
+        self.committed = self.sessions.encoded
+        self.sessions = Sessions(self.cursor, self.committed)
 
     def rollback(self):
-        self.stage = Stage(self.sessions)
+        self.cursor.connection.rollback()
+        self.sessions = Sessions(self.cursor, self.committed)
 
     def apply(self, index, log_time=0, **fields):
         """Apply a command at `index`. Returns "run", "repeated" or "refused"."""
-        answer = self.stage.admit(header(**fields), log_time)
-        if answer is None:
-            self.stage.record(header(**fields), done(index))
-            return "run"
-        return {APPLIED: "repeated", REFUSED: "refused"}[answer.status]
+        result = done(index)
+        answer = self.sessions.once(header(**fields), log_time, lambda: result)
+        return "run" if answer is result else {APPLIED: "repeated", REFUSED: "refused"}[answer.status]
+
+    def open_ones(self):
+        return {key for (key,) in self.cursor.execute("SELECT session FROM raftlog_clientsession")}
 
 
-@pytest.fixture
-def transactions():
+def kept(sessions):
+    """The sequences of SESSION whose results are known."""
+    return [sequence for sequence in range(1, 12) if sessions.outcome(SESSION + sequence.to_bytes(8, "big"))]
+
+
+@pytest.fixture(params=[0, 30, 2_500], ids=["in the checkpoint", "in both", "in the row"])
+def transactions(request, monkeypatch):
     """A session was opened by entry 1, and the transaction of that entry is still open."""
+    monkeypatch.setattr(sessions_module, "MAX_RECENT_BYTES", request.param)
     made = Transactions()
-    made.stage.open(open_header(), 1, 0)
-    return made
+    made.sessions.open(SESSION, 1, 0)
+    yield made
+    made.cursor.connection.close()
 
 
 @pytest.mark.parametrize("between", ["nothing", "commit"])
@@ -63,16 +77,16 @@ def test_a_repeat_is_not_run_again(transactions, between):
     if between == "commit":
         transactions.commit()
     assert transactions.apply(3, sequence=1) == "repeated"
-    assert transactions.stage.admit(header(1), 0) == done(2)
+    assert transactions.sessions.once(header(1), 0, pytest.fail) == done(2)
 
 
 def test_what_is_rolled_back_was_never_there(transactions):
     transactions.commit()
     transactions.apply(2, sequence=1, log_time=5)
     transactions.rollback()
+    assert transactions.sessions.find(SESSION).last_log_time == 0
+    assert not kept(transactions.sessions)
     assert transactions.apply(2, sequence=1) == "run"
-    assert transactions.sessions.committed[SESSION].last_log_time == 0
-    assert not transactions.sessions.committed[SESSION].results
 
 
 def test_acknowledged_results_are_forgotten_and_a_late_copy_is_refused(transactions):
@@ -83,7 +97,7 @@ def test_acknowledged_results_are_forgotten_and_a_late_copy_is_refused(transacti
     assert transactions.apply(6, sequence=2) == "refused"
     assert transactions.apply(7, sequence=3) == "repeated"
     transactions.commit()
-    assert sorted(transactions.sessions.committed[SESSION].results) == [3, 4]
+    assert kept(transactions.sessions) == [3, 4]
     assert transactions.apply(8, sequence=1) == "refused"
 
 
@@ -102,35 +116,34 @@ def test_a_session_expires_by_log_time(transactions):
 
 def test_a_session_is_no_younger_where_log_time_is_set_back(transactions):
     year = 365 * SESSION_TTL
-    transactions.stage.open(open_header(), 2, year)
+    transactions.sessions.open(SESSION, 2, year)
     transactions.apply(3, sequence=1, log_time=year)
     transactions.commit()
-    transactions.stage.set_time_back(100, year - 50)  # 50 later, log time is set back by nearly a year
+    transactions.sessions.set_time_back(100, year - 50)  # 50 later, log time is set back by nearly a year
     transactions.commit()
-    assert transactions.sessions.committed[SESSION].last_log_time == 50
+    assert transactions.sessions.find(SESSION).last_log_time == 50
     assert transactions.apply(4, sequence=2, log_time=51 + SESSION_TTL) == "refused"
 
 
 def test_expired_sessions_are_removed_when_another_is_opened(transactions):
     other = b"o" * 16
     transactions.commit()
-    transactions.stage.open(open_header(other), 2, SESSION_TTL)
+    transactions.sessions.open(other, 2, SESSION_TTL)
     transactions.commit()
-    assert set(transactions.sessions.committed) == {SESSION, other}
+    assert transactions.open_ones() == {SESSION, other}
     third = b"3" * 16
-    transactions.stage.open(open_header(third), 3, SESSION_TTL + 1)
-    assert transactions.stage.removed == {SESSION}
+    transactions.sessions.open(third, 3, SESSION_TTL + 1)
     transactions.commit()
-    assert set(transactions.sessions.committed) == {other, third}
+    assert transactions.open_ones() == {other, third}
 
 
 def test_opening_again_changes_nothing_but_the_age(transactions):
     transactions.apply(2, sequence=1)
     transactions.commit()
-    assert transactions.stage.open(open_header(), 7, 10) == done(1)
+    assert transactions.sessions.open(SESSION, 7, 10) == done(1)
     assert transactions.apply(8, sequence=1, log_time=11) == "repeated"
     transactions.commit()
-    assert transactions.sessions.committed[SESSION].last_log_time == 11
+    assert transactions.sessions.find(SESSION).last_log_time == 11
 
 
 def test_unacknowledged_results_are_bounded(transactions, monkeypatch):
@@ -147,12 +160,12 @@ def test_unacknowledged_results_are_bounded(transactions, monkeypatch):
 def test_sessions_are_bounded_and_the_one_idle_for_longest_goes(transactions, monkeypatch):
     monkeypatch.setattr(sessions_module, "MAX_SESSIONS", 2)
     other, third = b"o" * 16, b"3" * 16
-    transactions.stage.open(open_header(other), 2, 1)
+    transactions.sessions.open(other, 2, 1)
     transactions.apply(3, sequence=1, log_time=2)
     transactions.commit()
-    transactions.stage.open(open_header(third), 4, 3)
+    transactions.sessions.open(third, 4, 3)
     transactions.commit()
-    assert set(transactions.sessions.committed) == {SESSION, third}
+    assert transactions.open_ones() == {SESSION, third}
 
 
 def test_a_sequence_that_the_database_cannot_hold_is_refused(transactions):
@@ -173,23 +186,18 @@ def test_the_tables_say_the_same_as_the_memory(database):
     payloads = [*log.payloads, take]
     apply_all(machine, payloads, [6, 2, 1, 1])
     expired = START + SESSION_TTL + 1
+    with read_sessions(connection) as sessions:
+        assert kept(sessions) == [6, 7, 8]
     for at in (expired - 1, expired, expired + 5):
         again = DatabaseStateMachine("default")
-        assert known(again) == known(machine)
+        assert (again._applied, again.session_count) == (machine._applied, machine.session_count)
         newcomer = client_payload(
             kind=OPEN_SESSION, session=at.to_bytes(16, "big"), sequence=0, acknowledged_below=0, body=b""
         )
         machine.apply(batch([newcomer], machine.last_applied + 1, log_time=at))
-    assert SESSION not in machine.sessions.committed
+    assert SESSION not in [row[0] for row in dump()["raftlog_clientsession"]]
     assert not dump()["raftlog_sessionresult"]
     assert Item.objects.get().stock == 44
-
-
-def known(machine):
-    return {
-        key: (s.opened_index, s.last_log_time, s.acknowledged_below, s.results)
-        for key, s in machine.sessions.committed.items()
-    }
 
 
 def test_a_session_names_its_program_and_host(database):
@@ -215,6 +223,6 @@ def test_a_stopped_entry_has_not_touched_its_session(database):
     machine = DatabaseStateMachine("default")
     with pytest.raises(ApplyStopped, match="OSError"):
         apply_all(machine, log.payloads)
-    assert dump()["raftlog_clientsession"] == [(SESSION, 3, START, 0, "")]
-    assert [row[1] for row in dump()["raftlog_sessionresult"]] == [1]
+    with read_sessions(connection) as sessions:
+        assert (sessions.find(SESSION).acknowledged_below, kept(sessions)) == (0, [1])
     assert value_or_failure(machine.apply(batch([log.payloads[3]], 5))[0]) == 4

@@ -9,94 +9,71 @@ Thread-safety: one thread at a time, as its connection.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Any, Final
 
 import psycopg
 from psycopg import errors
 
-from raftlog.backends.postgresql.marks import LastChanged
+from raftlog.backends.postgresql.marks import Marks
 from raftlog.backends.postgresql.rows import TableRows
 from raftlog.backends.postgresql.settings import set_all
 from raftlog.backends.postgresql.setup import CANONICAL, make_tables
 from raftlog.backends.postgresql.shapes import Schema, Table
-from raftlog.state_machine.certify import ForeignKeyCheck, Refused, Unexplained, Verdict, VerdictKind
-from raftlog.state_machine.changes import Group
+from raftlog.state_machine.certify import ForeignKeyCheck, Refused, Verdict, VerdictKind
 from raftlog.state_machine.failures import is_refusal, refusal_words
-from raftlog.state_machine.fingerprint import EMPTY, row_number, sum_of
+from raftlog.state_machine.fingerprint import row_number, sum_of
 from raftlog.state_machine.shapes import ForeignKey, TableShape, quoted
 from raftlog.state_machine.transaction_entry import TransactionEntry
+from raftlog.state_machine.transactions import BaseApplier
 from raftlog.state_machine.write_set import (
     DELETE,
-    FORMAT,
     INSERT,
     Captured,
     Deletes,
-    Derive,
-    Inserts,
-    Reserve,
     SequenceSet,
     Statement,
-    Step,
     Updates,
     WriteSet,
-    decode_write_set,
     row_hash,
 )
 
-_LAST_KEY: Final = 2**63 - 1
 # For a schema statement: the project's triggers fire, as they did where it ran. Nothing is captured.
 _AS_WHEN_IT_RAN: Final = "SET LOCAL session_replication_role = origin; SELECT set_config('raftlog.rows', '-', true)"
 _ENTER: Final = "SET LOCAL role = none; SET LOCAL session_replication_role = replica; " + "; ".join(
     f"SET LOCAL {name} = '{value}'" for name, value in CANONICAL.items()
 )
-_MOVE_SEQUENCES: Final = """
-SELECT setval(q.seqrelid::regclass, given.value)
-FROM unnest(%s::text[], %s::bigint[]) AS given (name, value) JOIN pg_sequence q ON q.seqrelid = to_regclass(given.name)
-WHERE given.value BETWEEN q.seqmin AND q.seqmax AND coalesce(pg_sequence_last_value(q.seqrelid), 0) < given.value"""
 
 
-class TransactionApplier:
-    """Applies transaction and schema entries to one database, through one connection."""
+class TransactionApplier(BaseApplier):
+    """See BaseApplier. This one is PostgreSQL's."""
+
+    cursor: psycopg.Cursor
+    schema: Schema
+    marks: Marks
 
     def __init__(self, cursor: psycopg.Cursor, project_schema: str) -> None:
-        self.cursor = self._cursor = cursor
-        self.connection = cursor.connection
-        self.schema = Schema(cursor, project_schema)
-        self.rows = TableRows(cursor, self.schema)
-        self.marks = LastChanged(cursor, project_schema)
+        schema = Schema(cursor, project_schema)
+        super().__init__(cursor, schema, TableRows(cursor, schema), Marks(cursor, project_schema))
+        self.entry_class = _Entry
         # Whether the transaction has the settings under which entries are applied; None: it may have.
         self.is_entered: bool | None = False
-        # About the last entry: see TransactionPort.take_differences() and unexplained().
-        self.differences = b""
-        self.unexplained: Unexplained | None = None
-        # Whether to gather changes for the change feed, and the changes of the last entry.
-        self.gathers_changes = False
-        self.changes: list[Group] = []
-        # Sequence -> the key that it must have passed at the commit.
-        self._sequences: dict[str, int] = {}
-
-    @property
-    def applied_index(self) -> int:
-        row = self.cursor.execute(f"SELECT applied FROM {self.marks.own}raftlog_positions".encode()).fetchone()
-        return int(row[0]) if row else 0
 
     def make_tables(self) -> None:
         """Make raftlog's own tables. The fingerprints begin with the rows that exist. Outside a transaction."""
-        make_tables(self.cursor, self._scan)
+        make_tables(self.cursor, lambda: self.marks.make_tables(self._scan))
         self.schema.forget()
 
     def _scan(self) -> dict[str, bytes]:
         self.begun()
         self.enter()
-        found = {name: sum_of(self.rows.images(self.schema.table(name))) for name in self.schema.table_names()}
-        return {name: fingerprint for name, fingerprint in found.items() if fingerprint != EMPTY}
+        return {name: sum_of(self.rows.images(self.schema.table(name))) for name in self.schema.table_names()}
 
     # Called by the owner of the transaction
 
     def begun(self) -> None:
-        self.marks.begin()
-        self._sequences.clear()
+        self.marks.forget()
         self.is_entered = False
 
     def rolled_back_to_savepoint(self) -> None:
@@ -116,88 +93,38 @@ class TransactionApplier:
                             "(name, value)", (names, values))  # fmt: skip
         self.is_entered = False
 
-    def apply(self, index: int, body: bytes | WriteSet) -> Verdict:
-        """Certify and apply the entry at `index`. Raises psycopg.Error other than IntegrityError, InvalidEntry.
-
-        The caller has begun the transaction, and calls set_applied() before it commits.
-        """
-        write_set = decode_write_set(body) if isinstance(body, bytes) else body
+    def prepare(self) -> None:
         self.enter()
         self.schema.refresh_to(self.marks.positions().last_schema)
-        saved = self.marks.savepoint()
-        self.differences, self.unexplained, self.changes = b"", None, []
-        entry = _Entry(self, index, write_set)
-        self.cursor.execute("SAVEPOINT raftlog_entry")
-        try:
-            verdict = entry.run()
-            if write_set.is_schema:  # else a deferred constraint would fail only at the commit
-                self.cursor.execute("SET CONSTRAINTS ALL IMMEDIATE")
-        except Refused as refused:
-            self._undo(saved)
-            self.unexplained = entry.unexplained(str(refused), refused.row)
-            return refused.verdict
-        except psycopg.IntegrityError as error:
-            self._undo(saved)
-            verdict = _verdict_of(error)
-            self.unexplained = entry.unexplained(verdict.reason, None)
-            return verdict
-        except psycopg.Error as error:
-            if not (write_set.is_schema and is_refusal(error)):
-                raise
-            self._undo(saved)
-            self.unexplained = Unexplained("", None, str(error), is_schema=True)
-            return Verdict(VerdictKind.REFUSED, refusal_words(error))
-        self.cursor.execute("RELEASE raftlog_entry")
-        self.unexplained = entry.other_rows()
-        self.differences, self.changes = entry.encoded_differences(), entry.changes.finish(entry.counted)
-        return verdict
 
-    def _undo(self, saved: tuple[object, ...]) -> None:
-        self.cursor.execute("ROLLBACK TO raftlog_entry; RELEASE raftlog_entry")
-        self.marks.restore(saved)
+    def undo(self) -> None:
+        self.cursor.execute("ROLLBACK TO raftlog_entry")
         self.schema.forget()
 
-    def set_applied(self, index: int, changes: bytes = b"") -> None:
-        if self._sequences:
-            self.cursor.execute(_MOVE_SEQUENCES, (list(self._sequences), list(self._sequences.values())))
-            self._sequences.clear()
-        self.marks.set_applied(index, changes)
+    def verdict_of(self, error: psycopg.Error, write_set: WriteSet) -> Verdict:
+        # The server's own message is in its own language, and a verdict is the same on every node.
+        diagnostics = error.diag
+        if isinstance(error, (errors.UniqueViolation, errors.ExclusionViolation)):
+            reason = f'duplicate key value violates unique constraint "{diagnostics.constraint_name}"'
+            return Verdict(VerdictKind.UNIQUE_CONFLICT, reason)
+        if isinstance(error, psycopg.IntegrityError):
+            violated = diagnostics.constraint_name or f"NOT NULL of column {diagnostics.column_name}"
+            return Verdict(VerdictKind.INTEGRITY, f"table {diagnostics.table_name}: {violated} does not hold")
+        if write_set.is_schema and is_refusal(error):
+            return Verdict(VerdictKind.REFUSED, refusal_words(error))
+        raise error
 
-    def apply_alone(self, index: int, body: bytes | WriteSet) -> Verdict:
-        """Apply in a transaction of its own, applied index included."""
+    @contextmanager
+    def transaction_for(self, write_set: WriteSet) -> Iterator[None]:
         self.cursor.execute("BEGIN READ WRITE; SELECT set_config('raftlog.rows', '+', true)")
         self.begun()
         try:
-            verdict = self.apply(index, body)
-            self.set_applied(index)
+            yield
             self.cursor.execute("COMMIT")
         except BaseException:
             if not self.connection.closed:
                 self.cursor.execute("ROLLBACK")
-            self.schema.forget()
             raise
-        return verdict
-
-    def record_captured(self, index: int, changes: Iterable[Captured], shapes: Mapping[int, TableShape]) -> None:
-        """A command has changed rows through this connection. Certification and fingerprints must know of them."""
-        entry = _Entry(self, index, WriteSet(FORMAT, 0, 0, [], [], [], []))
-        entry.is_command = True
-        has_statements = False
-        for change in changes:
-            if isinstance(change, Statement):
-                has_statements = True
-            elif isinstance(change, SequenceSet):
-                entry.sequence(change)
-            elif not isinstance(change, Derive):
-                operation, number, values = change
-                entry.captured(shapes[number], operation, values)
-                if operation == INSERT:
-                    entry.moves_counter(shapes[number], [values])
-        entry.record()
-        if has_statements:
-            self.enter()
-            entry.record_schema({})
-        self.differences, self.changes = entry.encoded_differences(), entry.changes.finish(entry.counted)
 
     def next_keys(self, table: str, count: int) -> list[int]:
         """The next keys of a table's counter, which moves."""
@@ -205,7 +132,7 @@ class TransactionApplier:
         first = self.first_free_key(shape)
         last = first + count - 1
         self.marks.set_counter(table, last)
-        self.move_sequence(shape.sequence, last)
+        self.marks.move_sequence(shape.sequence, last)
         return list(range(first, last + 1))
 
     def first_free_key(self, shape: Table) -> int:
@@ -213,32 +140,11 @@ class TransactionApplier:
         row = self.cursor.execute(sql.encode()).fetchone()
         return max(self.marks.counter(shape.name), row[0] if row and row[0] is not None else 0) + 1
 
-    def move_sequence(self, sequence: str, value: int) -> None:
-        """Before the commit, the sequence must pass `value`. No verdict depends on sequences."""
-        if sequence:
-            self._sequences[sequence] = max(self._sequences.get(sequence, 0), value)
-
-
-def _verdict_of(error: psycopg.IntegrityError) -> Verdict:
-    # The server's own message is in its own language, and a verdict is the same on every node.
-    diagnostics = error.diag
-    if isinstance(error, (errors.UniqueViolation, errors.ExclusionViolation)):
-        reason = f'duplicate key value violates unique constraint "{diagnostics.constraint_name}"'
-        return Verdict(VerdictKind.UNIQUE_CONFLICT, reason)
-    violated = diagnostics.constraint_name or f"NOT NULL of column {diagnostics.column_name}"
-    return Verdict(VerdictKind.INTEGRITY, f"table {diagnostics.table_name}: {violated} does not hold")
-
 
 class _References(ForeignKeyCheck):
     """Asks for all values of one foreign key at once."""
 
     _schema: Schema  # type: ignore[assignment]  # PostgreSQL's
-
-    def __init__(self, cursor: psycopg.Cursor, schema: Schema) -> None:
-        self._cursor = cursor  # type: ignore[assignment]
-        self._schema = schema
-        self._suspects = {}
-        self._referring = {}
 
     def dangling(self) -> str:
         by_key: dict[ForeignKey, list[tuple[Any, ...]]] = {}
@@ -275,19 +181,17 @@ class _Entry(TransactionEntry):
 
     applier: TransactionApplier
     schema: Schema  # type: ignore[assignment]
-    marks: LastChanged
+    marks: Marks
     cursor: psycopg.Cursor  # type: ignore[assignment]
+    reference_check = _References
 
-    def __init__(self, applier: TransactionApplier, index: int, write_set: WriteSet) -> None:
-        super().__init__(applier, index, write_set)  # type: ignore[arg-type]
-        self.applier = applier
+    def run(self) -> Verdict:
         # Where a schema entry ran, PostgreSQL has checked its references, and nothing has changed since its base.
-        self.checks_references = self.checks_references and not write_set.is_schema
-        # A command has changed the rows, and PostgreSQL has checked them.
-        self.is_command = False
-
-    def reference_check(self, applier: Any) -> ForeignKeyCheck:
-        return _References(applier.cursor, applier.schema)
+        self.checks_references = self.checks_references and not self.is_schema
+        verdict = super().run()
+        if self.is_schema:  # else a deferred constraint would fail only at the commit
+            self.cursor.execute("SET CONSTRAINTS ALL IMMEDIATE")
+        return verdict
 
     def shape(self, number: int) -> tuple[str, Table]:
         return super().shape(number)  # type: ignore[return-value]
@@ -297,23 +201,15 @@ class _Entry(TransactionEntry):
 
     # The steps
 
-    def insert(self, step: Inserts) -> None:
-        name, shape = self.shape(step.table)
-        self.cursor.execute(shape.insert().encode(), ([shape.literal(image) for image in step.rows],))
-        written = [shape.key_of(image) for image in step.rows]
-        self.written.setdefault(name, set()).update(written)
-        self.changes.add(INSERT, shape, written)
-        self._fold(name, sum(map(row_number, step.rows)))
-        self.moves_counter(shape, step.rows)
-        if shape.foreign_keys and self.checks_references:
-            for image in step.rows:
-                self.references.written(shape, image)
+    def insert_rows(self, shape: Table, rows: list[list[Any]]) -> None:
+        self.cursor.execute(shape.insert().encode(), ([shape.literal(image) for image in rows],))
+        self.moves_counter(shape, rows)
 
     def moves_counter(self, shape: TableShape, images: Iterable[Sequence[Any]]) -> None:
         assert isinstance(shape, Table)
         if shape.sequence:
             position = shape.positions[shape.autoincrement]
-            self.applier.move_sequence(shape.sequence, max(int(image[position]) for image in images))
+            self.marks.move_sequence(shape.sequence, max(int(image[position]) for image in images))
 
     def update(self, step: Updates) -> None:
         name, shape = self.shape(step.table)
@@ -392,13 +288,7 @@ class _Entry(TransactionEntry):
             old.append(image)
         return old
 
-    def apply_step(self, step: Step) -> None:
-        if not isinstance(step, Statement):
-            self.applier.enter()
-        super().apply_step(step)
-
     def statement(self, step: Statement) -> None:
-        self.applier.enter()
         self.cursor.execute(_AS_WHEN_IT_RAN)
         set_all(self.cursor, step.settings)
         self.applier.rolled_back_to_savepoint()  # these are not the settings for entries
@@ -413,34 +303,34 @@ class _Entry(TransactionEntry):
         if value < self.marks.counter(step.table):
             self.set_back.add(step.table)
         self.marks.set_counter(step.table, value)
-        try:
-            sequence = self.schema.table(step.table).sequence
-        except KeyError:
-            raise Refused(VerdictKind.CONFLICT, f"table {step.table} is gone") from None
-        if sequence:
+        if sequence := self.table(step.table).sequence:
             self.cursor.execute("SELECT setval(%s, greatest(%s, 1), %s)", (sequence, value, value > 0))
 
-    def reserve(self, step: Reserve) -> None:
-        try:
-            shape = self.schema.table(step.table)
-        except KeyError:
-            raise Refused(VerdictKind.CONFLICT, f"table {step.table} is gone") from None
-        if not shape.takes_keys:
-            raise Refused(VerdictKind.CONFLICT, f"table {step.table} has no counter of automatic keys")
-        first = self.applier.first_free_key(shape)
-        if first + step.count >= _LAST_KEY:
-            raise Refused(VerdictKind.INTEGRITY, f"table {step.table} has no {step.count} automatic keys left")
-        self.marks.set_counter(step.table, first + step.count - 1)
-        self.applier.move_sequence(shape.sequence, first + step.count - 1)
-        self.verdict = Verdict(VerdictKind.APPLIED, "", first, self.marks.table(step.table).key_epoch)
+    def first_free_key(self, shape: Table) -> int | None:
+        return self.applier.first_free_key(shape) if shape.takes_keys else None
+
+    def set_counter(self, table: str, value: int | None) -> None:
+        self.marks.set_counter(table, value or 0)
+        self.marks.move_sequence(self.table(table).sequence, value or 0)
 
     def counters(self) -> dict[str, int]:
         return {}  # counters go by the table's name, so a table that is made again keeps its own
 
     # Marks, by which later entries are certified
 
+    def captured(self, changes: Iterable[Captured], shapes: Mapping[int, TableShape]) -> bool:
+        others = []
+        for change in changes:
+            if isinstance(change, SequenceSet):
+                self.sequence(change)
+                continue
+            others.append(change)
+            if isinstance(change, tuple) and change[0] == INSERT:
+                self.moves_counter(shapes[change[1]], [change[2]])
+        return super().captured(others, shapes)
+
     def record(self) -> None:
-        for name, keys in self.written.items() if not self.is_command else ():
+        for name, keys in self.written.items() if self.is_certified else ():  # PostgreSQL has checked a command's rows
             try:
                 shape = self.schema.table(name)
             except KeyError:  # this entry has dropped the table

@@ -10,6 +10,8 @@ from raftlog.backends.postgresql.setup import READ_ONLY
 from raftlog.backends.postgresql.unblocker import Unblocker
 from raftlog.exceptions import ApplyStopped
 from raftlog.state_machine.certify import Verdict
+from raftlog.state_machine.port import Mode, RunAgain
+from raftlog.state_machine.write_set import decode_write_set
 
 
 class ApplyPort(BaseApplyPort):
@@ -47,22 +49,21 @@ class ApplyPort(BaseApplyPort):
 
     def leave(self) -> None:
         """The connection is an application's again."""
-        self._control.applies = self._control.applier.gathers_changes = False
+        self._control.applies = False
+        self._control.applier.marks.forget()
         self._control.execute_internally(READ_ONLY)
 
-    def must_be_alone(self, body: bytes) -> bool:
-        """A schema entry must: a batch that fails is applied again from its start."""
-        return self._decode(body).is_schema
-
-    def apply(self, index: int, body: bytes) -> Verdict:
-        control = self._control
+    def apply(self, index: int, body: bytes, mode: Mode) -> Verdict:
+        control, write_set = self._control, decode_write_set(body)
+        if write_set.is_schema and mode is not Mode.ALONE:
+            raise RunAgain(Mode.ALONE)  # a batch that fails is applied again from its start
         with control.internal():
             control.ensure_open()
-            return control.applier.apply(index, self._decode(body))
+            return control.applier.apply(index, write_set, mode)
 
     def record(self, index: int) -> None:
         control = self._control
-        control.applier.differences, control.applier.changes = b"", []
+        control.applier.effects = b"", []
         if not control.capture.has_changes:
             return
         with control.internal():
@@ -81,7 +82,6 @@ class ApplyPort(BaseApplyPort):
         self._control.ensure_open()
         super().void_reserved_keys(index)
 
-    def set_applied(self, index: int, changes: bytes = b"") -> None:
-        with self._control.internal():
-            self._control.ensure_open()
-            self._control.applier.set_applied(index, changes)
+    def close_marks(self, index: int) -> bytes:
+        self._control.ensure_open()
+        return super().close_marks(index)

@@ -94,7 +94,6 @@ class TransactionKeys(TakenKeys):
         transaction = self._transaction
         drawn = self._drawn(table)
         with transaction.internal():
-            transaction.applier.marks.begin()
             shape = transaction.schema.table(table)
             first = max(transaction.applier.first_free_key(shape), drawn + 1)
             last = first + count - 1

@@ -39,7 +39,7 @@ class Database:
     """One database, until a snapshot is installed in it."""
 
     def __init__(self, positions_table: int) -> None:
-        # OID of raftlog_positions. An installed snapshot brings another table of this name.
+        # OID of raftlog_appliedindex. An installed snapshot brings another table of this name.
         self.positions_table = positions_table
         # After the last entry that changed the schema.
         self.catalogs: Newest[Catalog] = Newest(Catalog)

@@ -1,120 +1,73 @@
-"""When things last changed (state_machine.certify.LastChanged), kept in PostgreSQL.
+"""The marks of certification (state_machine/marks.py) in PostgreSQL, and the counters of automatic keys.
 
-A transaction of the state machine keeps the marks in memory, and writes them at its end. One connection at a time
-applies entries: the node's state-machine thread, or the holder of the advisory lock where entries are applied inline.
-So what was read when the transaction began holds until it ends.
+One connection at a time applies entries: that of the node's state-machine thread, or the holder of the advisory lock
+where entries are applied inline.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any, Final
 
 import psycopg
 
-from raftlog.state_machine.marks import NO_MARKS, Positions, StagedMarks, TableMarks
-from raftlog.state_machine.marks import LastChanged as InSqlite
+from raftlog.state_machine import marks
 from raftlog.state_machine.shapes import quoted
 
-_COLUMNS = {
-    "raftlog_tables": ("changed", "schema_changed", "all_rows", "key_epoch", "fingerprint"),
-    "raftlog_counters": ("value",),
-    "raftlog_slots": ("changed",),
+# Table -> its columns with their types. The first one is the key.
+_COLUMNS: Final = {
+    "raftlog_tables": {"name": "text", **dict.fromkeys(marks.TableMarks._fields, "bigint"), "fingerprint": "bytea"},
+    "raftlog_slots": {"slot": "int", "changed": "bigint"},
+    "raftlog_counters": {"name": "text", "value": "bigint"},
 }
+_MOVE_SEQUENCES: Final = """
+SELECT setval(q.seqrelid::regclass, given.value)
+FROM unnest(%s::text[], %s::bigint[]) AS given (name, value) JOIN pg_sequence q ON q.seqrelid = to_regclass(given.name)
+WHERE given.value BETWEEN q.seqmin AND q.seqmax AND coalesce(pg_sequence_last_value(q.seqrelid), 0) < given.value"""
 
 
-class _Stored(InSqlite):
-    """Reads the tables of setup.TABLES in the project's schema."""
+class Marks(marks.Marks):
+    """See its base. `schema`: that of raftlog's tables, since a session may look for names elsewhere."""
 
-    _cursor: psycopg.Cursor  # type: ignore[assignment]
-    # Stands before the name of each table: a session may look for names elsewhere.
-    own: str
-    last_key_epoch = 0
-
-    def positions(self) -> Positions:
-        sql = f"SELECT applied, last_data, last_schema, last_key_epoch FROM {self.own}raftlog_positions"
-        row = self._cursor.execute(sql.encode()).fetchone()
-        assert row is not None, "the row of raftlog_positions is gone"
-        # An epoch that this transaction has set already is newer than the stored one.
-        self.last_key_epoch = max(self.last_key_epoch, row[3])
-        return Positions(*row[:3])
-
-    def table(self, name: str) -> TableMarks:
-        sql = f"SELECT {', '.join(TableMarks._fields)} FROM {self.own}raftlog_tables WHERE name = %s"
-        row = self._cursor.execute(sql.encode(), (name,)).fetchone()
-        return TableMarks._make(row) if row else NO_MARKS
-
-    def tables(self) -> dict[str, TableMarks]:
-        sql = f"SELECT name, {', '.join(TableMarks._fields)} FROM {self.own}raftlog_tables"
-        return {name: TableMarks._make(marks) for name, *marks in self._cursor.execute(sql.encode())}
-
-    def newest_slot(self, slots: Sequence[int]) -> int:
-        sql = f"SELECT coalesce(max(changed), 0) FROM {self.own}raftlog_slots WHERE slot = ANY(%s)"
-        row = self._cursor.execute(sql.encode(), (list(slots),)).fetchone()
-        return row[0] if row else 0
-
-
-class LastChanged(StagedMarks, _Stored):
-    """Through one connection. Thread-safety: as the connection."""
+    vendor = "postgresql"
+    placeholder = "%s"
 
     def __init__(self, cursor: psycopg.Cursor, schema: str) -> None:
-        self._cursor = cursor
+        super().__init__(cursor)
         self.own = f"{quoted(schema)}."
-        self.begin()
 
-    def begin(self) -> None:
-        super().begin()
-        self.last_key_epoch = 0
-        self._counters: dict[str, int] = {}
-        self._changed_counters: set[str] = set()
-
-    def savepoint(self) -> tuple[object, ...]:
-        """For restore(), where an entry is undone. An entry marks its slots last, when nothing can undo it."""
-        return (self._positions, self.last_key_epoch, dict(self._known), dict(self._counters))
-
-    def restore(self, saved: tuple[object, ...]) -> None:
-        self._positions, self.last_key_epoch, self._known, self._counters = saved  # type: ignore[assignment]
-
-    def set_table(self, name: str, marks: TableMarks) -> None:
-        super().set_table(name, marks)
-        self.last_key_epoch = max(self.last_key_epoch, marks.key_epoch)
+    def forget(self) -> None:
+        super().forget()
+        # Sequence -> the key that it must have passed at the commit. Changes: move_sequence().
+        self._sequences: dict[str, int] = {}
 
     def counter(self, name: str) -> int:
         """The last automatic key that was given out for table `name`; 0: none."""
-        found = self._counters.get(name)
-        if found is None:
-            sql = f"SELECT value FROM {self.own}raftlog_counters WHERE name = %s"
-            row = self._cursor.execute(sql.encode(), (name,)).fetchone()
-            found = self._counters[name] = row[0] if row else 0
-        return found
+        return int(self._rows("SELECT max(value) FROM {}raftlog_counters WHERE name = %s", name)[0][0] or 0)
 
     def set_counter(self, name: str, value: int) -> None:
-        self._counters[name] = value
-        self._changed_counters.add(name)
+        """It is written at once, so that a savepoint undoes it with the rows."""
+        self._store("raftlog_counters", [(name, value)])
 
-    def set_applied(self, index: int, changes: bytes = b"") -> None:
-        """The last call in a transaction: write all marks, and the transaction's row of the change feed."""
-        positions = self.positions()._replace(applied=index)
-        tables = [(name, *self._known[name]) for name in sorted(self._set) if name in self._known]
-        counters = [(name, self._counters[name]) for name in sorted(self._changed_counters) if name in self._counters]
-        self._upsert("raftlog_tables", "text[] bigint[] bigint[] bigint[] bigint[] bytea[]", "name", tables)
-        self._upsert("raftlog_counters", "text[] bigint[]", "name", counters)
-        self._upsert("raftlog_slots", "int[] bigint[]", "slot", sorted(self._slots.items()))
-        parameters: tuple[object, ...] = (*positions, self.last_key_epoch)
-        columns = "applied = %s, last_data = %s, last_schema = %s, last_key_epoch = %s"
-        sql = f"UPDATE {self.own}raftlog_positions SET {columns}"
-        if changes:  # without a round trip of its own
-            sql = f"WITH fed AS (INSERT INTO {self.own}raftlog_change VALUES (%s, %s)) {sql}"
-            parameters = (index, changes, *parameters)
-        self._cursor.execute(sql.encode(), parameters)
-        newest = max(positions.last_data, positions.last_schema)
-        self._cursor.execute("SELECT setval('raftlog.newest', %s)", (newest,))
-        self.begin()
+    def move_sequence(self, sequence: str, value: int) -> None:
+        """Before the commit, the sequence must pass `value`. No verdict depends on sequences."""
+        if sequence:
+            self._sequences[sequence] = max(self._sequences.get(sequence, 0), value)
 
-    def _upsert(self, table: str, types: str, key: str, rows: Sequence[tuple[object, ...]]) -> None:
-        if not rows:
-            return
-        arrays = ", ".join(f"%s::{kind}" for kind in types.split())
-        assignments = ", ".join(f"{column} = excluded.{column}" for column in _COLUMNS[table])
-        sql = f"INSERT INTO {self.own}{table} SELECT * FROM unnest({arrays}) "
-        sql += f"ON CONFLICT ({key}) DO UPDATE SET {assignments}"
-        self._cursor.execute(sql.encode(), [list(column) for column in zip(*rows, strict=True)])
+    def close(self, index: int) -> bytes:
+        recent = self.open()
+        if self._sequences:
+            self._cursor.execute(_MOVE_SEQUENCES, (list(self._sequences), list(self._sequences.values())))
+        self._rows("SELECT setval('raftlog.newest', %s)", max(recent.last_data, recent.last_schema))
+        return super().close(index)
+
+    def _stored_slot(self, slots: Sequence[int]) -> Any:
+        return self._rows("SELECT max(changed) FROM {}raftlog_slots WHERE slot = ANY(%s)", list(slots))[0][0]
+
+    def _store(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
+        if rows:
+            key, *others = _COLUMNS[table]
+            arrays = ", ".join(f"%s::{kind}[]" for kind in _COLUMNS[table].values())
+            sql = f"INSERT INTO {self.own}{table} SELECT * FROM unnest({arrays}) ON CONFLICT ({key}) DO UPDATE SET "
+            sql += ", ".join(f"{column} = excluded.{column}" for column in others)
+            self._cursor.execute(sql, [list(column) for column in zip(*rows, strict=True)])

@@ -9,7 +9,7 @@ from typing import Any
 import psycopg
 from psycopg.rows import tuple_row
 
-from raftlog.backends.postgresql.marks import LastChanged
+from raftlog.backends.postgresql.marks import Marks
 from raftlog.backends.postgresql.row_text import Image
 from raftlog.backends.postgresql.setup import CANONICAL, own_schema
 from raftlog.backends.postgresql.shapes import Schema, Table
@@ -41,11 +41,11 @@ class TableReader:
 class Snapshot(BaseSnapshot):
     """See BaseSnapshot."""
 
-    _marks: LastChanged
+    _marks: Marks
 
     def __init__(self, cursor: psycopg.Cursor[Any]) -> None:
         schema = own_schema(cursor)
-        super().__init__(Schema(cursor, schema), LastChanged(cursor, schema))
+        super().__init__(Schema(cursor, schema), Marks(cursor, schema))
         self._cursor = cursor
 
     @property

@@ -13,7 +13,7 @@ set that, too. So the third trigger always fires, and counts changes that were n
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Final
 
 import psycopg
@@ -148,29 +148,20 @@ BEGIN
     END LOOP;
 END $$"""
 
-# `all_rows` is the index of the last entry that marked the whole table in place of single rows: see marks.TableMarks.
-TABLES: Final = (
-    "CREATE TABLE IF NOT EXISTS raftlog_positions (id integer PRIMARY KEY CHECK (id = 1), applied bigint NOT NULL, "
-    "last_data bigint NOT NULL, last_schema bigint NOT NULL, last_key_epoch bigint NOT NULL)",
-    "INSERT INTO raftlog_positions VALUES (1, 0, 0, 0, 0) ON CONFLICT DO NOTHING",
-    "CREATE TABLE IF NOT EXISTS raftlog_tables (name text PRIMARY KEY, changed bigint NOT NULL DEFAULT 0, "
-    "schema_changed bigint NOT NULL DEFAULT 0, all_rows bigint NOT NULL DEFAULT 0, "
-    "key_epoch bigint NOT NULL DEFAULT 0, fingerprint bytea NOT NULL)",
-    "CREATE TABLE IF NOT EXISTS raftlog_slots (slot integer PRIMARY KEY, changed bigint NOT NULL)",
-    # Counters of automatic keys. Sequences do not serve: transactions that are rolled back move them, too.
-    "CREATE TABLE IF NOT EXISTS raftlog_counters (name text PRIMARY KEY, value bigint NOT NULL)",
-)
+# Counters of automatic keys. Sequences do not serve: transactions that are rolled back move them, too.
+_COUNTERS: Final = "CREATE TABLE IF NOT EXISTS raftlog_counters (name text PRIMARY KEY, value bigint NOT NULL)"
 
 # A project may write under another role (SET ROLE), and raftlog's triggers must still work.
 _GRANTS: Final = (
     "GRANT USAGE ON SCHEMA raftlog TO PUBLIC; GRANT USAGE, SELECT ON ALL SEQUENCES IN SCHEMA raftlog TO PUBLIC; "
-    "GRANT SELECT ON raftlog_positions, raftlog_tables, raftlog_slots, raftlog_counters TO PUBLIC"
+    "GRANT SELECT ON raftlog_tables, raftlog_slots, raftlog_counters TO PUBLIC; "
+    "GRANT SELECT (tableoid, cluster_id, marks) ON raftlog_appliedindex TO PUBLIC"  # not the results of commands
 )
 
 
 _OWN_SCHEMA: Final = (
     "SELECT coalesce((SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace "
-    "WHERE c.relname IN ('raftlog_appliedindex', 'raftlog_positions') AND c.relkind = 'r' "
+    "WHERE c.relname = 'raftlog_appliedindex' AND c.relkind = 'r' "
     "ORDER BY n.nspname LIKE 'raftlog\\_%', c.oid LIMIT 1), current_schema(), 'public')"
 )
 # No other database has ever had this name, nor has this one had it before a restart. OIDs may mean other things then.
@@ -205,38 +196,24 @@ def cluster_id_of(cursor: psycopg.Cursor, own: str) -> str:
     return str(row[0]) if row else ""
 
 
-def make_tables(cursor: psycopg.Cursor, fingerprints: Callable[[], Mapping[str, bytes]] = dict) -> None:
-    """Make raftlog's tables, functions and triggers where they are missing. Outside a transaction.
-
-    `fingerprints` gives the sums of tables that have rows already. It is called if raftlog's tables are new.
-    """
+def make_tables(cursor: psycopg.Cursor, make_marks: Callable[[], None]) -> None:
+    """Make raftlog's tables, functions and triggers where they are missing. Outside a transaction."""
     cursor.execute("BEGIN READ WRITE")
     try:
         cursor.execute("SET LOCAL client_min_messages = warning")
         cursor.execute(f"SELECT pg_advisory_xact_lock({ADVISORY_KEY})")
         in_own_schema = "SELECT set_config('search_path', quote_ident(%s), true)", (own_schema(cursor),)
         cursor.execute(*in_own_schema)
-        is_new = cursor.execute("SELECT to_regclass('raftlog_tables') IS NULL").fetchone() == (True,)
         cursor.execute("CREATE SCHEMA IF NOT EXISTS raftlog")
         # Its last value is the newest entry that changed the database. Transactions with an older snapshot see it, too.
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.newest MINVALUE 0")
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.chunks")
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.edits")
-        for statement in (
-            _ADD,
-            _CAPTURE,
-            _CAPTURE_TRUNCATE,
-            _WATCH,
-            _INSTALL,
-            *TABLES,
-            _GRANTS,
-            "SELECT raftlog.install()",
-        ):
+        for statement in (_ADD, _CAPTURE, _CAPTURE_TRUNCATE, _WATCH, _INSTALL, _COUNTERS, "SELECT raftlog.install()"):
             cursor.execute(statement.encode())
-        found = fingerprints() if is_new else {}
+        make_marks()
         cursor.execute(*in_own_schema)
-        for name, fingerprint in found.items():
-            cursor.execute("INSERT INTO raftlog_tables (name, fingerprint) VALUES (%s, %s)", (name, fingerprint))
+        cursor.execute(_GRANTS)
         cursor.execute("COMMIT")
     except BaseException:
         if not cursor.connection.closed:

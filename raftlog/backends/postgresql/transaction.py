@@ -31,13 +31,11 @@ from raftlog.client import effects
 from raftlog.client.exceptions import NotReplicable, TransactionConflict, UniqueConflict
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.state_machine.certify import Refused, Verdict, check_unchanged_since
+from raftlog.state_machine.marks import decode_recent
 from raftlog.state_machine.write_set import StepBuilder, WriteSet
 
-_BEGIN: Final = (
-    f"BEGIN ISOLATION LEVEL REPEATABLE READ READ WRITE; SELECT {START}, applied, last_schema, last_key_epoch, tableoid "
-    "FROM "
-)
-ATTEMPTS: Final = 10  # to read the row of raftlog_positions
+_BEGIN: Final = f"BEGIN ISOLATION LEVEL REPEATABLE READ READ WRITE; SELECT {START}, marks, tableoid FROM "
+ATTEMPTS: Final = 10  # to read the row of raftlog_appliedindex
 _BEGIN_APPLYING: Final = f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SELECT {START}"
 
 
@@ -113,26 +111,27 @@ class Transaction(BaseTransaction):
         else:
             if self.manual or self.state is State.BEGUN:
                 self.cluster.at_begin()
-            ((_, _, self.base, *positions),) = self._begin_in_snapshot()
-            self._see(*positions)
+            self.base = self._see(*self._begin_in_snapshot())
         self.state = State.OPEN
 
     def _begin_in_snapshot(self) -> Any:
-        try:
-            for _ in range(ATTEMPTS):
-                if rows := self.execute_internally(f"{_BEGIN}{self._own}raftlog_positions"):
-                    return rows
-                # It has waited while a snapshot of the database was installed. Its own view is older, and finds no row.
-                self.execute_internally("ROLLBACK")
-            raise OperationalError("the row of raftlog_positions is gone: restore the database from a peer or a backup")
-        except (errors.UndefinedTable, errors.InvalidSchemaName):
+        """Returns the marks of the books' row, and the OID of its table."""
+        for _ in range(ATTEMPTS):
+            try:
+                rows = self.execute_internally(f"{_BEGIN}{self._own}raftlog_appliedindex")
+            except (errors.UndefinedTable, errors.InvalidSchemaName):
+                rows = [(None, None)]
+            if rows and rows[0][-2] is not None:
+                return rows[0][-2:]
+            # Without a row, it has waited while a snapshot of the database was installed: its own view is older.
             self.execute_internally("ROLLBACK")
-            with self.internal():
-                self.applier.make_tables()
-            return self.execute_internally(f"{_BEGIN}{self._own}raftlog_positions")
+            if rows:
+                with self.internal():
+                    self.applier.make_tables()
+        raise OperationalError("the row of raftlog_appliedindex is gone: restore the database from a peer or a backup")
 
-    def _see(self, last_schema: int, last_key_epoch: int, table: int) -> None:
-        """Go on with what the process knows of the database at this state. `table`: OID of raftlog_positions.
+    def _see(self, marks: bytes, table: int) -> int:
+        """Go on with what the process knows of this state, and return its applied index. `table`: OID of the books.
 
         It is another table after a snapshot of the database was installed. Then OIDs name other tables, too. If the
         snapshot is another cluster's, blocks of keys are void.
@@ -144,20 +143,21 @@ class Transaction(BaseTransaction):
             with self.internal():
                 self.log.connected(cluster_id_of(self._cursor, self._own))
             database = known.note(self.log, self._database, table)
-        self.schema.share(last_schema, database.catalogs.after(last_schema))
-        self._key_epochs = database.key_epochs.after(last_key_epoch)
+        recent = decode_recent(marks)
+        self.schema.share(recent.last_schema, database.catalogs.after(recent.last_schema))
+        self._key_epochs = database.key_epochs.after(recent.last_key_epoch)
+        return recent.applied
 
     def key_epoch(self, table: str) -> int:
         """Index of the last entry that set back the counter of the table's automatic keys, as this transaction sees."""
         with self.internal():
             if self.state is not State.OPEN:
-                sql = f"SELECT last_schema, last_key_epoch, tableoid FROM {self._own}raftlog_positions"
+                sql = f"SELECT marks, tableoid FROM {self._own}raftlog_appliedindex"
                 row = self._cursor.execute(sql.encode()).fetchone()
                 assert row is not None
                 self._see(*row)
             epoch = self._key_epochs.get(table)
             if epoch is None:
-                self.applier.marks.begin()
                 epoch = self._key_epochs[table] = self.applier.marks.table(table).key_epoch
         return epoch
 
@@ -290,7 +290,6 @@ class Transaction(BaseTransaction):
         self._send_again(self.context.statements())
         try:
             with self.internal():
-                self.applier.marks.begin()
                 check_unchanged_since(self.applier.marks, base, sorted(reads.tables), list(reads.rows), ())
         except Refused as refused:
             self.die(

@@ -35,10 +35,10 @@ class Altering(BaseAltering):
         cursor.execute("BEGIN IMMEDIATE")
         try:
             self._capture.drop()
-            self._applier.marks.begin()
             yield
         finally:
             if cursor.connection.in_transaction:
                 cursor.execute("ROLLBACK")
+            self._applier.marks.forget()
             self._applier.schema.forget()
             self._capture.rolled_back()

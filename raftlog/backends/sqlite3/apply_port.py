@@ -12,8 +12,9 @@ from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 from raftlog.backends.apply_port import BaseApplyPort
 from raftlog.backends.sqlite3.control import Control
 from raftlog.state_machine.certify import Verdict, VerdictKind
-from raftlog.state_machine.marks import LastChanged, StagedMarks
+from raftlog.state_machine.port import Mode, RunAgain
 from raftlog.state_machine.shapes import quoted
+from raftlog.state_machine.write_set import WriteSet, decode_write_set
 
 NO_LIMIT: Final = 1 << 62  # bytes
 
@@ -50,16 +51,13 @@ class ApplyPort(BaseApplyPort):
                     control.applier.make_tables()
                 finally:
                     control.write_lock.give_back()
-            control.applier.marks = StagedMarks(control.connection)
 
     def leave(self) -> None:
         """The connection is an application's again."""
         control = self._control
         control.applies = control.authorizer.applies = control.write_lock.goes_first = False
-        control.applier.gathers_changes = False
-        self._control.capture.sink.max_bytes = self._max_bytes
-        with self._control.internal():
-            self._control.applier.marks = LastChanged(self._control.connection)
+        control.capture.sink.max_bytes = self._max_bytes
+        control.applier.marks.forget()
 
     def waits_for(self) -> str:
         return self._control.write_lock.waits_for()
@@ -72,37 +70,24 @@ class ApplyPort(BaseApplyPort):
         control.file.check()
         control.write_lock.take()
         try:
-            with control.internal(), self._not_capturing():
-                control._cursor.execute("BEGIN IMMEDIATE")
-                try:
-                    control.applier.marks.begin()
-                    with control.applier.schema.fixed():
-                        self._is_short = True
-                        yield self._own
-                    control._cursor.execute("COMMIT /* raftlog */")
-                except BaseException:
-                    if control.connection.in_transaction:
-                        control._cursor.execute("ROLLBACK")
-                    raise
+            with (
+                control.internal(),
+                self._not_capturing(),
+                control.applier.transaction(),
+                control.applier.schema.fixed(),
+            ):
+                self._is_short = True
+                yield self._own
         finally:
             self._is_short = False
             control.write_lock.give_back()
-
-    def must_be_alone(self, body: bytes) -> bool:
-        """An entry that needs another PRAGMA foreign_keys does: no transaction can change that."""
-        control = self._control
-        write_set = self._decode(body)
-        if self._is_short:
-            return not control.applier.enforcement(write_set, 1)[1]
-        with control.internal():
-            return not control.applier.enforcement(write_set, 1)[1]
 
     @contextlib.contextmanager
     def foreign_keys_for(self, body: bytes) -> Iterator[None]:
         """See TransactionPort."""
         control = self._control
         with control.internal():
-            wanted = control.applier.enforcement(self._decode(body), 1)[0]
+            wanted = control.applier.enforcement(decode_write_set(body), 1)[0]
             control._cursor.execute(f"PRAGMA foreign_keys = {wanted}")
         try:
             yield
@@ -110,22 +95,26 @@ class ApplyPort(BaseApplyPort):
             with control.internal():
                 control._cursor.execute("PRAGMA foreign_keys = ON")
 
-    def apply(self, index: int, body: bytes) -> Verdict:
-        control = self._control
-        write_set = self._decode(body)
+    def apply(self, index: int, body: bytes, mode: Mode) -> Verdict:
         if self._is_short:  # short_transaction() has prepared the connection
-            return control.applier.apply(index, write_set)
-        with control.internal(), self._not_capturing():
-            if not write_set.is_schema:
-                return control.applier.apply(index, write_set)
-            control._cursor.execute("SAVEPOINT raftlog_triggers")
-            self._drop_triggers()
-            verdict = control.applier.apply(index, write_set)
-            if verdict.kind is not VerdictKind.APPLIED:
-                control._cursor.execute("ROLLBACK TO raftlog_triggers")
-                control.capture.sync()
-            control._cursor.execute("RELEASE raftlog_triggers")
-            return verdict
+            return self._apply(index, decode_write_set(body), mode)
+        with self._control.internal(), self._not_capturing():
+            return self._apply(index, decode_write_set(body), mode)
+
+    def _apply(self, index: int, write_set: WriteSet, mode: Mode) -> Verdict:
+        control = self._control
+        if mode is not Mode.ALONE and not control.applier.enforcement(write_set, 1)[1]:
+            raise RunAgain(Mode.ALONE)  # it needs another PRAGMA foreign_keys, which no transaction can change
+        if mode is not Mode.ALONE or not write_set.is_schema:
+            return control.applier.apply(index, write_set, mode)
+        control._cursor.execute("SAVEPOINT raftlog_triggers")
+        self._drop_triggers()
+        verdict = control.applier.apply(index, write_set)
+        if verdict.kind is not VerdictKind.APPLIED:
+            control._cursor.execute("ROLLBACK TO raftlog_triggers")
+            control.capture.sync()
+        control._cursor.execute("RELEASE raftlog_triggers")
+        return verdict
 
     @contextlib.contextmanager
     def _not_capturing(self) -> Iterator[None]:
@@ -146,7 +135,7 @@ class ApplyPort(BaseApplyPort):
 
     def record(self, index: int) -> None:
         control = self._control
-        control.applier.differences, control.applier.changes = b"", []
+        control.applier.effects = b"", []
         if control.capture.sink.changes:
             with control.internal():
                 control.applier.record_captured(index, control.capture.sink.changes, control.capture.sink.shapes)
@@ -164,9 +153,3 @@ class ApplyPort(BaseApplyPort):
         with self._control.internal():
             self._control.applier.schema.refresh()
         super().void_reserved_keys(index)
-
-    def set_applied(self, index: int, changes: bytes = b"") -> None:
-        with self._control.internal():
-            self._control.applier.marks.set_applied(index)
-            if changes:
-                self._control._cursor.execute("INSERT INTO main.raftlog_change VALUES (?, ?)", (index, changes))

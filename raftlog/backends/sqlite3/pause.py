@@ -16,14 +16,14 @@ from raftlog.backends.sqlite3.observed import Observed
 from raftlog.client.exceptions import TransactionConflict, UniqueConflict
 from raftlog.state_machine.certify import Refused, check_unchanged_since
 from raftlog.state_machine.derived import Copies
-from raftlog.state_machine.marks import LastChanged
+from raftlog.state_machine.marks import Marks
 from raftlog.state_machine.shapes import Schema, TableShape, quoted
 from raftlog.state_machine.sqlite_settings import switch_triggers
 from raftlog.state_machine.write_set import Captured, Derive, SequenceSet, Statement, columns_to_set
 
 
 def check_since(
-    marks: LastChanged, base: int, observed: Observed, changes: Sequence[Captured], shapes: Mapping[int, TableShape]
+    marks: Marks, base: int, observed: Observed, changes: Sequence[Captured], shapes: Mapping[int, TableShape]
 ) -> None:
     """Raise TransactionConflict if an entry after `base` changed something that the transaction read or wrote."""
     reads = observed.settle()

@@ -10,7 +10,7 @@ from typing import Any
 
 from raftlog.backends.reading import BaseSnapshot
 from raftlog.state_machine.answers import answers, is_whole, keeps_content
-from raftlog.state_machine.marks import LastChanged
+from raftlog.state_machine.marks import Marks
 from raftlog.state_machine.shapes import Schema, TableShape, quoted
 
 
@@ -38,7 +38,7 @@ class Snapshot(BaseSnapshot):
     """See BaseSnapshot."""
 
     def __init__(self, connection: sqlite3.Connection) -> None:
-        super().__init__(Schema(connection), LastChanged(connection))
+        super().__init__(Schema(connection), Marks(connection.cursor()))
         self._connection = connection
 
     @property

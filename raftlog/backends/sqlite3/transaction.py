@@ -164,7 +164,7 @@ class Transaction(BaseTransaction):
     def tables_exist(self) -> bool:
         """Whether the open snapshot has raftlog's tables. They never go away."""
         if not self._has_tables:
-            sql = "SELECT 1 FROM main.sqlite_master WHERE name = 'raftlog_positions'"
+            sql = "SELECT 1 FROM main.sqlite_master WHERE name = 'raftlog_tables'"
             self._has_tables = bool(self._cursor.execute(sql).fetchall())
         return self._has_tables
 
@@ -236,7 +236,7 @@ class Transaction(BaseTransaction):
             version = self.capture.schema.version
             is_another = version != self._noticed_version and self._notice_version(version)
             self._cursor.execute("BEGIN IMMEDIATE")
-            self.applier.marks.begin()
+            self.applier.marks.forget()
             for name, _ in self._savepoints:
                 self._cursor.execute(f"SAVEPOINT {quoted(name)}")
             self.base = self.applier.applied_index

@@ -46,7 +46,7 @@ from raftlog.exceptions import ApplyStopped, DirectoryInUse, RaftlogError, Stora
 from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_loss
 from raftlog.management.output import Output
 from raftlog.management.raft.verify import check_folder, finding_as_data
-from raftlog.state_machine.tables import read_applied
+from raftlog.state_machine.books import read_applied
 from raftlog.storage import Storage, open_storage
 from raftlog.storage.filesystem import RealFileSystem
 from raftlog.storage.folder import LOCK

@@ -10,7 +10,6 @@ import psycopg
 from django.db import connections
 
 from raftlog.backends.postgresql.apply import TransactionApplier
-from raftlog.backends.postgresql.setup import make_tables
 from raftlog.client.key_blocks import KeyBlocks
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
@@ -91,9 +90,9 @@ class Replica:
     def __init__(self, database: dict, *, makes_tables: bool = True) -> None:
         self.connection = connect(database)
         self.connection.execute("SET timezone = 'UTC'")
-        if makes_tables:
-            make_tables(self.connection.cursor())
         self.applier = TransactionApplier(self.connection.cursor(), "public")
+        if makes_tables:
+            self.applier.make_tables()
 
     def assert_fingerprints(self) -> None:
         schema = self.applier.schema

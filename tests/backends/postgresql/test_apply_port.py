@@ -10,6 +10,7 @@ from raftlog.client.exceptions import TransactionConflict
 from raftlog.exceptions import ApplyStopped
 from raftlog.fingerprints.differences import differing_tables
 from raftlog.state_machine.tables import ensure_tables
+from tests.backends.conftest import end_with
 from tests.backends.postgresql import SCHEMA, Cluster, Running, connect
 
 
@@ -69,7 +70,7 @@ def test_commands_are_captured_and_draw_from_the_replicated_counter(host):
         keys = applier.connection.automatic_keys("parent", 2)
         assert keys[1] == keys[0] + 1
         port.record(7)
-        port.set_applied(7)
+        end_with(port, 7)
 
     done, thread = applying_in_a_thread(host, work)
     assert done.wait(60)
@@ -82,7 +83,7 @@ def test_commands_are_captured_and_draw_from_the_replicated_counter(host):
 def test_reserved_keys_are_void_where_an_entry_begins_another_cluster(host):
     def work(applier, port):
         port.void_reserved_keys(9)
-        port.set_applied(9)
+        end_with(port, 9)
 
     assert host.control.key_epoch("parent") < 9
     _, thread = applying_in_a_thread(host, work)

@@ -292,7 +292,7 @@ REFUSED = [
     ("SELECT set_config('session_replication_role', 'replica', false)", "capture rests"),
     ("ALTER TABLE parent DISABLE TRIGGER ALL", "triggers"),
     ("SELECT set_config('raftlog.rows', '', true)", "capture rests"),
-    ("UPDATE raftlog_positions SET applied = 7", "belongs to raftlog"),
+    ("UPDATE raftlog_appliedindex SET applied_index = 7", "belongs to raftlog"),
     ("CREATE DATABASE other", "the server"),
     ("CREATE ROLE somebody", "the server"),
     ("SELECT lo_create(0)", "large objects"),

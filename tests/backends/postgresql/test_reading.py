@@ -14,10 +14,6 @@ INSERT INTO parent SELECT n, 'name ' || n, n FROM generate_series(1, 50) AS n;
 INSERT INTO pair SELECT n % 5, 'y' || n, n / 2.0 FROM generate_series(1, 50) AS n;
 INSERT INTO plain SELECT 'a' || n % 3, '{"n": 1}' FROM generate_series(1, 30) AS n;
 """
-APPLIED = """
-CREATE TABLE raftlog_appliedindex (applied_index bigint);
-INSERT INTO raftlog_appliedindex VALUES (9);
-"""
 
 
 class Database:
@@ -26,8 +22,9 @@ class Database:
     def __init__(self, number: int) -> None:
         made = settings(number)
         self.raw = connect(made)
-        self.raw.execute(SCHEMA + ROWS + APPLIED)
+        self.raw.execute(SCHEMA + ROWS)
         TransactionApplier(self.raw.cursor(), "public").make_tables()
+        self.raw.execute("UPDATE raftlog_appliedindex SET applied_index = 9")
         self.raw.execute("SET session_replication_role = replica")  # by hand, as a superuser
         where = {"host": made["HOST"], "port": made["PORT"], "user": made["USER"], "dbname": made["NAME"]}
         self.reader = TableReader(where)

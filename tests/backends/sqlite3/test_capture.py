@@ -103,7 +103,7 @@ def test_a_replica_with_foreign_keys_on_is_equal_too(make_database):
     database.run("INSERT INTO child (parent_id) VALUES (1)")
     other = sqlite3.connect(":memory:", isolation_level=None)
     applier = TransactionApplier(other)
-    applier.marks.make_tables()
+    applier.make_tables()
     other.execute("PRAGMA foreign_keys = ON")
     other.execute("PRAGMA recursive_triggers = ON")
     for index, body in database.replica.entries:

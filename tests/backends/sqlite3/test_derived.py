@@ -17,7 +17,7 @@ from raftlog.state_machine.answers import answers
 from raftlog.state_machine.shapes import Schema
 from raftlog.state_machine.tables import ensure_tables
 from tests.backends.cluster import Cluster
-from tests.backends.conftest import contents
+from tests.backends.conftest import contents, end_with
 
 NOTES = """
 CREATE TABLE note (id integer PRIMARY KEY AUTOINCREMENT, title text UNIQUE, body text, x real, y real);
@@ -242,7 +242,7 @@ def test_a_command_fills_the_index_on_each_host(cluster):
             host.run("UPDATE note SET body = 'green tea'")
             host.run("INSERT INTO own (rowid, body) VALUES (7, 'tea')")
             port.record(99)
-            port.set_applied(99)
+            end_with(port, 99)
     check(cluster, ["outside"])
     (marks,) = {host.applier.marks.table("own").changed for host in cluster.hosts}
     assert marks == 99

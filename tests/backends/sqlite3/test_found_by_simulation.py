@@ -11,9 +11,9 @@ import pytest
 from django.db import models, transaction
 
 from raftlog.client.exceptions import TransactionConflict, UniqueConflict
-from raftlog.state_machine.marks import LastChanged
+from raftlog.state_machine.transactions import TransactionApplier
 from tests.backends.cluster import Cluster
-from tests.backends.conftest import SCHEMA
+from tests.backends.conftest import SCHEMA, end_with
 
 
 class Row(models.Model):
@@ -133,7 +133,7 @@ def test_a_savepoint_rolled_back_is_certified_by_the_table_that_it_refers_to_in_
 def test_raftlogs_tables_are_made_all_or_none():
     """After a crash between two of these statements, the node could apply nothing."""
     connection = sqlite3.connect(":memory:", isolation_level=None)
-    marks = LastChanged(connection)
+    applier = TransactionApplier(connection)
 
     def authorize(action, first, *_):
         is_slots = action == sqlite3.SQLITE_CREATE_TABLE and first == "raftlog_slots"
@@ -141,11 +141,11 @@ def test_raftlogs_tables_are_made_all_or_none():
 
     connection.set_authorizer(authorize)
     with pytest.raises(sqlite3.DatabaseError):
-        marks.make_tables()
+        applier.make_tables()
     assert connection.execute("SELECT name FROM sqlite_master").fetchall() == []
     connection.set_authorizer(None)
-    marks.make_tables()
-    assert marks.positions() == (0, 0, 0)
+    applier.make_tables()
+    assert applier.applied_index == 0
 
 
 @pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="asks /proc which files are open")
@@ -154,7 +154,7 @@ def test_a_closed_connection_has_closed_its_files(make_database):
     database = make_database()
     port = database.connection.apply_port()
     with transaction.atomic("replicated"):
-        port.set_applied(database.entries)
+        end_with(port, database.entries)
     path = database.connection.settings_dict["NAME"]
     database.connection.close()
     database.connection.close()

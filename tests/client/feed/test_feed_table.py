@@ -12,8 +12,7 @@ from raftlog.client import changes as reading
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.snapshots import make as snapshots
 from raftlog.state_machine import changes as stored
-from raftlog.state_machine.connection import ApplyConnection
-from raftlog.state_machine.tables import read_applied
+from raftlog.state_machine.books import read_applied
 from tests.client.feed.models import Article
 from tests.snapshots.test_make import describe
 from tests.state_machine.log import CLUSTER, batch
@@ -73,15 +72,15 @@ def test_the_feed_has_a_limit_in_bytes(node, monkeypatch):
 def test_the_feed_is_written_in_the_transaction_that_applies_the_entry(node, monkeypatch):
     """The first attempt writes the feed, and is rolled back. After the second attempt, the feed has the change once."""
     start = node.machine.last_applied
-    original, failures = ApplyConnection.moved_to, []
+    original, failures = stored.FeedWriter.write, []
 
-    def fails_once(self, index, changes):
-        original(self, index, changes)
+    def fails_once(self, cursor, index, changes):
+        original(self, cursor, index, changes)
         if changes and not failures:
             failures.append(index)
             raise unavailable()
 
-    monkeypatch.setattr(ApplyConnection, "moved_to", fails_once)
+    monkeypatch.setattr(stored.FeedWriter, "write", fails_once)
     Article.objects.create(title="ale")
     assert failures
     assert len(changes_after(start)) == 1
@@ -100,22 +99,6 @@ def test_a_reader_gets_a_reset_after_a_time_without_the_feed(any_node, settings)
     assert isinstance(reset, Reset)
     assert others == []
     assert changes_after(reset.index) == []
-
-
-def test_a_reader_gets_a_reset_after_an_older_version_has_applied_entries(any_node, monkeypatch):
-    """The older version knows no feed. It neither writes changes to it, nor notes where the feed ends."""
-    Article.objects.create(title="ale")
-    saved = changes_after(0)[-1].index
-    with monkeypatch.context() as older:
-        older.setattr(stored.FeedWriter, "begin", lambda self, connection, applied_index: None)
-        older.setattr(stored.FeedWriter, "take", lambda self, cursor, last_index, entries: b"")
-        any_node.restart()
-        Article.objects.create(title="beer")
-    any_node.restart()
-    (reset,) = changes_after(saved)
-    assert isinstance(reset, Reset)
-    article = Article.objects.create(title="cider")
-    assert [row.pk for change in changes_after(reset.index) for row in change.rows] == [article.pk]
 
 
 def test_a_reader_gets_no_reset_after_an_update_with_the_same_values(any_node):

@@ -43,7 +43,7 @@ def _verdict_depends_on_batch() -> list[Patch]:
         return original_transact(self, database, *arguments)
 
     def certify(self: Any) -> None:
-        begin = begins.setdefault(id(self.marks), self.marks.positions())
+        begin = begins.setdefault(id(self.marks), self.marks.savepoint())
         if max(begin.last_data, begin.last_schema) > self.write_set.base:
             original_certify(self)
 
@@ -110,19 +110,21 @@ def _applied_index_apart() -> list[Patch]:
     configure_django()
     from django.db import transaction
 
-    from raftlog.state_machine import apply, tables
+    from raftlog.state_machine import apply, books
     from raftlog.state_machine import batch as run
+
+    held: list[tuple[Any, ...]] = []
 
     def transact(self: Any, database: Any, *arguments: Any) -> Any:
         done = original(self, database, *arguments)
         with transaction.atomic(using=self.alias), database.connection.cursor() as cursor:
-            write_applied(cursor, done.before, done.applied)
+            write_applied(cursor, *held.pop())
         return done
 
-    original, write_applied = apply.DatabaseStateMachine._transact, tables.write_applied
+    original, write_applied = apply.DatabaseStateMachine._transact, books.write_applied
     return [
         (apply.DatabaseStateMachine, "_transact", transact),
-        (run, "write_applied", lambda *arguments: None),
+        (run, "write_applied", lambda cursor, *arguments: held.append(arguments)),
     ]
 
 

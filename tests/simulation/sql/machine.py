@@ -118,7 +118,7 @@ def rows_of(connection: sqlite3.Connection, table: str) -> list[str]:
 
 def marks(connection: sqlite3.Connection) -> dict[str, Any]:
     """raftlog's tables of sums. They are small, and differ if the contents differ."""
-    tables = ("raftlog_positions", "raftlog_tables", "raftlog_appliedindex", "raftlog_clientsession")
+    tables = ("raftlog_tables", "raftlog_appliedindex", "raftlog_clientsession")
     found: dict[str, Any] = {table: rows_of(connection, table) for table in tables}
     if connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'sqlite_sequence'").fetchall():
         found["sqlite_sequence"] = rows_of(connection, "sqlite_sequence")

@@ -30,7 +30,7 @@ class InlineCopies:
             connection = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
             register(connection)
             applier = TransactionApplier(connection)
-            applier.marks.make_tables()
+            applier.make_tables()
             self.appliers.append(applier)
             self.contents.append(SqliteContents(lambda sql, run=connection.execute: run(sql).fetchall()))
         self.entries = self.rows = self.comparisons = 0  # counts for the report

@@ -47,16 +47,15 @@ def feed_apart() -> None:
     from django.db import transaction
 
     from raftlog.state_machine.apply import DatabaseStateMachine
-    from raftlog.state_machine.connection import ApplyConnection
+    from raftlog.state_machine.changes import FeedWriter
 
     apply = DatabaseStateMachine._apply_some
-    moved_to = ApplyConnection.moved_to
+    write = FeedWriter.write
     # (index, changes) of the transaction that runs. Only the node's apply thread uses it.
-    held: list[tuple[int, bytes]] = []
+    held: list[tuple[int, Any]] = []
 
-    def without_feed(database: Any, index: int, changes: bytes) -> None:
+    def without_feed(feed: Any, cursor: Any, index: int, changes: Any) -> None:
         held.append((index, changes))
-        moved_to(database, index, b"")
 
     def feed_afterwards(machine: Any, *arguments: Any) -> Any:
         done = apply(machine, *arguments)
@@ -64,11 +63,11 @@ def feed_apart() -> None:
         for index, changes in held:
             if changes and index <= machine.last_applied:  # a transaction that was rolled back has applied nothing
                 with transaction.atomic(using=machine.alias), machine._database.connection.cursor() as cursor:
-                    cursor.execute("INSERT INTO raftlog_change VALUES (%s, %s)", [index, changes])
+                    write(machine.feed, cursor, index, changes)
         held.clear()
         return done
 
-    ApplyConnection.moved_to = without_feed  # type: ignore[method-assign]
+    FeedWriter.write = without_feed  # type: ignore[method-assign,assignment]
     DatabaseStateMachine._apply_some = feed_afterwards  # type: ignore[method-assign]
 
 
