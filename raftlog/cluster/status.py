@@ -45,7 +45,7 @@ NOT_ASKED: Final = Answer(None, "was not asked")
 
 
 def collect(settings: Settings, ask: Ask, timeout: float = 2.0) -> dict[str, Any]:
-    """Ask all members, and return the report as plain data.
+    """Ask all members at once, each in a thread, and return the report as plain data. Any thread; it blocks.
 
     `timeout`: seconds that `ask` waits for a connection, and again for an answer. collect() takes little longer.
     """
@@ -71,7 +71,8 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0) -> dict[str, Any
         owner = known.get("node_id", here)  # the settings may belong to another host
         silent = answers.get(owner, Answer(None, "", settings.address))
         answers[owner] = silent._replace(last_end=(last_end.condition, last_end.reason))
-    return summarize(answers, here, _newest(answers, known), settings.members)
+    report = summarize(answers, here, _newest(answers, known), settings.members)
+    return report | {"here": here, "health": health(report)}
 
 
 def in_folder(settings: Settings) -> Status:
@@ -207,13 +208,13 @@ def summarize(answers: dict[str, Answer], here: str, known: Status, first_member
 def _row(
     node_id: str, answer: Answer, member: Status, newest: Status, leader: Status | None, statuses: dict[str, Status]
 ) -> dict[str, Any]:
-    """`member`: this member according to `newest`, the status with the newest members."""
+    """One member's row of the report. `member` is its entry in `newest`, the status with the newest members."""
     status, seen_by_leader = statuses.get(node_id), member if leader else {}
     seen_by_others = [
         (each.get("members") or {}).get(node_id, {}) for other, each in statuses.items() if other != node_id
     ]
     logged = member.get("address", "")
-    # Without a connection from another node, its own word counts. No leader can have found it.
+    # The address is where it answered or was found. Else it is the logged one, or without a leader its own claim.
     found = answer.address or next((each["found_at"] for each in seen_by_others if each.get("found_at")), "")
     own = (status or {}).get("address", "") if leader is None or not logged else logged
     row: dict[str, Any] = {

@@ -7,19 +7,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from raftlog.consensus.events import (
-    BecameCandidate,
-    BecameFollower,
-    BecameLeader,
-    BecamePreCandidate,
-    ElectionLost,
-    Event,
-    LeaderFound,
-    SteppedDown,
-    TransferAbandoned,
-    TransferStarted,
-    VoteGranted,
-)
+from raftlog.consensus import events
 from raftlog.runtime import clock
 from raftlog.runtime.part import request
 from raftlog.runtime.ports import Outcome
@@ -30,17 +18,28 @@ KEPT_BYTES: Final = 8 << 20  # of results
 
 # The events that are kept, and the name of each kind on pages and in scripts.
 KINDS: Final = {
-    BecameFollower: "follower",
-    LeaderFound: "follows",
-    BecamePreCandidate: "pre-candidate",
-    BecameCandidate: "candidate",
-    ElectionLost: "lost",
-    BecameLeader: "leader",
-    SteppedDown: "stepped-down",
-    VoteGranted: "voted",
-    TransferStarted: "transfer",
-    TransferAbandoned: "transfer-abandoned",
+    events.BecameFollower: "follower",
+    events.LeaderFound: "follows",
+    events.BecamePreCandidate: "pre-candidate",
+    events.BecameCandidate: "candidate",
+    events.ElectionLost: "lost",
+    events.BecameLeader: "leader",
+    events.SteppedDown: "stepped-down",
+    events.VoteGranted: "voted",
+    events.TransferStarted: "transfer",
+    events.TransferAbandoned: "transfer-abandoned",
 }
+
+
+def leader_after(event: events.Event, node_id: str) -> tuple[str, int] | None:
+    """(leader id, term) that this server knows after `event`. None: the event does not say."""
+    if isinstance(event, events.BecameLeader):
+        return node_id, event.term
+    if isinstance(event, events.LeaderFound | events.BecameFollower):
+        return event.leader_id, event.term
+    if isinstance(event, events.SteppedDown | events.BecamePreCandidate | events.BecameCandidate):
+        return "", event.term
+    return None
 
 
 class Batch(NamedTuple):
@@ -56,10 +55,10 @@ class History:
     """Thread-safe. The event thread notes events, and the state-machine thread notes outcomes."""
 
     def __init__(self, node_id: str) -> None:
-        # Called after each event, so that pages show it at once.
+        # Called after each event, so that pages show it at once. run_node() sets it.
         self.on_event: Callable[[], None] = lambda: None
         # Counts since the node's start: entries with an outcome, those of them that failed, changes of leader or term.
-        self.applied = self.failed = self.leader_changes = 0
+        self.counts = {"applied": 0, "failed": 0, "leader_changes": 0}
         self._node_id = node_id
         self._lock = threading.Lock()  # held for each change of the counts and of all below
         self._events: deque[dict[str, Any]] = deque(maxlen=KEPT_EVENTS)
@@ -67,14 +66,14 @@ class History:
         self._batches: deque[Batch] = deque()
         self._entries = self._bytes = 0  # how many entries and bytes of results _batches has
 
-    def note_event(self, event: Event) -> None:
+    def note_event(self, event: events.Event) -> None:
         if kind := KINDS.get(type(event)):
-            leader = getattr(event, "leader_id", "") or (self._node_id if isinstance(event, BecameLeader) else "")
+            leader, _ = leader_after(event, self._node_id) or ("", 0)
             noted = {"at": clock.wall_microseconds() / 1e6, "term": event.term, "kind": kind}
             with self._lock:
                 if leader and (leader, event.term) != self._leader:
                     self._leader = (leader, event.term)
-                    self.leader_changes += 1
+                    self.counts["leader_changes"] += 1
                 self._events.append({**noted, "leader_id": leader, "text": str(event)})
         self.on_event()
 
@@ -86,8 +85,8 @@ class History:
             self._batches.append(Batch(last_index, clock.wall_microseconds() / 1e6, outcomes, size))
             self._entries += len(outcomes) + 1
             self._bytes += size
-            self.applied += len(outcomes)
-            self.failed += failed
+            self.counts["applied"] += len(outcomes)
+            self.counts["failed"] += failed
             while self._entries > KEPT_ENTRIES or self._bytes > KEPT_BYTES:
                 forgotten = self._batches.popleft()
                 self._entries -= len(forgotten.outcomes) + 1
@@ -97,8 +96,7 @@ class History:
     def newest_events(self, arguments: dict[str, Any]) -> list[dict[str, Any]]:
         """{"count": int} -> the newest events, the last of them first."""
         with self._lock:
-            events = list(self._events)
-        return events[: -int(arguments.get("count", 200)) - 1 : -1]
+            return list(self._events)[: -int(arguments.get("count", 200)) - 1 : -1]
 
     @request("applied")
     def applied_between(self, arguments: dict[str, Any]) -> dict[str, Any]:

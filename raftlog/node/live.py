@@ -8,6 +8,7 @@ fails, pages say that live updates are off. Nothing else depends on it.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from bisect import bisect_left
 from collections import deque
@@ -34,9 +35,7 @@ KEPT: Final = 300  # samples
 LOG_INTERVAL: Final = 60.0  # seconds between two lines about a layer that fails
 
 
-@cache
-def _own_layer() -> InMemoryChannelLayer:
-    return InMemoryChannelLayer()
+_own_layer = cache(InMemoryChannelLayer)
 
 
 def layer() -> Any:
@@ -51,7 +50,7 @@ def group(cluster: str, node_id: str) -> str:
 
 
 class Live:
-    """run() runs on the event loop, and alone changes most fields. Any thread may call watched(), wake().
+    """Sends the reports of one node. Any thread may call watched() and wake(). All else runs on the event loop.
 
     Args:
         make_report: makes the report on the whole cluster. It may block. A thread calls it while pages are open.
@@ -101,13 +100,10 @@ class Live:
                 next_sample = now + INTERVAL
             if now < self._watched_until:
                 await self._send_report()
-            try:
+            with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._woken.wait(), max(next_sample - clock.monotonic(), 0.0))
                 await asyncio.sleep(QUICK)
-            except TimeoutError:
-                continue
-            finally:
-                self._woken.clear()
+            self._woken.clear()
 
     async def _send_report(self) -> None:
         try:
@@ -118,11 +114,8 @@ class Live:
             now = clock.monotonic()
             if now >= self._warn_at:
                 self._warn_at = now + LOG_INTERVAL
-                logger.warning(
-                    "live updates are off: %s: %s",
-                    *(type(error).__name__, error),
-                    extra=log_fields("live_off", reason=f"{type(error).__name__}: {error}"),
-                )
+                reason = f"{type(error).__name__}: {error}"
+                logger.warning("live updates are off: %s", reason, extra=log_fields("live_off", reason=reason))
 
     def _take_sample(self, now: float) -> dict[str, Any]:
         raft = self._state.raft

@@ -24,6 +24,7 @@ from prometheus_client.core import (
 from raftlog.runtime.measures import BUCKETS
 from raftlog.snapshots.tally import OUTCOMES
 
+Data = Mapping[str, Any]
 # "connections" and "frames": reason -> how many.
 Refused = Mapping[str, Mapping[str, int]]
 
@@ -58,21 +59,13 @@ _STAGES: Final = {
 }
 
 
-def exposition(
-    status: Mapping[str, Any],
-    report: Mapping[str, Any],
-    stages: Mapping[str, Any],
-    counts: Mapping[str, int],
-    refusals: Refused,
-) -> str:
+def exposition(status: Data, report: Data, stages: Data, counts: Mapping[str, int], refusals: Refused) -> str:
     """The text that Prometheus scrapes. `report`: on the whole cluster (cluster/status.py). Any thread."""
-    collected = [*families(status, stages, counts, refusals), *of_cluster(report)]
+    collected = [*_of_node(status), *_histograms(stages), *_counters(status, counts, refusals), *of_cluster(report)]
     return generate_latest(cast(CollectorRegistry, SimpleNamespace(collect=lambda: collected))).decode()
 
 
-def families(
-    status: Mapping[str, Any], stages: Mapping[str, Any], counts: Mapping[str, int], refusals: Refused
-) -> Iterator[Metric]:
+def _of_node(status: Data) -> Iterator[Metric]:
     yield InfoMetricFamily(
         "raftlog_node",
         "Who this is.",
@@ -88,16 +81,14 @@ def families(
         "raftlog_apply_backlog", "Committed entries not applied here.", status["commit_index"] - status["last_applied"]
     )
     yield from _members(status)
-    yield from _histograms(stages)
     prefix = f"raftlog-{status['node_id']}-"
     busy = {name.removeprefix(prefix): thread["busy"] for name, thread in status["threads"].items()}
     yield _counts("raftlog_thread_busy_seconds", "Seconds in which a thread was not waiting.", ["thread"], busy)
     yield GaugeMetricFamily("raftlog_log_bytes", "Bytes that the node's folder takes.", status["disk"]["taken"])
     yield GaugeMetricFamily("raftlog_disk_free_bytes", "Bytes that are left beside it.", status["disk"]["free"])
-    yield from _counters(status, counts, refusals)
 
 
-def of_cluster(report: Mapping[str, Any]) -> Iterator[Metric]:
+def of_cluster(report: Data) -> Iterator[Metric]:
     """The conditions of `raft status`, as this node sees them."""
     yield GaugeMetricFamily(
         "raftlog_voters_up", "Voters that answer, are heard and have no problem.", report["voters_up"]
@@ -119,7 +110,7 @@ _gauges = partial(_labelled, GaugeMetricFamily)
 _counts = partial(_labelled, CounterMetricFamily)
 
 
-def _members(status: Mapping[str, Any]) -> Iterator[Metric]:
+def _members(status: Data) -> Iterator[Metric]:
     voters = sum(member["voter"] for member in status["members"].values())
     yield GaugeMetricFamily("raftlog_voters", "Voters of the configuration in force.", voters)
     peers = {peer: each for peer, each in status["members"].items() if peer != status["node_id"]}
@@ -127,7 +118,7 @@ def _members(status: Mapping[str, Any]) -> Iterator[Metric]:
         yield _gauges(name, text, ["peer"], {peer: each[key] for peer, each in peers.items()})
 
 
-def _histograms(stages: Mapping[str, Any]) -> Iterator[Metric]:
+def _histograms(stages: Data) -> Iterator[Metric]:
     text = "; ".join(f"{stage}: {words}" for stage, words in _STAGES.items())
     family = HistogramMetricFamily("raftlog_stage_seconds", f"Time of each stage ({text}).", labels=["stage"])
     for stage, data in stages.items():
@@ -136,7 +127,7 @@ def _histograms(stages: Mapping[str, Any]) -> Iterator[Metric]:
     yield family
 
 
-def _counters(status: Mapping[str, Any], counts: Mapping[str, int], refusals: Refused) -> Iterator[Metric]:
+def _counters(status: Data, counts: Mapping[str, int], refusals: Refused) -> Iterator[Metric]:
     outcomes = {"applied": counts["applied"] - counts["failed"], "failed": counts["failed"]}
     yield _counts("raftlog_outcomes", "Client entries applied, by how they ended.", ["outcome"], outcomes)
     yield CounterMetricFamily("raftlog_leader_changes", "Changes of leader or term seen.", counts["leader_changes"])
@@ -149,21 +140,17 @@ def _counters(status: Mapping[str, Any], counts: Mapping[str, int], refusals: Re
     yield from _snapshots(status.get("snapshots"))
 
 
-def _snapshots(snapshots: Mapping[str, Any] | None) -> Iterator[Metric]:
+def _snapshots(snapshots: Data | None) -> Iterator[Metric]:
     if snapshots is None:
         return
     pulling = snapshots["pulling"] or {"bytes": 0, "total": 0}
     progress = {"received": pulling["bytes"], "total": pulling["total"]}
     yield _gauges("raftlog_snapshot_bytes", "Of the snapshot that is being pulled.", ["what"], progress)
     yield GaugeMetricFamily("raftlog_snapshots", "Snapshots kept for peers.", len(snapshots["serving"]["snapshots"]))
-    steps = CounterMetricFamily(
-        "raftlog_snapshot_steps", "Snapshots made, pulled and installed, by how it went.", labels=["step", "outcome"]
-    )
-    size = CounterMetricFamily("raftlog_snapshot_step_bytes", "Bytes made, received and installed.", labels=["step"])
-    time = CounterMetricFamily("raftlog_snapshot_step_seconds", "Seconds that it took, failures too.", labels=["step"])
-    for step, counts in snapshots["since_start"].items():
-        for outcome in OUTCOMES:
-            steps.add_metric([step, outcome], counts[outcome])
-        size.add_metric([step], counts["bytes"])
-        time.add_metric([step], counts["seconds"])
-    yield from (steps, size, time)
+    steps = snapshots["since_start"].items()
+    ends = {(step, outcome): counts[outcome] for step, counts in steps for outcome in OUTCOMES}
+    text = "Snapshots made, pulled and installed, by how it went."
+    yield _counts("raftlog_snapshot_steps", text, ["step", "outcome"], ends)
+    size, time = ({step: counts[unit] for step, counts in steps} for unit in ("bytes", "seconds"))
+    yield _counts("raftlog_snapshot_step_bytes", "Bytes made, received and installed.", ["step"], size)
+    yield _counts("raftlog_snapshot_step_seconds", "Seconds that it took, failures too.", ["step"], time)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import queue
@@ -22,28 +23,18 @@ from raftlog.cluster.ask import Connections, client_tls
 from raftlog.cluster.whereabouts import Whereabouts, name_of_run
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration, Server
-from raftlog.consensus.events import (
-    BecameCandidate,
-    BecameFollower,
-    BecameLeader,
-    BecamePreCandidate,
-    ConfigurationChanged,
-    Event,
-    LeaderFound,
-    RemovedFromCluster,
-    SteppedDown,
-)
+from raftlog.consensus.events import ConfigurationChanged, Event, RemovedFromCluster
 from raftlog.consensus.log import RaftLog
 from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.settings import RaftSettings
 from raftlog.consensus.state import Role
-from raftlog.exceptions import DiskFull
+from raftlog.exceptions import DirectoryInUse, DiskFull
 from raftlog.fingerprints.compare import Comparison
 from raftlog.fingerprints.differences import Divergence
 from raftlog.fingerprints.digest import Digests
 from raftlog.log_fields import log_fields
-from raftlog.node.history import History
+from raftlog.node.history import History, leader_after
 from raftlog.node.snapshots import Snapshots
 from raftlog.node.status import node_status
 from raftlog.runtime import clock
@@ -60,6 +51,7 @@ from raftlog.state_machine.position import check_position
 from raftlog.state_machine.registry import autodiscover, registry
 from raftlog.storage import Storage, open_storage
 from raftlog.storage.folder import METADATA, MemberCommands, load_members, save_members
+from raftlog.storage.interest import Interest
 from raftlog.storage.raft_log import load_raft_log
 from raftlog.storage.verify import Finding
 from raftlog.transport.handshake import Identity, RemoteHello
@@ -69,13 +61,14 @@ from raftlog.transport.refusals import Refusals
 logger = logging.getLogger("raftlog.node")
 
 STOP_TIMEOUT = 10.0  # seconds
+POLL_INTERVAL = 0.01  # seconds between two attempts to take the folder
 PRIORITY_CALM = 10  # election timeouts: see RaftSettings.priority_calm
 COMMIT_DELAY = 0.01  # seconds: see RaftSettings.commit_delay
 MESSAGE_OVERHEAD = 4 << 20  # bytes of a message beside its largest entry
 
 
 class Node:
-    """One server of the cluster: its folder, Raft, threads, connections and database. start() once, stop() once.
+    """One server of the cluster. One thread calls start() and stop(), once each. Any thread may call the rest.
 
     Args:
         settings: of this node.
@@ -101,7 +94,7 @@ class Node:
         self.identity: Identity
         # Describes an applied entry, as this node's log knows it: index -> LogBase.
         self.describe: Callable[[int], LogBase]
-        # All parts that have threads or answer requests, in the order of their start.
+        # All parts that have threads or answer requests, in the order of their start. Changes: start().
         self.parts: list[Part] = []
         self.history = History(settings.node_id)
         self.refusals = Refusals()
@@ -158,6 +151,24 @@ class Node:
         for part in self.parts:
             part.start()
 
+    def start_or_wait(
+        self, goes_on: Callable[[DirectoryInUse, int], bool], refuse: Callable[[Raft], None] = lambda raft: None
+    ) -> bool:
+        """As start(), but ask another process to let go of the folder. False: `goes_on(error, attempt)` gave up."""
+        with contextlib.ExitStack() as waiting:
+            attempt = 0
+            while True:
+                try:
+                    self.start(refuse)
+                    return True
+                except DirectoryInUse as error:
+                    attempt += 1
+                    if not goes_on(error, attempt):
+                        return False
+                if attempt == 1:
+                    waiting.enter_context(Interest(self.settings.data_dir))
+                clock.sleep(POLL_INTERVAL)
+
     def _refuse_unreplicated(self) -> None:
         if self._machine is None:
             refuse_unreplicated(self.settings)
@@ -206,8 +217,7 @@ class Node:
             status |= part_status
         for node_id, member in status["members"].items():
             member |= self.whereabouts.status_of(node_id)
-        return {
-            **status,
+        return status | {
             "healthy": not status["problems"],
             "cluster": self.settings.cluster,
             "version": raftlog.__version__,
@@ -222,9 +232,7 @@ class Node:
 
     def counts(self) -> dict[str, int]:
         """For metrics: what was counted since the start, and the client sessions that are open."""
-        history = self.history
-        counted = {"applied": history.applied, "failed": history.failed, "leader_changes": history.leader_changes}
-        return counted | {"sessions": self._count_sessions()}
+        return self.history.counts | {"sessions": self._count_sessions()}
 
     # Assembly
 
@@ -237,7 +245,11 @@ class Node:
                 extra=log_fields("torn_tail", node=settings.node_id, reason=storage.log.torn),
             )
         log = load_raft_log(storage.log)
-        machine = self._machine or make_state_machine(settings, self.is_leader)
+        machine = self._machine or (
+            LogOnlyStateMachine()
+            if settings.state_machine == "log"
+            else DatabaseStateMachine(settings.database, is_leader=self.is_leader)
+        )
         hard_state = storage.hard_state.load()
         is_recovering = hard_state.recovery_id != 0
         check_position(machine, log, storage.metadata.cluster_id, may_be_ahead=is_recovering)
@@ -321,7 +333,7 @@ class Node:
             on_lost=partial(self.whereabouts.lost, peer_id),
         )
 
-    # Callbacks
+    # Callbacks, on the thread of the part or connection that calls them
 
     def _has_diverged(self, divergence: Divergence) -> None:
         signals.send_logged(signals.divergence_found, logger, sender=self, divergence=divergence)
@@ -407,17 +419,6 @@ class Node:
                 )
 
 
-def leader_after(event: Event, node_id: str) -> tuple[str, int] | None:
-    """(leader id, term) that this server knows after `event`. None: the event does not say."""
-    if isinstance(event, BecameLeader):
-        return node_id, event.term
-    if isinstance(event, LeaderFound | BecameFollower):
-        return event.leader_id, event.term
-    if isinstance(event, SteppedDown | BecamePreCandidate | BecameCandidate):
-        return "", event.term
-    return None
-
-
 # From the settings
 
 
@@ -448,12 +449,6 @@ def first_peers(settings: Settings, log: RaftLog) -> list[str]:
 def max_message_bytes(settings: Settings) -> int:
     """The largest message between nodes: the largest entry, or many small entries, and the fields around them."""
     return settings.max_transaction_bytes + MESSAGE_OVERHEAD
-
-
-def make_state_machine(settings: Settings, is_leader: Callable[[], bool]) -> StateMachine:
-    if settings.state_machine == "log":
-        return LogOnlyStateMachine()
-    return DatabaseStateMachine(settings.database, is_leader=is_leader)
 
 
 def vendor_of(settings: Settings) -> str:

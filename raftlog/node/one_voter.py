@@ -8,7 +8,6 @@ So `runserver` and `shell` take turns, and `raft run` takes over at the next pau
 from __future__ import annotations
 
 import atexit
-import enum
 import logging
 import os
 import threading
@@ -39,7 +38,6 @@ IDLE_TIME: Final = 0.3  # seconds after the last proposal until the node stops
 SHORTEST_STAY: Final = 0.1  # seconds for which a process with proposals stays the node though another one waits
 WRITE_LOCK_STAY: Final = 3.0  # the same for a process with the cluster's write lock, from its last renewal on
 LOOK_INTERVAL: Final = 0.05  # seconds between two checks whether another process waits
-POLL_INTERVAL: Final = 0.01  # seconds between two attempts to take the directory
 YIELD: Final = 0.05  # seconds that a process leaves to others before it tries again
 SEVERAL_FOR: Final = 10.0  # seconds until a log that had several voters is read again
 DRAIN_TIMEOUT: Final = 5.0  # seconds to wait for outstanding answers before the node stops
@@ -49,18 +47,6 @@ WHY = "`manage.py raft run` says what to do"
 HOW_TO_START = "start this host's node with `manage.py raft run`"
 
 Done = Callable[[list[Outcome]], None]
-
-
-class _SeveralVoters(NodeUnavailable):
-    """The log says that the cluster has other voters, so this process cannot be the node alone."""
-
-
-class Place(enum.Enum):
-    """The place of the node, as this process knows it."""
-
-    AWAY = "away"  # in another process, or nowhere
-    MOVING = "moving"  # the keeper thread starts or stops the node, and proposals wait in the queue
-    HERE = "here"
 
 
 class Queued(NamedTuple):
@@ -74,7 +60,11 @@ class Queued(NamedTuple):
 
 
 class HostProposer:
-    """Implements ports.Proposer. Thread-safe; one for each process."""
+    """Implements ports.Proposer. Thread-safe; one for each process.
+
+    Without a `_keeper`, calls go to `raft run`. With a `_node`, they go to that. With a keeper and no node, the keeper
+    starts or stops the node, and calls wait in `_queue`.
+    """
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
@@ -85,10 +75,9 @@ class HostProposer:
 
     def _start_over(self) -> None:
         """Called at the start, and in a forked child: the parent's node and keeper thread are not there."""
-        self._changed = threading.Condition()
         # Protects all below, but not the last two fields. Each method takes it, unless it says "_changed: held".
-        self._place = Place.AWAY  # the keeper thread and _become_for() change it
-        self._node: Node | None = None  # set if and only if _place is HERE
+        self._changed = threading.Condition()
+        self._node: Node | None = None  # the node, while it takes calls in this process. Changes: the keeper thread
         self._keeper: threading.Thread | None = None  # the thread that runs _keep(). None: there is none
         self._queue: list[Queued] = []  # in the order in which the calls came
         self._outstanding = 0  # payloads and reads that the node here has not answered yet
@@ -108,12 +97,12 @@ class HostProposer:
     def propose(self, payloads: list[bytes], timeout: float, done: Done) -> None:
         """See ports.Proposer. Raises NodeUnavailable, Overloaded: nothing was sent."""
         with self._changed:
-            if self._place is Place.MOVING:
-                self._queue.append(Queued(payloads, clock.monotonic() + timeout, done))
-                return
             node = self._node
             if node is not None:
                 self._admit(payloads)
+            elif self._keeper is not None:
+                self._queue.append(Queued(payloads, clock.monotonic() + timeout, done))
+                return
         if node is not None:
             node.service.propose(payloads, timeout, self._counted(done))
             return
@@ -126,12 +115,12 @@ class HostProposer:
 
     def may_block(self) -> bool:
         """See ports.Proposer."""
-        return self._node is None and self._place is not Place.MOVING and self._client.may_block()
+        return self._keeper is None and self._client.may_block()
 
     def read(self, timeout: float, done: ReadDone) -> None:
         """See ports.Proposer. Raises NodeUnavailable."""
         with self._changed:
-            is_moving = self._place is Place.MOVING
+            is_moving = self._node is None and self._keeper is not None
         if not is_moving:
             try:
                 self._read_here_or_away(timeout, done)
@@ -149,12 +138,16 @@ class HostProposer:
         self._become_for(Queued([], deadline, arrived, lambda text: done(0, text)))
 
     def _read_here_or_away(self, timeout: float, done: ReadDone) -> None:
+        def counted(index: int, reason: str) -> None:
+            self._answered(1)
+            done(index, reason)
+
         with self._changed:
             node = self._node
             if node is not None:
                 self._outstanding += 1
         if node is not None:
-            node.service.read(timeout, self._read_counted(done))
+            node.service.read(timeout, counted)
         else:
             self._client.read(timeout, done)
 
@@ -162,7 +155,7 @@ class HostProposer:
         """See ports.Proposer. While this process has the lock, it stays the node, for WRITE_LOCK_STAY at most."""
         deadline = clock.monotonic() + timeout
         with self._changed:
-            is_away = self._place is Place.AWAY
+            is_away = self._keeper is None
         if is_away:
             try:
                 return self._client.take_write_lock(key, is_fence=is_fence, timeout=timeout)
@@ -231,7 +224,7 @@ class HostProposer:
                 logger.warning(text, extra=log_fields("fork_beside_node"))
 
     def after_fork(self) -> None:
-        """In the parent."""
+        """Let the node start again, in the parent."""
         with self._changed:
             self._forks -= 1
             self._changed.notify_all()
@@ -254,16 +247,14 @@ class HostProposer:
     def _become_for(self, queued: Queued) -> None:
         with self._changed:
             self._queue.append(queued)
-            if self._place is Place.HERE:  # another thread was faster
+            if self._node is not None:  # another thread was faster
                 self._submit_queue()
             elif self._keeper is None:
-                self._place = Place.MOVING
                 self._keeper = threading.Thread(target=self._keep, name="raftlog-host", daemon=True)
                 self._keeper.start()
 
     def _keep(self) -> None:
         """Body of the keeper thread: run the node for as long as there are proposals."""
-        problem = "the thread raftlog-host has died, its log has the error; restart this process"
         try:
             while self._has_work():
                 try:
@@ -271,14 +262,13 @@ class HostProposer:
                     if node is not None:
                         self._stay(node)
                 except NodeUnavailable as error:
-                    self._refuse_queue(lambda queued: True, str(error))
+                    self._refuse_queue(str(error))
                 except (RaftlogError, DjangoDatabaseError, OSError) as error:
-                    self._refuse_queue(lambda queued: True, f"this process cannot be the node: {error}. {WHY}")
-            problem = ""
-        finally:
-            if problem:
-                self._refuse_queue(lambda queued: True, problem)
-                self._has_work()
+                    self._refuse_queue(f"this process cannot be the node: {error}. {WHY}")
+        except BaseException:
+            self._refuse_queue("the thread raftlog-host has died, its log has the error; restart this process")
+            self._has_work()
+            raise
 
     def _has_work(self) -> bool:
         """Whether proposals wait. If not, note in the same moment that the keeper thread ends."""
@@ -289,48 +279,35 @@ class HostProposer:
             if self._queue:
                 self._is_still = False
                 return True
-            self._place, self._keeper = Place.AWAY, None
+            self._keeper = None
             return False
 
     def _become(self) -> Node | None:
         """The started node. None: `raft run` has taken the queue, or it has expired, or a fork comes first."""
         node = Node(self.settings)
-        try:
-            node.start(refuse_several_voters)
-        except DirectoryInUse as error:
-            return self._wait_to_become(node, error)
-        except _SeveralVoters as error:
-            # Opening the log reads it. That is too slow for each proposal of an application whose node is down.
-            self._several_voters = (clock.monotonic() + SEVERAL_FOR, str(error))
-            raise
-        return node
+        return node if node.start_or_wait(self._goes_on_waiting, self._refuse_several_voters) else None
 
-    def _wait_to_become(self, node: Node, in_use: DirectoryInUse) -> Node | None:
-        with Interest(self.settings.data_dir):
-            while True:
-                now = clock.monotonic()
-                self._refuse_queue(
-                    lambda queued, now=now: queued.deadline <= now,  # type: ignore[misc]
-                    f"another process was this host's node for the whole time limit: {in_use}. Try again",
-                )
-                with self._changed:
-                    if self._forks:
-                        return None  # the keeper thread tries again after the fork
-                    is_over = self._leaving or not self._queue
-                if is_over:
-                    self._refuse_queue(
-                        lambda queued: True, f"this process ends before it could become the node: {in_use}"
-                    )
-                    return None
-                if self._hand_to_client():
-                    return None
-                clock.sleep(POLL_INTERVAL)
-                try:
-                    node.start(refuse_several_voters)
-                except DirectoryInUse as error:
-                    in_use = error
-                    continue
-                return node
+    def _refuse_several_voters(self, raft: Raft) -> None:
+        """Raises NodeUnavailable if the log says that the cluster has other voters."""
+        voters = raft.configuration.all_voters
+        if voters != {raft.node_id}:
+            several = f"the cluster's voters are {', '.join(sorted(voters))}"
+            text = f"no node runs on this host, and {several}: {HOW_TO_START}"
+            # Opening the log reads it. That is too slow for each proposal of an application whose node is down.
+            self._several_voters = (clock.monotonic() + SEVERAL_FOR, text)
+            raise NodeUnavailable(text)
+
+    def _goes_on_waiting(self, in_use: DirectoryInUse, attempt: int) -> bool:
+        """Whether the keeper thread still needs the folder, which another process has."""
+        late = f"another process was this host's node for the whole time limit: {in_use}. Try again"
+        self._refuse_queue(late, due_by=clock.monotonic())
+        with self._changed:
+            if self._forks:
+                return False  # the keeper thread tries again after the fork
+            is_leaving = self._leaving
+        if is_leaving:
+            self._refuse_queue(f"this process ends before it could become the node: {in_use}")
+        return not is_leaving and not self._hand_to_client()
 
     def _hand_to_client(self) -> bool:
         """Send the queue through the socket of `raft run`. False: no node listens there."""
@@ -351,14 +328,14 @@ class HostProposer:
             with self._changed:
                 self._queue.pop(0)
 
-    # Being the node
+    # Being the node. The keeper thread runs _stay() and _must_stop().
 
     def _stay(self, node: Node) -> None:
         """Run the node until it is not needed here, until another process wants it, or until a thread of it dies."""
         came_at = clock.monotonic()
         wanted = Interest(self.settings.data_dir)
         with self._changed:
-            self._node, self._place = node, Place.HERE
+            self._node = node
             self._submit_queue()
         while not self._must_stop(node, clock.monotonic() - came_at, wanted.is_shown()):
             with self._changed:
@@ -387,13 +364,13 @@ class HostProposer:
             must = self._leaving or hurried or idle > IDLE_TIME or node.failed.is_set()
             if not (must or self._forks):
                 return False
-            self._node, self._place = None, Place.MOVING
+            self._node = None
             limit = DRAIN_TIMEOUT if must else FORK_TIMEOUT / 2
             failed = node.failed.is_set
             self._changed.wait_for(lambda: not self._outstanding or failed() or not (must or self._forks), limit)
             if must or not self._outstanding or failed():
                 return True
-            self._node, self._place = node, Place.HERE  # an outstanding proposal waits for the thread that forks
+            self._node = node  # an outstanding proposal waits for the thread that forks
             self._submit_queue()
             return False
 
@@ -424,38 +401,24 @@ class HostProposer:
 
         return counted
 
-    def _read_counted(self, done: ReadDone) -> ReadDone:
-        def counted(index: int, reason: str) -> None:
-            self._answered(1)
-            done(index, reason)
-
-        return counted
-
     def _answered(self, count: int) -> None:
         with self._changed:
             self._outstanding -= count
             self._used_at = clock.monotonic()
-            if not self._outstanding and self._place is Place.MOVING:
+            if not self._outstanding and self._node is None:
                 self._changed.notify_all()
 
-    def _refuse_queue(self, is_over: Callable[[Queued], bool], text: str) -> None:
+    def _refuse_queue(self, text: str, due_by: float = float("inf")) -> None:
+        """End the queued calls whose deadline is `due_by` at the latest. _changed: not held."""
         with self._changed:
-            over = [queued for queued in self._queue if is_over(queued)]
-            self._queue = [queued for queued in self._queue if queued not in over]
+            over = [queued for queued in self._queue if queued.deadline <= due_by]
+            self._queue = [queued for queued in self._queue if queued.deadline > due_by]
         result = msgspec.msgpack.encode((NodeUnavailable.__name__, text))
         for queued in over:
             if queued.refused is not None:
                 queued.refused(text)
                 continue
             queued.done([Outcome(payload[KEY], NOT_PROPOSED, 0, result) for payload in queued.payloads])
-
-
-def refuse_several_voters(raft: Raft) -> None:
-    """Raises NodeUnavailable if the log says that the cluster has other voters."""
-    voters = raft.configuration.all_voters
-    if voters != {raft.node_id}:
-        several = f"the cluster's voters are {', '.join(sorted(voters))}"
-        raise _SeveralVoters(f"no node runs on this host, and {several}: {HOW_TO_START}")
 
 
 _host: HostProposer | None = None  # made by the first local_proposer() in this process

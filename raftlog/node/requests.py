@@ -23,13 +23,12 @@ from django.db import connections
 from raftlog.backends.sqlite3.modules import REQUEST as MODULES
 from raftlog.backup.make import DESCRIBE_ENTRY
 from raftlog.cluster.ask import fetch_status
-from raftlog.cluster.status import collect, health
+from raftlog.cluster.status import collect
 from raftlog.consensus.configuration import configuration_from_data
 from raftlog.exceptions import ConfigurationChangeRefused, LogCompacted, LogTruncated
 from raftlog.node.metrics import exposition
 from raftlog.node.node import Node
 from raftlog.runtime.part import request
-from raftlog.transport.consumers import DeferredRequest
 
 MAX_READ_BYTES: Final = 4 << 20  # payload bytes of one answer. A larger entry comes alone.
 MAX_FRAMES: Final = 60  # of a stack
@@ -44,10 +43,6 @@ class NodeRequests:
         self._node = node
         self._server = node.service
         self._state = node.service.state
-
-    def deferred(self) -> dict[str, DeferredRequest]:
-        """Requests whose answer may come later: each gets a function that takes the answer."""
-        return {"read_index": self._read_index}
 
     # The node
 
@@ -67,20 +62,16 @@ class NodeRequests:
         def ask(target: str | None) -> dict[str, Any]:
             return self.status({}) if target is None else fetch_status(settings, target, timeout=PEER_TIMEOUT)
 
-        report = collect(settings, ask, PEER_TIMEOUT)
-        return report | {"here": settings.node_id, "health": health(report)}
+        return collect(settings, ask, PEER_TIMEOUT)
 
     @request(MODULES)
     def _modules(self, arguments: dict[str, Any]) -> list[str]:
         connection = connections[self._node.settings.database]
         if connection.vendor != "sqlite":
             return []
-        try:
-            with connection.cursor() as cursor:
-                cursor.execute("PRAGMA module_list")
-                return [name for (name,) in cursor.fetchall()]
-        finally:
-            connection.close()
+        with contextlib.closing(connection), connection.cursor() as cursor:
+            cursor.execute("PRAGMA module_list")
+            return [name for (name,) in cursor.fetchall()]
 
     @request("threads")
     def _threads(self, arguments: dict[str, Any]) -> list[dict[str, Any]]:
@@ -88,24 +79,21 @@ class NodeRequests:
         monotonic = self._state.monitor.monotonic()
         known = {thread.name: thread for thread in self._node.threads()}
         frames = sys._current_frames() if arguments.get("stacks") else {}
-        found = []
-        for thread in threading.enumerate():
-            ours = known.pop(thread.name, None)
-            frame = frames.get(thread.ident or 0)
-            found.append(
-                {
-                    "name": thread.name,
-                    "doing": ours.doing if ours else "",
-                    "seconds": round(max(0.0, monotonic - ours.since), 3) if ours else None,
-                    "native_id": thread.native_id,
-                    "stack": _stack(frame) if frame is not None else [],
-                }
-            )
-        gone: list[dict[str, Any]] = [
-            {"name": name, "doing": thread.doing, "seconds": None, "native_id": None, "stack": []}
-            for name, thread in known.items()
+        threads: list[tuple[str, int | None, int | None]] = [
+            (t.name, t.ident, t.native_id) for t in threading.enumerate()
         ]
-        return sorted(found + gone, key=lambda thread: (not thread["doing"], thread["name"]))
+        threads += [(ended, None, None) for ended in known.keys() - {name for name, _, _ in threads}]
+        found: list[dict[str, Any]] = [
+            {
+                "name": name,
+                "doing": known[name].doing if name in known else "",
+                "seconds": round(max(0.0, monotonic - known[name].since), 3) if name in known and ident else None,
+                "native_id": native_id,
+                "stack": _stack(frames[ident]) if ident in frames else [],
+            }
+            for name, ident, native_id in threads
+        ]
+        return sorted(found, key=lambda thread: (not thread["doing"], thread["name"]))
 
     # The log
 
@@ -132,7 +120,8 @@ class NodeRequests:
                 batch = state.log_store.read(first, last, MAX_READ_BYTES)
         return answer | {"batch": batch}
 
-    def _read_index(self, client: object, arguments: dict[str, Any], done: Callable[[Any], None]) -> None:
+    def read_index(self, client: object, arguments: dict[str, Any], done: Callable[[Any], None]) -> None:
+        """A deferred request: `done` gets the answer later, once the leader has confirmed the index."""
         timeout = float(arguments.get("timeout", 5.0))
         self._server.read(timeout, lambda index, reason: done({"index": index, "reason": reason}))
 
@@ -179,15 +168,13 @@ def disk_usage(directory: Path) -> dict[str, int]:
     taken = 0
     for folder, _, names in os.walk(directory):
         for name in names:
-            try:
+            with contextlib.suppress(FileNotFoundError):  # sealed, compacted or replaced meanwhile
                 taken += os.lstat(os.path.join(folder, name)).st_blocks * 512
-            except FileNotFoundError:  # sealed, compacted or replaced meanwhile
-                continue
     disk = shutil.disk_usage(directory)
     return {"taken": taken, "free": disk.free, "total": disk.total}
 
 
 def _stack(frame: Any) -> list[str]:
-    """Innermost last, as a traceback has it."""
+    """The calls that led to `frame`, the innermost last."""
     summary = traceback.extract_stack(frame)[-MAX_FRAMES:]
     return [f"{each.filename}:{each.lineno} {each.name}: {each.line or ''}".rstrip(": ") for each in summary]

@@ -8,7 +8,7 @@ import signal
 import socket
 import threading
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.db import connections
 
@@ -27,28 +27,23 @@ from raftlog.runtime import clock
 from raftlog.runtime.part import Request, requests_of
 from raftlog.storage.access import share_socket
 from raftlog.storage.folder import LastEnd, forget_last_end, write_last_end
-from raftlog.storage.interest import Interest
 from raftlog.transport.certificates import HOW_TO_MAKE, TlsFiles
 from raftlog.transport.client_write_locks import ClientWriteLocks
 from raftlog.transport.consumers import Inbound, raft_application
 
-if TYPE_CHECKING:
-    from raftlog.transport.daphne import DaphneServer
-
 logger = logging.getLogger("raftlog.node")
 
 TAKE_OVER_TIMEOUT = 15.0  # seconds that `raft run` waits for a process that is the node for a moment
-TAKE_OVER_INTERVAL = 0.02  # seconds between two attempts to take the folder
 REMOVED = 3  # exit code of a node that was removed from its cluster
 
 
 def run_node(
     settings: Settings,
     asgi_application: Any,
-    requests: Mapping[str, Request] | None = None,
+    requests: Mapping[str, Request],
     *,
-    on_ready: Callable[..., None] | None = None,
-    on_waiting: Callable[[str], None] = lambda text: None,
+    on_ready: Callable[[], None],
+    on_waiting: Callable[[str], None],
 ) -> int:
     """Run the node and Daphne until SIGTERM or SIGINT, or until a thread dies. Call it in the main thread.
 
@@ -81,8 +76,8 @@ def run_node(
         refusals=node.refusals,
         max_message_bytes=max_message_bytes(settings),
         max_waiting_proposals=settings.max_waiting_proposals,
-        requests=node.requests() | requests_of(answers) | requests_of(live) | dict(requests or {}),
-        deferred_requests=answers.deferred() | write_locks.deferred(),
+        requests=node.requests() | requests_of(answers) | requests_of(live) | dict(requests),
+        deferred_requests={"read_index": answers.read_index} | write_locks.deferred(),
         client_gone=write_locks.gone,
     )
     daphne = DaphneServer(
@@ -100,7 +95,7 @@ def run_node(
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stopping.set())
     stopper = threading.Thread(
-        target=_stop_when_asked, args=(node, services, daphne, stopping), name="raftlog-stop", daemon=True
+        target=_stop_when_asked, args=(node, services, daphne.stop, stopping), name="raftlog-stop", daemon=True
     )
     stopper.start()
     services.start()
@@ -142,12 +137,11 @@ def server_tls(settings: Settings) -> TlsFiles:
     return TlsFiles(str(settings.tls_certificate), str(settings.tls_key), str(settings.tls_ca or ""))
 
 
-def _is_serving(settings: Settings, on_ready: Callable[..., None] | None) -> None:
+def _is_serving(settings: Settings, on_ready: Callable[[], None]) -> None:
     name = str(connections[settings.database].settings_dict["NAME"]) if vendor_of(settings) == "sqlite" else ""
     share_socket(settings.socket_path, "" if name.startswith("file:") else name)
     forget_last_end(settings.data_dir)
-    if on_ready:
-        on_ready()
+    on_ready()
 
 
 def keep_last_end(settings: Settings, condition: str, reason: str) -> None:
@@ -161,25 +155,16 @@ def start_when_free(node: Node, on_waiting: Callable[[str], None]) -> None:
 
     Raises DirectoryInUse at once if the process is another `raft run`, which does not let go.
     """
-    settings = node.settings
-    try:
-        node.start()
-        return
-    except DirectoryInUse as error:
-        in_use = error
-    if is_listening(settings):
-        raise in_use
-    on_waiting(f"{in_use}; waiting until it lets go")
     deadline = clock.monotonic() + TAKE_OVER_TIMEOUT
-    with Interest(settings.data_dir):
-        while clock.monotonic() < deadline and not is_listening(settings):
-            clock.sleep(TAKE_OVER_INTERVAL)
-            try:
-                node.start()
-                return
-            except DirectoryInUse as error:
-                in_use = error
-    raise in_use
+
+    def goes_on(in_use: DirectoryInUse, attempt: int) -> bool:
+        if is_listening(node.settings) or clock.monotonic() >= deadline:
+            raise in_use
+        if attempt == 1:
+            on_waiting(f"{in_use}; waiting until it lets go")
+        return True
+
+    node.start_or_wait(goes_on)
 
 
 def is_listening(settings: Settings) -> bool:
@@ -192,7 +177,8 @@ def is_listening(settings: Settings) -> bool:
     return True
 
 
-def _stop_when_asked(node: Node, services: NodeServices, daphne: DaphneServer, stopping: threading.Event) -> None:
+def _stop_when_asked(node: Node, services: NodeServices, then: Callable[[], None], stopping: threading.Event) -> None:
+    """Body of the thread raftlog-stop: wait for a signal, a failure or the removal, and stop everything."""
     while not stopping.wait(0.2):
         if node.failed.is_set() or node.removed.is_set():
             break
@@ -206,4 +192,4 @@ def _stop_when_asked(node: Node, services: NodeServices, daphne: DaphneServer, s
                 extra=log_fields("threads_left", about=", ".join(left)),
             )
     finally:
-        daphne.stop()
+        then()

@@ -61,18 +61,16 @@ class NodeServices(Part):
             self.add_thread(f"service-{name}", partial(self._run, name, service))
 
     def _run(self, name: str, service: Service, now_doing: Callable[[str], None]) -> None:
-        try:
-            while not self.stopping.is_set():
-                try:
-                    service(self._context)
-                    return
-                except Exception:
-                    logger.exception(
-                        "the service %s failed, and is started again in %g s",
-                        *(name, RESTART_PAUSE),
-                        extra=log_fields("service_failed", about=name),
-                    )
-                    connections.close_all()  # one of them may be what failed
-                    self.stopping.wait(RESTART_PAUSE)
-        finally:
-            connections.close_all()
+        """Body of the thread of one service."""
+        while not self.stopping.is_set():
+            try:
+                return service(self._context)
+            except Exception:
+                fields = log_fields("service_failed", about=name)
+                logger.exception(
+                    "the service %s failed, and is started again in %g s", name, RESTART_PAUSE, extra=fields
+                )
+            finally:
+                connections.close_all()  # one of them may be what failed
+            self.stopping.wait(RESTART_PAUSE)
+        return None

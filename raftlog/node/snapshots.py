@@ -28,7 +28,7 @@ from raftlog.storage.recovery import list_segments
 
 
 class Snapshots(Part):
-    """Part of a node with a database. Make it before the RaftServer is started: it sets the server's `care`."""
+    """Three threads, whose objects have their own locks. Make it before the RaftServer starts: it sets `care`."""
 
     def __init__(
         self,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -15,7 +16,7 @@ from raftlog.runtime.threads import NodeThread
 
 
 def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[str, Any]:
-    """The status, but for what parts add to it. Indices are inclusive, times are seconds. Monitor: takes it."""
+    """The status before the parts add theirs. Indices are inclusive, times are seconds. Monitor: takes it."""
     state, machine, peers = server.state, server.machine, server.peers
     with state.monitor:
         raft = state.raft
@@ -89,7 +90,7 @@ def recovery_in_words(raft: Raft) -> str:
 
 
 def _write_lock(state: ConsensusState, now: float) -> dict[str, Any]:
-    """The cluster's write lock, as the leader knows it. Other nodes do not know the holder."""
+    """The cluster's write lock, as the leader knows it. Other nodes do not know the holder. Monitor: held."""
     write_locks = state.proposals.write_locks
     holder = write_locks.holder
     return {
@@ -102,45 +103,34 @@ def _write_lock(state: ConsensusState, now: float) -> dict[str, Any]:
 
 
 def _member(state: ConsensusState, peers: Mapping[str, Peer], node_id: str, now: float) -> dict[str, Any]:
+    """One member, as this node sees it. Monitor: held."""
     raft = state.raft
     server = raft.configuration.servers[node_id]
-    member: dict[str, Any] = {
+    is_own = node_id == raft.node_id
+    progress = raft.progress.get(node_id) if raft.role is Role.LEADER else None
+    # Followers answer a leader; they send it nothing of their own.
+    heard_at = max(state.arrivals.get(node_id, -math.inf), progress.acked_at if progress else -math.inf)
+    clock_errors = raft.leadership.clock_errors if raft.leadership else {}
+    wrong_clocks = raft.leadership.wrong_clocks if raft.leadership else ()
+    return {
         "address": server.address,
         "incarnation": server.incarnation,
         "priority": server.priority,
         # Whether leadership may be handed to it. None, here and below: only a leader knows it.
-        "may_lead": None,
+        "may_lead": raft.may_lead if is_own else progress.may_lead if progress else None,
         "voter": raft.configuration.is_voter(node_id),
         "learner": node_id in raft.configuration.learners,
         # This node's commands that were not in the member's last hello.
         "lacks": state.proposals.abilities.lacking(node_id) if state.proposals.abilities is not None else [],
-        "connected": node_id == raft.node_id or (node_id in peers and peers[node_id].connected),
+        "connected": is_own or (node_id in peers and peers[node_id].connected),
         "last_error": peers[node_id].last_error if node_id in peers else "",
-        "last_contact": None,
-        # Seconds from a leader's message to the answer, smoothed. Where it had entries, the peer's disk is in it.
-        "round_trip": None,
+        "last_contact": None if is_own or heard_at == -math.inf else round(now - heard_at, 3),
+        # Seconds from a leader's message to the answer, smoothed. It includes the peer's sync of new entries.
+        "round_trip": round(progress.round_trip, 6) if progress and progress.round_trip is not None else None,
         # Seconds by which its wall clock is ahead of the median of the voters' clocks, and whether that is too much.
-        "clock_error": None,
-        "has_wrong_clock": False,
-        "match_index": None,
-        "next_index": None,
-        "lag": None,
+        "clock_error": clock_errors[node_id] / 1_000_000 if node_id in clock_errors else None,
+        "has_wrong_clock": node_id in clock_errors and node_id in wrong_clocks,
+        "match_index": progress.match_index if progress else None,
+        "next_index": progress.next_index if progress else None,
+        "lag": raft.log.last_index - progress.match_index if progress else None,
     }
-    heard_at = state.arrivals.get(node_id, float("-inf"))
-    progress = raft.progress.get(node_id)
-    if raft.role is Role.LEADER and progress is not None:
-        # Followers answer a leader; they send it nothing of their own.
-        heard_at = max(heard_at, progress.acked_at)
-        member["match_index"] = progress.match_index
-        member["next_index"] = progress.next_index
-        member["lag"] = raft.log.last_index - progress.match_index
-        member["may_lead"] = progress.may_lead
-        member["round_trip"] = None if progress.round_trip is None else round(progress.round_trip, 6)
-    if node_id == raft.node_id:
-        member["may_lead"] = raft.may_lead
-    if raft.leadership is not None and node_id in raft.leadership.clock_errors:
-        member["clock_error"] = raft.leadership.clock_errors[node_id] / 1_000_000
-        member["has_wrong_clock"] = node_id in raft.leadership.wrong_clocks
-    if heard_at != float("-inf") and node_id != raft.node_id:
-        member["last_contact"] = round(now - heard_at, 3)
-    return member

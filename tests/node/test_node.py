@@ -10,7 +10,8 @@ from raftlog.consensus.log import RaftLog
 from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.state import TermRun
 from raftlog.exceptions import DirectoryInUse, IdentityMismatch, LogLost
-from raftlog.node.node import Node, check_position, leader_after
+from raftlog.node.history import leader_after
+from raftlog.node.node import Node, check_position
 from raftlog.runtime.log_only import LogOnlyStateMachine
 
 CLUSTER, OTHER_CLUSTER = "c" * 32, "d" * 32
