@@ -29,12 +29,8 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
 def fragment_context(report: dict[str, Any]) -> dict[str, Any]:
     events = _shared.events_of_all(report)
     terms = terms_of(events)
-    return {
-        "events": [event | {"moment": moment(event["at"])} for event in without_repeats(events)[:SHOWN_EVENTS]],
-        "terms": terms,
-        "bar": bar_of(terms),
-        "bar_width": BAR,
-    }
+    shown = [event | {"moment": moment(event["at"])} for event in without_repeats(events)[:SHOWN_EVENTS]]
+    return {"events": shown, "terms": terms, "bar": bar_of(terms), "bar_width": BAR}
 
 
 class SharedAnswer:

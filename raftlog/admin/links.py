@@ -22,7 +22,7 @@ from django.http import HttpResponse, parse_cookie
 from django.template import Engine
 
 from raftlog.admin.pages import path_of, report_of_cluster
-from raftlog.admin.tabs import LIVE, PAGES, fragment_context
+from raftlog.admin.tabs import LIVE, PAGES, module_of
 from raftlog.cluster.ask import ask
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
@@ -105,7 +105,7 @@ class LinkedPages:
         await send({"type": "http.response.body", "body": b"" if scope["method"] == "HEAD" else response.content})
 
     def answer(self, scope: dict[str, Any]) -> HttpResponse:
-        """Blocks."""
+        """The response to one request. It runs in a worker thread, because it waits for other nodes."""
         name = path_of(scope).removeprefix(PATH)
         if scope["method"] not in ("GET", "HEAD"):
             return HttpResponse(status=405, headers={"Allow": "GET, HEAD", **HEADERS})
@@ -160,7 +160,7 @@ class LinkedPages:
         tabs = [tab for tab in PAGES if tab.live]
         report = report_of_cluster(self._settings)
         context = {"page": page, "root": root, "tabs": tabs, "cluster": self._settings.cluster, "report": report}
-        return templates().render_to_string("raftlog/page.html", context | fragment_context(page, report))
+        return templates().render_to_string("raftlog/page.html", context | module_of(page).fragment_context(report))
 
 
 def refused() -> HttpResponse:

@@ -22,7 +22,7 @@ from django.conf import settings as django_settings
 from django.template.loader import render_to_string
 
 from raftlog.admin.pages import path_of
-from raftlog.admin.tabs import LIVE, fragment_context
+from raftlog.admin.tabs import LIVE, module_of
 from raftlog.cluster.ask import ask
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
@@ -39,18 +39,17 @@ REFUSED: Final = 4403  # code with which the socket is closed, after HTTP's 403
 
 
 class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
-    """One page. The browser's first message names it: {"page": "cluster"}."""
+    """One open page, on the event loop's thread. The browser's first message names it: {"page": "cluster"}."""
 
     async def __call__(self, scope: dict[str, Any], receive: Any, send: Any) -> None:
         self._send = send
         await receive()  # websocket.connect
         # Permissions of the user. _until_refused() reads them again every CHECK_INTERVAL.
         self._rights = await database_sync_to_async(rights_of)(scope["user"])
-        if "view_cluster" not in self._rights:
-            await send({"type": "websocket.close", "code": REFUSED})
-            return
-        await send({"type": "websocket.accept"})
-        page = page_of(await receive())
+        page = None
+        if "view_cluster" in self._rights:
+            await send({"type": "websocket.accept"})
+            page = page_of(await receive())
         if page is None:
             await send({"type": "websocket.close", "code": REFUSED})
             return
@@ -149,7 +148,7 @@ def page_of(message: dict[str, Any]) -> str | None:
 
 
 def fragment(page: str, report: dict[str, Any], rights: set[str]) -> str:
-    context = fragment_context(page, report)
+    context = module_of(page).fragment_context(report)
     context |= {"may_change": "change_members" in rights, "may_transfer": "transfer_leadership" in rights}
     return render_to_string(f"admin/raftlog/cluster/_{page}.html", context)
 

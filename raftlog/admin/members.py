@@ -57,7 +57,7 @@ class NodeForm(forms.Form):
 
 
 class Change:
-    """One action, and the members that there would be after it. Raises RaftlogError if it cannot be done."""
+    """One action of one request, and the members after it. Never changed. Raises RaftlogError if it is impossible."""
 
     def __init__(self, action: str, data: dict[str, Any]) -> None:
         if action not in ACTIONS:
@@ -72,7 +72,7 @@ class Change:
             self.cluster.refuse_impossible(self.target)
 
     def _target(self, data: dict[str, Any]) -> Configuration | None:
-        """None: the members stay as they are."""
+        """The members after the action. None: they stay as they are."""
         if self.action == "abandon":
             return None
         if self.action == "add":
@@ -106,7 +106,7 @@ class Change:
 
     @property
     def quorum(self) -> tuple[str, str]:
-        """Before, and after."""
+        """How many voters may fail before the change, and after it, in words."""
         return tolerance(len(self.before.voters)), tolerance(len((self.target or self.before).voters))
 
     @property
@@ -190,8 +190,8 @@ def begin_and_record(request: HttpRequest, change: Change) -> None:
 
 
 def record(request: HttpRequest, change: Change, said: str) -> Any:
-    """The row, which is durable when this returns."""
-    # Models: only where their apps are installed.
+    """Write a row into the admin's history. The row is durable when this returns."""
+    # Imported here, because `raft page` uses this module in projects without these apps.
     from django.contrib.admin.models import CHANGE, LogEntry
     from django.contrib.contenttypes.models import ContentType
 

@@ -1,23 +1,17 @@
-"""Shared by the cluster's pages in the admin: permissions, tabs, and the report on the cluster."""
+"""Shared by the cluster's pages in the admin: permissions, paths, and the report on the cluster."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.conf import settings as django_settings
 from django.core.exceptions import PermissionDenied
 from django.http import HttpRequest
 from django.template.response import TemplateResponse
-from django.urls import get_script_prefix
 
-from raftlog.admin.tabs import Page
 from raftlog.cluster.ask import fetch_status
-from raftlog.cluster.status import collect, health
+from raftlog.cluster.status import collect
 from raftlog.conf import Settings, load_settings
-from raftlog.node.live import LIVE_PATH
-
-if TYPE_CHECKING:
-    from django.contrib.admin import AdminSite
 
 TIMEOUT: Final = 1.0  # seconds for each node's answer
 
@@ -27,24 +21,8 @@ def may(request: HttpRequest, permission: str) -> bool:
 
 
 def refuse_unless(request: HttpRequest, permission: str) -> None:
-    """Raises PermissionDenied."""
     if not may(request, permission):
-        raise PermissionDenied(f"this needs the permission raftlog.{permission}")
-
-
-def context_of(request: HttpRequest, site: AdminSite, page: Page, tabs: list[Page]) -> dict[str, Any]:
-    return {
-        **site.each_context(request),
-        "title": page.title,
-        "page": page,
-        "tabs": [
-            (tab, f"admin:raftlog_cluster_{tab.name}")
-            for tab in tabs
-            if not tab.permission or may(request, tab.permission)
-        ],
-        # As the browser has to ask for it, where the site lives under a prefix.
-        "live_path": get_script_prefix().rstrip("/") + LIVE_PATH if page.live else "",
-    }
+        raise PermissionDenied(f"this needs the permission raftlog.{permission}: ask a superuser for it")
 
 
 def path_of(scope: dict[str, Any]) -> str:
@@ -58,9 +36,6 @@ def render(request: HttpRequest, template: str, context: dict[str, Any], status:
 
 
 def report_of_cluster(settings: Settings | None = None) -> dict[str, Any]:
-    """The report of `raft status`, and a sentence on how many more voters may fail."""
+    """The report of `raft status`. It blocks the caller's thread while the nodes are asked."""
     settings = settings or load_settings()
-    report = collect(settings, lambda target: fetch_status(settings, target, timeout=TIMEOUT), TIMEOUT)
-    report["here"] = settings.node_id
-    report["health"] = health(report)
-    return report
+    return collect(settings, lambda target: fetch_status(settings, target, timeout=TIMEOUT), TIMEOUT)

@@ -8,9 +8,9 @@ from typing import Any
 from django.contrib import admin
 from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponseBase
-from django.urls import URLPattern, path
+from django.urls import URLPattern, get_script_prefix, path
 
-from raftlog.admin.tabs import PAGES, Page
+from raftlog.admin.tabs import PAGES, Page, module_of
 
 
 class ClusterAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
@@ -30,14 +30,23 @@ class ClusterAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         return [*patterns, path("", patterns[0].callback, name="raftlog_cluster_changelist")]
 
     def show(self, page: Page, request: HttpRequest) -> HttpResponseBase:
-        # Not before somebody looks: see tabs.py.
-        from raftlog.admin.pages import context_of, refuse_unless
+        # Imported late, because every process imports the admin and few show these pages.
+        from raftlog.admin.pages import may, refuse_unless
+        from raftlog.node.live import LIVE_PATH
 
         refuse_unless(request, "view_cluster")
         if page.permission:
             refuse_unless(request, page.permission)
         request.current_app = self.admin_site.name
-        return page.view(request, context_of(request, self.admin_site, page, PAGES))
+        tabs = [tab for tab in PAGES if not tab.permission or may(request, tab.permission)]
+        context = self.admin_site.each_context(request) | {
+            "title": page.title,
+            "page": page,
+            "tabs": [(tab, f"admin:raftlog_cluster_{tab.name}") for tab in tabs],
+            "live_path": get_script_prefix().rstrip("/") + LIVE_PATH if page.live else "",
+        }
+        response: HttpResponseBase = module_of(page.name).view(request, context)
+        return response
 
     def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         return False

@@ -5,20 +5,14 @@ from __future__ import annotations
 from importlib import import_module
 from typing import Any, Final, NamedTuple
 
-from django.http import HttpRequest, HttpResponseBase
-
 
 class Page(NamedTuple):
     """One tab. `permission` is needed besides that to see the cluster. A `live` page follows the cluster."""
 
-    name: str  # also of its module, which has a view(request, context)
+    name: str  # also of its module
     title: str
     permission: str = ""
     live: bool = False
-
-    def view(self, request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
-        response: HttpResponseBase = import_module(f"raftlog.admin.{self.name}").view(request, context)
-        return response
 
 
 PAGES: Final = [
@@ -31,10 +25,9 @@ PAGES: Final = [
 ]
 
 
-def fragment_context(name: str, report: dict[str, Any]) -> dict[str, Any]:
-    """The context of the part of a live page that follows the cluster."""
-    context: dict[str, Any] = import_module(f"raftlog.admin.{name}").fragment_context(report)
-    return context
+def module_of(name: str) -> Any:
+    """A page's module. It has view(request, context); a live page also has fragment_context(report)."""
+    return import_module(f"raftlog.admin.{name}")
 
 
 LIVE: Final = [page.name for page in PAGES if page.live]

@@ -26,7 +26,7 @@ STOP: Final = "stop the node"
 
 
 class Condition(NamedTuple):
-    """Texts may contain {node}, {address}, {detail}, and {member}: a member that can act for the cluster.
+    """One thing that can be wrong. Texts may hold {node}, {address}, {detail}, and {member}, which can act for all.
 
     A step is "host$ command". The steps are in order. Without steps there is nothing to type, and `advice` says why.
     """
@@ -41,10 +41,15 @@ class Condition(NamedTuple):
     reported_as: str = ""
 
 
+_ENDED: Final = "does not run: {detail}"
 _RAFT: Final = "python manage.py raft"
 _STOP: Final = f"{{node}}$ {STOP}"
 _RUN: Final = f"{{node}}$ {_RAFT} run"
 _ADOPT: Final = f"{{node}}$ {_RAFT} init --adopt"
+_ADD: Final = f"{{member}}$ {_RAFT} add {{node}} {{address}}"
+_REPLACE: Final = f"{{member}}$ {_RAFT} replace {{node}} {{address}}"
+_REPAIR_LOG: Final = f"{{node}}$ {_RAFT} repair --execute"
+_REPAIR_DATABASE: Final = f"{{node}}$ {_RAFT} repair --database"
 _REJOIN: Final = f"{{node}}$ {_RAFT} recover --rejoin"
 
 CONDITIONS: Final[dict[str, Condition]] = {
@@ -71,67 +76,49 @@ CONDITIONS: Final[dict[str, Condition]] = {
         (_STOP, _RUN),
     ),
     # This host's node does not run. It has left the reason in its folder (storage/folder.py).
-    "ended": Condition("does not run: {detail}", "Mend that, then start it again:", (_RUN,)),
-    "address_in_use": Condition(
-        "does not run: {detail}", "End the program that listens there, then start it again:", (_RUN,)
-    ),
+    "ended": Condition(_ENDED, "Mend that, then start it again:", (_RUN,)),
+    "address_in_use": Condition(_ENDED, "End the program that listens there, then start it again:", (_RUN,)),
     "wrong_folder": Condition(
-        "does not run: {detail}",
+        _ENDED,
         "Mend NODE_ID, CLUSTER or DATA_DIR in its settings, then start it again. (Where they are right now, it is "
         "the folder that is not: raft recover --rejoin sets it aside, and asks first.)",
         (_RUN,),
     ),
-    "database_unusable": Condition(
-        "does not run: {detail}", "Let it make the database anew:", (f"{{node}}$ {_RAFT} repair --database", _RUN)
-    ),
+    "database_unusable": Condition(_ENDED, "Let it make the database anew:", (_REPAIR_DATABASE, _RUN)),
     "log_unusable": Condition(
-        "does not run: {detail}",
-        "Cut the log before the damage; the others have what is lost:",
-        (f"{{node}}$ {_RAFT} repair --execute", _RUN),
+        _ENDED, "Cut the log before the damage; the others have what is lost:", (_REPAIR_LOG, _RUN)
     ),
-    "log_lost": Condition(
-        "does not run: {detail}",
-        "Let it join again, with nothing:",
-        (_REJOIN, _RUN, f"{{member}}$ {_RAFT} replace {{node}} {{address}}"),
-    ),
-    "only_log_lost": Condition(
-        "does not run: {detail}", "Its database is what there is. Begin a new log with it:", (_ADOPT, _RUN)
-    ),
+    "log_lost": Condition(_ENDED, "Let it join again, with nothing:", (_REJOIN, _RUN, _REPLACE)),
+    "only_log_lost": Condition(_ENDED, "Its database is what there is. Begin a new log with it:", (_ADOPT, _RUN)),
     "not_adopted": Condition(
-        "does not run: {detail}",
+        _ENDED,
         "Make them the first state of the cluster, on one host only; it says what follows on the others. (Where "
         "another host has done so, this one joins it with nothing: raft recover --rejoin.)",
         (_ADOPT, _RUN),
     ),
     "not_adopted_here": Condition(
-        "does not run: {detail}",
+        _ENDED,
         "{member} has begun the cluster. Let this host join it with nothing; what {member} does not have is counted, "
         "and asked for. (To begin anew with these rows instead, stop the other nodes, then: raft init --adopt.)",
-        (_REJOIN, _RUN, f"{{member}}$ {_RAFT} add {{node}} {{address}}"),
+        (_REJOIN, _RUN, _ADD),
     ),
-    "removed": Condition(
-        "does not run: {detail}",
-        "To take it in again, with nothing:",
-        (_REJOIN, _RUN, f"{{member}}$ {_RAFT} add {{node}} {{address}}"),
-    ),
+    "removed": Condition(_ENDED, "To take it in again, with nothing:", (_REJOIN, _RUN, _ADD)),
     # Nodes that are not members, or not as the log has them
-    "waits_to_be_added": Condition(
-        "waits to be added to the cluster", steps=(f"{{member}}$ {_RAFT} add {{node}} {{address}}",)
-    ),
+    "waits_to_be_added": Condition("waits to be added to the cluster", steps=(_ADD,)),
     "never_added": Condition(
         "is in RAFTLOG['MEMBERS'] of this host, but was never added to the cluster, or was removed; it does not answer",
         "Start and add it, or take it out of MEMBERS:",
-        (_RUN, f"{{member}}$ {_RAFT} add {{node}} {{address}}"),
+        (_RUN, _ADD),
     ),
     "emptied": Condition(
         "has another folder than the member that the log knows, so it does not count",
         "Where the old folder is gone, take it in anew:",
-        (f"{{member}}$ {_RAFT} replace {{node}} {{address}}",),
+        (_REPLACE,),
     ),
     "other_cluster": Condition(
         "belongs to another cluster (id {detail})",
         "Where this one was recovered or restored without it, let it join with nothing:",
-        (_STOP, _REJOIN, _RUN, f"{{member}}$ {_RAFT} add {{node}} {{address}}"),
+        (_STOP, _REJOIN, _RUN, _ADD),
     ),
     "runs_twice": Condition(
         "runs twice, as {detail}: its machine or folder was copied",
@@ -167,18 +154,14 @@ CONDITIONS: Final[dict[str, Condition]] = {
         "{detail}", "Look at its host's disk; it goes on by itself.", reported_as=r"^the disk does not answer"
     ),
     "repairing": Condition("{detail}", "It votes again once it has what its disk had lost.", reported_as=r"^repairing"),
-    "log_damaged": Condition(
-        "{detail}", steps=(_STOP, f"{{node}}$ {_RAFT} repair --execute", _RUN), reported_as=r"^its log is damaged"
-    ),
+    "log_damaged": Condition("{detail}", steps=(_STOP, _REPAIR_LOG, _RUN), reported_as=r"^its log is damaged"),
     "diverged_by_command": Condition(
         "{detail}",
         "Mend the command on all hosts first; then:",
         (_STOP, f"{{node}}$ {_RAFT} repair --database --from-peers", _RUN),
         reported_as=r"database has diverged.* the command ",
     ),
-    "diverged": Condition(
-        "{detail}", steps=(_STOP, f"{{node}}$ {_RAFT} repair --database", _RUN), reported_as=r"database has diverged"
-    ),
+    "diverged": Condition("{detail}", steps=(_STOP, _REPAIR_DATABASE, _RUN), reported_as=r"database has diverged"),
     "unknown_entry": Condition(
         "{detail}",
         "Install the code that has it on its host, then start it again:",
@@ -195,7 +178,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "database_damaged": Condition(
         "{detail}",
         "Let it make the database anew:",
-        (_STOP, f"{{node}}$ {_RAFT} repair --database", _RUN),
+        (_STOP, _REPAIR_DATABASE, _RUN),
         reported_as=r"^apply: .*(database disk image is malformed|file is not a database)",
     ),
     "apply_fails": Condition("{detail}", "It tries again by itself.", reported_as=r"^apply: "),
@@ -248,11 +231,10 @@ def describe_condition(name: str, node_id: str = "", **fields: Any) -> dict[str,
     for step in condition.steps:
         on, _, run = step.format_map(fields).partition("$ ")
         steps.append({"on": on, "run": run})
-    text = condition.text.format_map(fields)
     return {
         "name": name,
         "node_id": node_id,
-        "text": text,
+        "text": condition.text.format_map(fields),
         "advice": condition.advice.format_map(fields),
         "steps": steps,
         "is_up": condition.is_up,

@@ -44,7 +44,7 @@ class MemberDigest:
         self.node_id = node_id
         # The newest answer to digest_status. Empty: none has come. Changes: look().
         self.status: dict[str, Any] = {}
-        # Index -> the entry at which its running hash began, and the hash at this index; where it remembers that.
+        # Index -> the entry at which its running hash began, and the hash at this index. Changes: note_hashes().
         self.hashes: dict[int, tuple[int, bytes]] = {}
         self.error = ""
         self._digest = digest
@@ -88,7 +88,7 @@ class MemberDigest:
 
 
 class ClusterDigest:
-    """One run. Used as a context manager, which lets the nodes' snapshots go at the end."""
+    """One comparison, for one thread. The end of its `with` block lets the nodes' snapshots go."""
 
     def __init__(self, settings: Settings, status: Mapping[str, Any], tables: list[str], timeout: float) -> None:
         digest = os.urandom(16)
@@ -115,7 +115,7 @@ class ClusterDigest:
         self._each(lambda member: member.ask("digest_prepare", {"tables": self.tables}))
         if all(member.error for member in self.members):
             reasons = "; ".join(f"{member.node_id}: {member.error}" for member in self.members)
-            raise RaftlogError(f"no node can hash its rows ({reasons})")
+            raise RaftlogError(f"no node can hash its rows ({reasons}). See `manage.py raft status`")
 
     def follow(self, on_progress: Callable[[list[MemberDigest]], None]) -> None:
         """Wait until each member has hashed or failed."""
@@ -136,12 +136,11 @@ Data = dict[str, Any]
 
 
 def report(digest: ClusterDigest) -> Data:
-    """As plain data; `exit_code` is that of the verb."""
+    """The result of a finished comparison, as plain data. `exit_code` is that of the verb."""
     done = [member for member in digest.members if member.is_done]
     reference, alike = find_reference(done, digest.voters, digest.leader_id)
-    differences: list[Data] = []
-    for member in done:
-        differences += edited_tables(member)
+    differences = [each for member in done for each in edited_tables(member)]
+    tables = reference.status["tables"] if reference is not None else {}
     for member in done:
         if reference is not None and member is not reference:
             if member.node_id not in alike:
@@ -156,7 +155,7 @@ def report(digest: ClusterDigest) -> Data:
         "alike": sorted(alike),
         "majority": voters_alike > len(digest.voters) // 2,
         "nodes": {member.node_id: describe_member(member, alike, different) for member in digest.members},
-        "tables": tables_of(reference),
+        "tables": {name: {"rows": table["rows"], "sum": table["sum"].hex()} for name, table in tables.items()},
         "differences": differences,
         "incomplete": incomplete,
         "exit_code": DIFFERENT if differences else INCOMPLETE if incomplete or reference is None else ALIKE,
@@ -177,11 +176,6 @@ def describe_member(member: MemberDigest, alike: set[str], different: set[str]) 
         "standing": member.status.get("standing", ""),
         "error": member.error,
     }
-
-
-def tables_of(reference: MemberDigest | None) -> Data:
-    found = reference.status["tables"] if reference is not None else {}
-    return {name: {"rows": table["rows"], "sum": table["sum"].hex()} for name, table in found.items()}
 
 
 def find_reference(done: list[MemberDigest], voters: list[str], leader_id: str) -> tuple[MemberDigest | None, set[str]]:
@@ -215,12 +209,7 @@ def edited_tables(member: MemberDigest) -> Iterator[Data]:
     """Tables that something other than the log has changed: their rows are not those that this node's log has made."""
     for name, table in sorted(member.status["tables"].items()):
         if table["kept"] is not None and table["kept"] != table["sum"]:
-            yield {
-                "node": member.node_id,
-                "table": name,
-                "rows": [],
-                **_cause("not by the log", member.status["index"]),
-            }
+            yield {"node": member.node_id, "table": name, "rows": []} | _cause("not by the log", member.status["index"])
 
 
 def _cause(cause: str, index: int, is_exact: bool = False) -> Data:
@@ -228,7 +217,7 @@ def _cause(cause: str, index: int, is_exact: bool = False) -> Data:
 
 
 def compare(reference: MemberDigest, member: MemberDigest, known: list[Data]) -> list[Data]:
-    """A difference for each table whose rows are not the reference's; those `known` get their rows."""
+    """The tables whose rows differ from the reference's. For a table that is in `known`, the rows are added there."""
     found = []
     ours, theirs = reference.status["tables"], member.status["tables"]
     at_one_index = reference.status["index"] == member.status["index"]
@@ -252,7 +241,7 @@ def compare(reference: MemberDigest, member: MemberDigest, known: list[Data]) ->
 
 
 def differing_since(reference: MemberDigest, member: MemberDigest) -> Data:
-    """By the running hashes: since which entry the two differ; equal ones say that no entry was the cause."""
+    """The entry since which the running hashes of the two differ. If they are equal, no entry was the cause."""
 
     begun: set[int] = set()
 
@@ -274,7 +263,7 @@ def differing_since(reference: MemberDigest, member: MemberDigest) -> Data:
 
 
 def other_results(reference: MemberDigest, member: MemberDigest, known: list[Data]) -> list[Data]:
-    """Rows that are alike do not say that an entry gave the same result on both: the running hashes do."""
+    """The difference if an entry returned other results on the two. The running hashes show that, the rows do not."""
     if any(each["node"] == member.node_id for each in known):
         return []
     since = differing_since(reference, member)

@@ -12,22 +12,9 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from raftlog.consensus import entries as kinds
 from raftlog.consensus.configuration import decode_configuration
-from raftlog.consensus.entries import (
-    CLIENT_KINDS,
-    COMMAND,
-    CONFIGURATION,
-    HEADER_BYTES,
-    NO_OP,
-    OPEN_SESSION,
-    RESERVE,
-    SCHEMA,
-    TIME_SET_BACK,
-    TRANSACTION,
-    WRITE_SET_KINDS,
-    EntryBatch,
-    client_header,
-)
+from raftlog.consensus.entries import CLIENT_KINDS, HEADER_BYTES, WRITE_SET_KINDS, EntryBatch, client_header
 from raftlog.exceptions import InvalidEntry
 from raftlog.state_machine import codec
 from raftlog.state_machine.sessions import program_of
@@ -44,14 +31,14 @@ from raftlog.state_machine.write_set import (
 )
 
 KIND_NAMES: Final = {
-    NO_OP: "no-op",
-    CONFIGURATION: "configuration",
-    OPEN_SESSION: "session",
-    COMMAND: "command",
-    TRANSACTION: "transaction",
-    SCHEMA: "schema",
-    RESERVE: "reserve",
-    TIME_SET_BACK: "time set back",
+    kinds.NO_OP: "no-op",
+    kinds.CONFIGURATION: "configuration",
+    kinds.OPEN_SESSION: "session",
+    kinds.COMMAND: "command",
+    kinds.TRANSACTION: "transaction",
+    kinds.SCHEMA: "schema",
+    kinds.RESERVE: "reserve",
+    kinds.TIME_SET_BACK: "time set back",
 }
 SHOWN: Final = 60  # characters of a value in a line
 
@@ -93,16 +80,16 @@ def _entry(
         if kind in CLIENT_KINDS:
             header = client_header(payload)
             entry |= {"session": header.session.hex(), "sequence": header.sequence}
-        if kind == OPEN_SESSION:
+        if kind == kinds.OPEN_SESSION:
             entry["opened_by"] = program_of(payload[HEADER_BYTES:])
-        if kind == COMMAND:
+        if kind == kinds.COMMAND:
             body = codec.decode_command(memoryview(payload)[HEADER_BYTES:])
             entry |= {"command": body.name, "version": body.version, "arguments": body.arguments if arguments else None}
             if body.keyed is not None:
                 entry |= {"idempotency_scope": body.keyed.scope, "idempotency_key": body.keyed.key}
         elif kind in WRITE_SET_KINDS:
             entry |= _write_set(decode_write_set(payload[HEADER_BYTES:]), columns_of, arguments)
-        elif kind == CONFIGURATION:
+        elif kind == kinds.CONFIGURATION:
             entry["members"] = _members(payload)
     except (InvalidEntry, msgspec.DecodeError, IndexError, UnicodeDecodeError) as error:
         entry["undecodable"] = f"{type(error).__name__}: {error}"

@@ -17,7 +17,7 @@ POLL_INTERVAL: Final = 0.1  # seconds between two looks at a change under way
 
 
 class Cluster:
-    """The cluster as its leader sees it.
+    """The cluster as its leader sees it. One thread uses it, and only refresh() changes its fields.
 
     All methods raise ConfigurationChangeRefused if the change cannot be made, and NodeUnavailable if no leader can be
     reached within `patience` seconds.
@@ -91,7 +91,9 @@ class Cluster:
         try:
             return ask(self.settings, name, dict(arguments), target=self._address, timeout=self._patience)
         except RaftlogError as error:
-            raise ConfigurationChangeRefused(f"{self.leader_id} refused: {error}") from error
+            raise ConfigurationChangeRefused(
+                f"{self.leader_id} refused: {error}. See `manage.py raft members`"
+            ) from error
 
     def hand_over(self, to: str, asked_by: str) -> str:
         """Make the leader hand over to the voter `to`, or to the best voter if that is "". Returns the voter's id."""
@@ -99,7 +101,7 @@ class Cluster:
         return str(self.request("transfer", {"to": to, "asked_by": asked_by})["to"])
 
     def refuse_impossible(self, target: Configuration) -> None:
-        """Raise if `target` has no voter, is what there is, or has voters of whom no majority answers the leader."""
+        """Raise if `target` has no voter, changes nothing, or has no majority that answers the leader."""
         if not target.voters:
             raise ConfigurationChangeRefused("refused: nobody would be left to vote. Leave or add one voter at least")
         if target == self.configuration:

@@ -6,7 +6,7 @@ import contextlib
 import os
 from collections.abc import Callable, Iterator
 from functools import cache
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import msgspec
 from django.db import DatabaseError, connections
@@ -18,29 +18,12 @@ from raftlog.consensus.entries import EntryBatch
 from raftlog.exceptions import NodeUnavailable, RaftlogError
 from raftlog.state_machine.port import port_of
 from raftlog.storage import open_for_reading
-from raftlog.storage.segmented_log import SegmentedLog
 
 WINDOW: Final = 2_000  # entries looked through at a time, from the end on
 READ_BYTES: Final = 1 << 20
 TIMEOUT: Final = 10.0  # seconds for one answer
 
 Matches = Callable[[dict[str, Any]], bool]
-
-
-class LogSource(Protocol):
-    """One log. Its bounds are those of the last refresh(). `commit_index` is None if it is not known."""
-
-    name: str
-    first_index: int
-    last_index: int
-    commit_index: int | None
-
-    def refresh(self) -> None: ...
-
-    def read(self, first: int, last: int) -> EntryBatch | None:
-        """Some entries from `first` on, at most up to `last`. None if the log does not hold the entry `first`."""
-
-    def close(self) -> None: ...
 
 
 class FolderSource:
@@ -50,16 +33,15 @@ class FolderSource:
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self.name = os.fspath(path)
-        self._log = self._open()
+        self._open()
 
-    def _open(self) -> SegmentedLog:
-        log = open_for_reading(self.name)
-        self.first_index, self.last_index = log.first_index, log.last_index
-        return log
+    def _open(self) -> None:
+        self._log = open_for_reading(self.name)
+        self.first_index, self.last_index = self._log.first_index, self._log.last_index
 
     def refresh(self) -> None:
         self._log.close()
-        self._log = self._open()
+        self._open()
 
     def read(self, first: int, last: int) -> EntryBatch | None:
         if not self.first_index <= first <= self.last_index:
@@ -95,6 +77,11 @@ class NodeSource:
 
     def close(self) -> None:
         self._client.close()
+
+
+# One log, for one thread. Its bounds are as of refresh(), or newer. `commit_index` is None if it is not known.
+# `read()` gives some entries from `first` on, at most up to `last`; None if the log does not hold `first`.
+LogSource = FolderSource | NodeSource
 
 
 class Reader:

@@ -59,7 +59,7 @@ def read_folder(directory: str | os.PathLike[str]) -> Survivor:
             f"{path} is no folder of a node: {error.filename} is missing. Give the DATA_DIR of a node"
         ) from error
     except (StorageError, OSError) as error:
-        raise SurvivorError(f"{path} cannot be used: {error}") from error
+        raise SurvivorError(f"{path} cannot be used: {error}. See `manage.py raft verify --data-dir {path}`") from error
     index, configuration = log.configuration
     return Survivor(
         metadata.node_id,
@@ -90,7 +90,7 @@ def read(path: str | os.PathLike[str]) -> Survivor:
         survivor = msgspec.json.decode(where.read_bytes(), type=Survivor)
         survivor.configuration.check()
     except OSError as error:
-        raise SurvivorError(f"{where} cannot be read: {error}") from error
+        raise SurvivorError(f"{where} cannot be read: {error}. Give a node's folder, or its report") from error
     except (msgspec.DecodeError, RaftlogError) as error:
-        raise SurvivorError(f"{where} is no report of `raft recover --report`: {error}") from error
+        raise SurvivorError(f"{where} is no report of `raft recover --report`: {error}. Make it again") from error
     return survivor

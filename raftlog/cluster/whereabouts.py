@@ -41,7 +41,7 @@ def name_of_run() -> str:
 
 
 class Whereabouts:
-    """Thread-safe; one for each node. The peer threads look for their peers here, and say what they have found.
+    """Gives the peer threads addresses to try, and notes what they find. Thread-safe; one for each node.
 
     Args:
         settings: of this node.
@@ -146,7 +146,7 @@ class Whereabouts:
     # Two processes of one node
 
     async def admit(self, remote: RemoteHello) -> None:
-        """A peer connects. Returns when no other process is known to answer at the member's address.
+        """Return once no other process answers at the address of the peer that connects. On the event loop.
 
         Raises HandshakeRefused if another one does, or if this node cannot find that out in time.
         """

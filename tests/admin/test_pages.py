@@ -100,15 +100,17 @@ def test_long_details_of_an_entry_are_cut_and_name_the_command_that_shows_all(lo
 def test_live_pages_connect_below_the_prefix_under_which_the_site_lives(with_admin, rf, monkeypatch, prefix, path):
     from django.contrib.admin import AdminSite
 
-    from raftlog.admin import pages
+    from raftlog.admin.site import ClusterAdmin
     from raftlog.admin.tabs import PAGES
+    from raftlog.models import Cluster
 
     monkeypatch.setattr(AdminSite, "each_context", lambda self, request: {})
     request = rf.get("/")
     request.user = SimpleNamespace(has_perm=lambda name: True)
     set_script_prefix(prefix)
     try:
-        assert pages.context_of(request, AdminSite(), PAGES[0], PAGES)["live_path"] == path
+        monkeypatch.setattr("raftlog.admin.cluster.view", lambda request, context: context)
+        assert ClusterAdmin(Cluster, AdminSite()).show(PAGES[0], request)["live_path"] == path
     finally:
         clear_script_prefix()
 
