@@ -42,7 +42,7 @@ class Election:
         self.name = name
         self.ttl = ttl
         # Held by stand() and resign(), which change `_fence`. Other methods only read it.
-        self._guard = threading.Lock()
+        self._guard = threading.RLock()
         # Of the lock behind the election. None: this process did not win, or has resigned.
         self._fence: Fence | None = None
 
@@ -65,7 +65,7 @@ class Election:
         with self._guard:
             if self.is_won:
                 return self._fence
-            self._resign()
+            self.resign()
             try:
                 self._fence = api.take(acquire.Wanted(lock_name(self.name), self.ttl, wait=0))
             except LockNotAcquired:
@@ -78,19 +78,15 @@ class Election:
 
     def resign(self) -> None:
         """Let another process lead."""
-        with self._guard:
-            self._resign()
-
-    def _resign(self) -> None:
-        """Called with _guard held."""
         from raftlog.contrib.locks import api
 
-        fence, self._fence = self._fence, None
-        if fence is not None and fence.is_mine:
-            api.give_back(fence)
+        with self._guard:
+            fence, self._fence = self._fence, None
+            if fence is not None and fence.is_mine:
+                api.give_back(fence)
 
 
-# Those of this process, by name. A forked child begins without any: the parent's lead is not its own.
+# The elections of this process, by name. election() adds them, in any thread. A forked child begins without any.
 _elections: dict[str, Election] = {}
 os.register_at_fork(after_in_child=_elections.clear)
 

@@ -378,11 +378,11 @@ def test_a_forked_child_does_not_hold_the_locks_of_its_parent(lock_node):
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork.*:DeprecationWarning")
 def test_a_forked_child_does_not_hang_on_a_mutex_of_its_parent(lock_node):
     with raftlog.lock("x", ttl=5) as fence:
-        with fence._guard, attempt.sightings._guard:
+        with fence._guard:
             pid = os.fork()
             if not pid:
                 signal.alarm(10)
-                attempt.sightings.note([])
+                attempt.first_seen("owner", 1)
                 os._exit(int(fence.is_valid))
         assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
 

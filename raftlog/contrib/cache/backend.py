@@ -28,7 +28,7 @@ _BY_NAME: Final = f'{_COLUMNS} WHERE "raftlog_cache_entry"."name"'
 
 
 class RaftlogCache(BaseCache):
-    """Thread-safe, because its state is in the database.
+    """Django's cache API on a replicated table. Thread-safe, because its state is in the database.
 
     LOCATION names the cache: aliases with the same LOCATION share their entries. OPTIONS are explained in
     docs/howto/cache.md.
@@ -145,7 +145,7 @@ class RaftlogCache(BaseCache):
         if answer == NO_INTEGER:
             raise TypeError(f"cache.incr({key!r}): what is cached there is no int of at most 64 bits; set() one first")
         if answer == OVERFLOW:
-            raise OverflowError(f"cache.incr({key!r}, {delta}): the sum has more than 64 bits")
+            raise OverflowError(f"cache.incr({key!r}, {delta}): the sum has more than 64 bits; set() a smaller number")
         return int(answer)
 
     async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
@@ -172,7 +172,7 @@ class RaftlogCache(BaseCache):
             self._write_later(changes)
 
     def _write_later(self, changes: list[Change]) -> None:
-        """After the commit of the open transaction. Raises InsideTransaction inside a command."""
+        """Propose the changes after the open transaction commits. Raises InsideTransaction inside a command."""
         if is_applying():
             raise InsideTransaction(
                 "a cache cannot be written from inside a command, which runs on every node: to forget keys there, call "
@@ -181,7 +181,7 @@ class RaftlogCache(BaseCache):
         write_at_commit(connections[router.db_for_write(Entry)], self.location, self._propose, changes)
 
     def _propose(self, changes: list[Change]) -> Any:
-        """Their answers."""
+        """Propose the changes as one entry. Returns an answer for each."""
         require_tables("raftlog_cache")
         return write.propose(
             location=self.location, changes=changes, max_entries=self._max_entries, cull_frequency=self._cull_frequency
@@ -208,7 +208,7 @@ class RaftlogCache(BaseCache):
         return stored if isinstance(stored, int) else self._serializer.loads(stored)
 
     def _ttl(self, timeout: Any) -> int | None:
-        """Microseconds. None: for ever."""
+        """A timeout of Django's as microseconds. None: for ever."""
         if timeout is DEFAULT_TIMEOUT:
             timeout = self.default_timeout
         return None if timeout is None else max(min(int(timeout * 1_000_000), LONGEST_TTL), 0)

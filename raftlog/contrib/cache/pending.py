@@ -31,7 +31,7 @@ class PendingWrite:
 
     def __init__(self, location: str, propose: Propose) -> None:
         self.location = location
-        self.changes: list[Change] = []
+        self.changes: list[Change] = []  # write_at_commit() appends, on the thread of the transaction
         self._propose = propose
 
     def __call__(self) -> None:

@@ -23,7 +23,7 @@ CHUNK = 500  # keys in one query
 
 
 class Rows:
-    """The rows of one location, for one entry of the log (`ctx`).
+    """The rows of one location while one entry (`ctx`) is applied. Only the state-machine thread uses it.
 
     The methods under "Changes" have the names of the changes, and return their answers.
     """
@@ -38,13 +38,11 @@ class Rows:
         # Key -> its row, as the changes have left it so far. load() reads them without `data`.
         self._rows: dict[str, Entry] = {}
         self._stored: set[str] = set()  # keys that have a row in the table
-        self._changed: set[str] = set()
+        self._changed: set[str] = set()  # keys whose row save() has to write
 
     def load(self, keys: set[str]) -> None:
-        self._rows = {}
-        for names in chunks(self._names(keys), CHUNK):
-            for row in self._entries.filter(name__in=names).defer("data"):
-                self._rows[row.name[len(self._location) + 1 :]] = row
+        found = self._entries.defer("data").in_bulk(self._names(keys))
+        self._rows = {name[len(self._location) + 1 :]: row for name, row in found.items()}
         self._stored = set(self._rows)
 
     def _names(self, keys: set[str]) -> list[str]:
@@ -146,16 +144,11 @@ class Rows:
         self.load(self._stored)
 
     def _size(self) -> int:
-        found = self._sizes.filter(pk=self._location).values_list("entries", flat=True).first()
-        return 0 if found is None else found
+        return self._sizes.filter(pk=self._location).values_list("entries", flat=True).first() or 0
 
     def _set_size(self, entries: int) -> None:
-        self._sizes.bulk_create(
-            [Size(location=self._location, entries=max(entries, 0))],
-            update_conflicts=True,
-            unique_fields=["location"],
-            update_fields=["entries"],
-        )
+        row = Size(location=self._location, entries=max(entries, 0))
+        self._sizes.bulk_create([row], update_conflicts=True, unique_fields=["location"], update_fields=["entries"])
 
 
 def chunks(names: list[str], size: int) -> Iterator[list[str]]:

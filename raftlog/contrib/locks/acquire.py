@@ -1,4 +1,4 @@
-"""One attempt to hold a lock, without waiting itself: what to propose, when to ask again, when to give up.
+"""The decisions of one attempt to hold a lock: what to propose, when to ask again, when to give up. api.py waits.
 
 A waiter stands in the queue in the log. By asking again from time to time it says that it is still there. In between it
 looks at the rows of the lock in its host's database, which costs no entry. They show that a release has given it the
@@ -7,11 +7,11 @@ lock, or that it is its turn to ask.
 
 from __future__ import annotations
 
+import functools
 import os
 import random
 import socket
 import sys
-import threading
 import uuid
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -72,43 +72,22 @@ class Wanted:
             raise ValueError(f"limit of the semaphore {self.name!r} is {self.limit!r}; use 1 to {MAX_LIMIT}")
 
 
-class Sightings:
-    """When this process first saw each claim as it is now. Thread-safe.
+@functools.lru_cache(MAX_SIGHTINGS)
+def first_seen(owner: str, renewed: int) -> float:
+    """When this process first saw a claim as the entry `renewed` left it, by clock.monotonic(). Any thread.
 
     The lock clock stands still between two leaders. In a cluster of one voter without a node process, each process
     leads for a moment only. So a waiter also reports claims that did not change for their whole lifetime, by its own
     clock.
     """
-
-    def __init__(self) -> None:
-        self._start_over()
-
-    def _start_over(self) -> None:
-        """Also in a forked child: a thread of the parent may have held the lock."""
-        self._guard = threading.Lock()  # protects _first_seen
-        # (owner, index of the last renewal) -> clock.monotonic(). The oldest come first, and go first.
-        self._first_seen: dict[tuple[str, int], float] = {}
-
-    def note(self, claims: list[Claim]) -> None:
-        now = clock.monotonic()
-        with self._guard:
-            for claim in claims:
-                self._first_seen.setdefault((claim.owner, claim.renewed), now)
-            while len(self._first_seen) > MAX_SIGHTINGS:
-                del self._first_seen[next(iter(self._first_seen))]
-
-    def is_silent(self, claim: Claim) -> bool:
-        with self._guard:
-            first = self._first_seen.get((claim.owner, claim.renewed))
-        return first is not None and microseconds(clock.monotonic() - first) > claim.lifetime
+    return clock.monotonic()
 
 
-sightings = Sightings()
-os.register_at_fork(after_in_child=sightings._start_over)
+os.register_at_fork(after_in_child=first_seen.cache_clear)
 
 
 class Attempt:
-    """One caller that wants a lock, until it holds the lock or gives up. Not thread-safe.
+    """One caller that wants a lock, until it holds the lock or gives up. Only that caller uses it.
 
     To ask is to propose `acquire`. To look is to read the claims of the lock in this host's database. All moments are
     by clock.monotonic().
@@ -145,11 +124,16 @@ class Attempt:
         }
 
     def _patience(self) -> float:
-        """Seconds, by its place in the queue."""
+        """Seconds of silence after which it loses its place. Waiters at the front have fewer."""
         return FRONT_PATIENCE if self._ahead(self._claims) < self.wanted.limit - 1 + FRONT else PATIENCE
 
     def _silent(self) -> dict[str, int]:
-        return {claim.owner: claim.renewed for claim in self._claims if sightings.is_silent(claim)}
+        """The claims that were not renewed for their whole lifetime: owner -> index of the last renewal."""
+        now = clock.monotonic()
+        over = [
+            each for each in self._claims if microseconds(now - first_seen(each.owner, each.renewed)) > each.lifetime
+        ]
+        return {claim.owner: claim.renewed for claim in over}
 
     def timeout(self) -> float | None:
         """Time limit for the answer in seconds, at most the ttl. None: the default limit of a proposal."""
@@ -222,7 +206,8 @@ class Attempt:
         if {claim.owner for claim in claims if claim.token} != {claim.owner for claim in self._claims if claim.token}:
             self._moved_at = clock.monotonic()
         self._claims = claims
-        sightings.note(claims)
+        for claim in claims:
+            first_seen(claim.owner, claim.renewed)
 
     def should_ask(self) -> bool:
         """Whether the rows, or the time that has passed, are a reason to ask again. Raises LockNotAcquired."""
@@ -255,7 +240,8 @@ class Attempt:
         who = f", held by {held_by}" if held_by else ""
         why = f": {self._failure}" if self._failure else ""
         raise LockNotAcquired(
-            f"the lock {self.wanted.name!r} could not be acquired within {self.wanted.wait:g} s{who}{why}"
+            f"the lock {self.wanted.name!r} could not be acquired within {self.wanted.wait:g} s{who}{why}. "
+            "Wait longer, or see `manage.py raft locks`"
         ) from self._failure
 
 

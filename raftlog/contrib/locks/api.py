@@ -24,6 +24,7 @@ OnLost = Callable[[Fence], Any]
 RELEASE_TIMEOUT: Final = 2.0  # seconds; after that the keeper releases the lock in the background
 
 # (thread, task, name) of the locks that are held or waited for. Asking for one again would wait for itself.
+# Each thread adds and removes only its own items, so the set needs no lock.
 _held: set[tuple[int, int, str]] = set()
 os.register_at_fork(after_in_child=_held.clear)
 
@@ -66,7 +67,7 @@ alock, asemaphore = lock, semaphore  # for `async with`; a cancelled wait leaves
 
 
 class Holding:
-    """One block that holds a lock."""
+    """One block that holds a lock. Only the thread or task that enters the block uses it."""
 
     _fence: Fence  # set once the lock is held
     _key: tuple[int, int, str]  # in _held, from the start of the wait until the end of the block

@@ -29,7 +29,7 @@ class Keeper:
         self._start_over()
 
     def _start_over(self) -> None:
-        """Also in a forked child: the locks are the parent's."""
+        """Begin without locks. A forked child does that too, because the locks are its parent's."""
         # Guards all fields below.
         self._changed = threading.Condition()
         # Owner -> the fence, and when to renew it, by clock.monotonic().
@@ -71,12 +71,11 @@ class Keeper:
         self._changed.notify_all()
 
     def _main(self) -> None:
-        """Until the process ends. An error here means that all locks are lost."""
+        """Body of the thread, which alone runs the methods below. If it dies, all locks count as lost."""
         try:
             while True:
                 self._notice_losses()
-                due = self._due()
-                if due:
+                if due := self._due():
                     self._renew(due)
                 self._release()
                 self._wait()

@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from types import FrameType
 from typing import Any, Final
 
@@ -35,7 +35,7 @@ class Signals:
 
     def __init__(self) -> None:
         self.received = 0  # the first signal that came; 0: none
-        self._target: subprocess.Popen[bytes] | None = None  # the command; None: it does not run
+        self.target: subprocess.Popen[bytes] | None = None  # the running command, or None. Changes: run_under()
         self._is_waiting = False  # inside end_waiting()
         self._before: dict[int, Any] = {}  # signal -> the handler that __exit__ puts back
 
@@ -59,22 +59,12 @@ class Signals:
         finally:
             self._is_waiting = False
 
-    @contextmanager
-    def passed_on_to(self, process: subprocess.Popen[bytes]) -> Iterator[None]:
-        self._target = process
-        try:
-            if self.received:
-                process.send_signal(self.received)
-            yield
-        finally:
-            self._target = None
-
     def _take(self, number: int, frame: FrameType | None) -> None:
         self.received = self.received or number
         if self._is_waiting:
             raise Stopped
-        if self._target is not None and not (number == signal.SIGINT and has_terminal()):
-            self._target.send_signal(number)
+        if self.target is not None and not (number == signal.SIGINT and has_terminal()):
+            self.target.send_signal(number)
 
 
 def has_terminal() -> bool:
@@ -102,14 +92,17 @@ def run_under(fence: Fence, command: Sequence[str], signals: Signals, *, say: Ca
     )
     os.close(read_end)
     try:
-        with signals.passed_on_to(process):
-            while True:
-                try:
-                    code = process.wait(TELL_INTERVAL)
-                    break
-                except subprocess.TimeoutExpired:
-                    _tell(write_end, fence)
+        signals.target = process
+        if signals.received:
+            process.send_signal(signals.received)
+        while True:
+            try:
+                code = process.wait(TELL_INTERVAL)
+                break
+            except subprocess.TimeoutExpired:
+                _tell(write_end, fence)
     finally:
+        signals.target = None
         os.close(write_end)
     if code == LOST and not fence.is_valid:
         say(f"the lock {fence.name!r} (token {fence.token}) was lost, and {command[0]} ended for it")
@@ -119,7 +112,5 @@ def run_under(fence: Fence, command: Sequence[str], signals: Signals, *, say: Ca
 def _tell(pipe: int, fence: Fence) -> None:
     remaining = fence.remaining
     line = f"{clock.monotonic() + remaining:.3f}\n" if remaining else "lost\n"
-    try:
+    with suppress(BlockingIOError, BrokenPipeError):  # the warden is stopped, or has ended: process.wait() shows it
         os.write(pipe, line.encode())
-    except (BlockingIOError, BrokenPipeError):
-        return  # the warden is stopped, or has ended: process.wait() shows it

@@ -62,7 +62,7 @@ def guard(resource: str, token: int) -> None:
         LockError: called outside atomic() and outside a command, where nothing is rolled back.
     """
     if len(resource) > NAME_LENGTH:
-        raise ValueError(f"resource has {len(resource)} characters; the limit is {NAME_LENGTH}")
+        raise ValueError(f"resource has {len(resource)} characters; the limit is {NAME_LENGTH}: shorten it")
     alias = router.db_for_write(NewestToken)
     if not raftlog.is_applying() and not transaction.get_connection(alias).in_atomic_block:
         raise LockError(
@@ -73,6 +73,7 @@ def guard(resource: str, token: int) -> None:
     if newest is None:
         NewestToken.objects.create(resource=resource, token=token)
     elif newest.token > token:
-        raise StaleToken(f"{resource}: token {token} comes after token {newest.token}, of a later holder of the lock")
+        late = f"token {token} comes after token {newest.token}, of a later holder of the lock"
+        raise StaleToken(f"{resource}: {late}. Stop this work, or take the lock again")
     elif newest.token < token:
         NewestToken.objects.filter(resource=resource).update(token=token)

@@ -1,6 +1,6 @@
 """The small process between `raft lock` and its command. It ends the command before another process gets the lock.
 
-It runs as a script, in a Python without site-packages. Over a pipe, its parent says again and again until when the lock
+It is a script with one thread and no site-packages. Over a pipe, its parent says again and again until when the lock
 is surely held. If the parent is stopped, killed or cut off, no newer moment comes. Then the warden sends SIGTERM to the
 command some seconds before that moment, and SIGKILL at that moment. The clock goes on while the machine sleeps.
 
@@ -16,6 +16,7 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import suppress
 
 LOST = 76  # the lock was lost, and the command was ended for it
 NOT_STARTED = 127
@@ -28,7 +29,7 @@ def now() -> float:
 
 
 class Moments:
-    """The messages of the parent. `until`: the lock is surely held until then. `is_lost`: it is lost."""
+    """The messages of the parent, which read() takes in. The lock is surely held until `until`, unless `is_lost`."""
 
     def __init__(self, pipe: int) -> None:
         self.pipe = pipe
@@ -82,10 +83,8 @@ class Warden:
     def exit_code(self) -> int:
         code = self.child.wait()
         if self.group:  # processes that the command has left behind
-            try:
+            with suppress(ProcessLookupError):
                 os.killpg(self.child.pid, signal.SIGKILL)
-            except ProcessLookupError:
-                self.group = False
         if self.kill_at is not None:
             return LOST
         return 128 - code if code < 0 else code
@@ -94,10 +93,8 @@ class Warden:
 def die_with_parent() -> None:
     """On Linux: the kernel sends SIGKILL to the command when the warden is killed."""
     signal.pthread_sigmask(signal.SIG_UNBLOCK, PASSED_ON)
-    try:
+    with suppress(OSError, AttributeError):
         ctypes.CDLL(None).prctl(1, signal.SIGKILL)
-    except (OSError, AttributeError):
-        return
 
 
 def main(pipe: int, grace: float, group: bool, command: list[str]) -> int:

@@ -30,11 +30,10 @@ class QueuedTaskAdmin(admin.ModelAdmin):
     ordering = ("-enqueued_at",)
     actions = ("try_again",)
 
-    def has_add_permission(self, request: HttpRequest) -> bool:
+    def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         return False
 
-    def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        return False
+    has_change_permission = has_add_permission
 
     def has_retry_permission(self, request: HttpRequest) -> bool:
         return bool(request.user.has_perm("raftlog_queue.change_queuedtask"))  # type: ignore[union-attr]

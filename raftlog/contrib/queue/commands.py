@@ -105,18 +105,12 @@ def current(claims: list[list[Any]]) -> dict[tuple[str, int], QueuedTask]:
     """The tasks whose current claim is among these, [id, token] each."""
     found = QueuedTask.objects.in_bulk([task_id for task_id, _ in claims])
     tasks = {task.id.hex: task for task in found.values()}
-    return {
-        (task_id, token): tasks[task_id]
-        for task_id, token in claims
-        if task_id in tasks and holds(tasks[task_id], token)
-    }
+    return {(key, token): tasks[key] for key, token in claims if key in tasks and holds(tasks[key], token)}
 
 
 def finished_before(claims: list[list[Any]], held: dict[tuple[str, int], QueuedTask]) -> set[tuple[str, int]]:
     """Which of `claims` have finished their task, and so are not in `held`."""
     rest = {(task_id, token) for task_id, token in claims if (task_id, token) not in held}
-    if not rest:
-        return set()
     found = QueuedTask.objects.filter(pk__in=[task_id for task_id, _ in rest], keep_until__isnull=False)
     return rest & {(task_id.hex, token) for task_id, token in found.values_list("pk", "claim")}
 

@@ -1,6 +1,6 @@
-"""For operators: lengths of queues and dead letters; to try tasks again, and to remove them.
+"""For `raft queue` and the admin: shows queues and dead letters, tries tasks again, and removes them.
 
-The last two are plain writes of rows, so they join the transaction of their caller.
+retry() and purge() are plain writes of rows, so they join the transaction of their caller.
 """
 
 from __future__ import annotations
@@ -31,12 +31,7 @@ def lengths() -> list[dict[str, Any]]:
         )
         .order_by("queue")
     )
-    return [{**row, "oldest": _age(now, row["oldest"])} for row in rows]
-
-
-def _age(now: Any, since: Any) -> float | None:
-    """Seconds."""
-    return None if since is None else round((now - since).total_seconds(), 1)
+    return [{**row, "oldest": row["oldest"] and round((now - row["oldest"]).total_seconds(), 1)} for row in rows]
 
 
 def dead_letters(queue: str, limit: int) -> list[dict[str, Any]]:

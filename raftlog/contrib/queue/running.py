@@ -26,7 +26,7 @@ _current: contextvars.ContextVar[Attempt | None] = contextvars.ContextVar("raftl
 
 
 class Attempt:
-    """A claim of a task, while its worker runs it. `number` counts from 1."""
+    """One run of a claimed task. Only the thread that runs the task changes it. `number` counts from 1."""
 
     def __init__(self, row: QueuedTask) -> None:
         self.row = row
@@ -86,7 +86,8 @@ class Attempt:
         """The row, as the open transaction sees it. Raises ClaimLost if this attempt's claim is not current."""
         row = QueuedTask.objects.filter(pk=self.id).first()
         if row is None or not holds(row, self.token):
-            raise ClaimLost(f"{self.row.name} {self.id}: the claim {self.token} of {self.row.worker} has ended")
+            ended = f"the claim {self.token} of {self.row.worker} has ended"
+            raise ClaimLost(f"{self.row.name} {self.id}: {ended}. If that happens often, raise the task's visibility")
         return row
 
 
@@ -131,7 +132,7 @@ def encode_result(name: str, value: Any) -> str | None:
     try:
         text = json.dumps(value, allow_nan=False)
     except (TypeError, ValueError) as error:
-        raise TypeError(f"{name}: its result {type(value).__name__} is no JSON: {error}") from None
+        raise TypeError(f"{name}: its result {type(value).__name__} is no JSON: {error}. Return plain data") from None
     if len(text) > MAX_RESULT_BYTES:
         text = f"{name}: its result takes {len(text)} bytes as JSON, the limit is {MAX_RESULT_BYTES}: return less"
         raise ValueError(text)

@@ -23,9 +23,6 @@ from raftlog.contrib.queue.models import NAME_LENGTH, QUEUE_LENGTH, QueuedTask
 MIN_PRIORITY: Final = -100
 MAX_PRIORITY: Final = 100
 MAX_ATTEMPTS: Final = 1_000
-DEFAULT_VISIBILITY: Final = 60.0  # seconds
-DEFAULT_KEEP: Final = 86_400.0  # seconds: a day
-DEFAULT_BACKOFF: Final = 5.0  # seconds
 MAX_SECONDS: Final = 10 * 366 * 86_400.0
 MAX_ARGUMENT_BYTES: Final = 1 << 20
 
@@ -47,9 +44,9 @@ class Task:
     queue: str = "default"
     priority: int = 0
     max_attempts: int = 3
-    backoff: float = DEFAULT_BACKOFF
-    visibility: float = DEFAULT_VISIBILITY
-    keep: float = DEFAULT_KEEP
+    backoff: float = 5.0
+    visibility: float = 60.0
+    keep: float = 86_400.0
     transactional: bool = False
     run_after: datetime.datetime | None = None
 

@@ -21,9 +21,9 @@ from django.utils import timezone
 
 from raftlog import clock
 from raftlog.contrib.queue import commands
-from raftlog.contrib.queue.insist import propose_until_known
 from raftlog.contrib.queue.models import QueuedTask, State
 from raftlog.contrib.queue.running import Attempt
+from raftlog.exceptions import CommandFailed, NotProposed, OutcomeUnknown, SessionExpired
 from raftlog.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.queue")
@@ -31,6 +31,8 @@ logger = logging.getLogger("raftlog.queue")
 SHORTEST_PAUSE: Final = 0.05  # seconds between two looks at the local database while nothing is due
 LONGEST_PAUSE: Final = 0.4
 TROUBLE_PAUSE: Final = 1.0  # seconds after the database could not be read
+LAST_PAUSE: Final = 2.0  # seconds between two attempts of a proposal, at most
+PATIENCE: Final = 60.0  # seconds for which a worker that stops still repeats a proposal
 MAX_BATCH: Final = 200  # tasks that one claim asks for
 QUICK: Final = 0.2  # seconds; after a batch that took less, the next one is larger
 MAX_OUTCOME_BYTES: Final = 512 << 10  # in one `complete`, about
@@ -52,8 +54,8 @@ class OpenClaim:
     """A claim of this worker whose outcome is not recorded yet."""
 
     attempt: Attempt
-    renewed_at: float
-    is_running: bool = False
+    renewed_at: float  # by clock.monotonic(). Changes: the thread of run()
+    is_running: bool = False  # changed by the thread of its task, with Worker._changed held
 
     @property
     def key(self) -> tuple[str, int]:
@@ -67,7 +69,7 @@ class OpenClaim:
 
 
 class Worker:
-    """Call run() once; it blocks. Call stop() from any thread or signal handler.
+    """Runs tasks. Call run() once; it blocks. Call stop() from any thread or signal handler.
 
     Args:
         queues: the queues to serve. None named: all.
@@ -99,7 +101,7 @@ class Worker:
         # How many tasks the next claim may ask for. Changes: the thread of run(), see _adapt().
         self._batch = threads
         self._stopping = threading.Event()
-        self._reported_at = self._pruned_at = self._claimed_at = clock.monotonic()
+        self._reported_at = self._pruned_at = self._claimed_at = clock.monotonic()  # changed by the thread of run()
         # Guards all fields below.
         self._changed = threading.Condition()
         # By id and token. A claim is here until its outcome is recorded, or the claim is given back.
@@ -145,16 +147,12 @@ class Worker:
                 self._stopping.wait(TROUBLE_PAUSE)
                 continue
             with self._changed:
-                if claimed:
-                    pause = SHORTEST_PAUSE
-                    continue
-                if not self._open:
-                    if self.burst and not self._is_due():
-                        return
-                    pause = min(pause * 1.3, LONGEST_PAUSE)
-                else:
-                    pause = SHORTEST_PAUSE
-                self._changed.wait(pause)
+                is_idle = not claimed and not self._open
+                if is_idle and self.burst and not self._is_due():
+                    return
+                pause = min(pause * 1.3, LONGEST_PAUSE) if is_idle else SHORTEST_PAUSE
+                if not claimed:
+                    self._changed.wait(pause)
 
     def _claim(self) -> int:
         """Claim as many tasks as will run soon, if any is due. Returns how many it got."""
@@ -195,6 +193,7 @@ class Worker:
         return due.exists() or QueuedTask.objects.filter(claimed_until__lte=now).exists()
 
     def _look_after(self) -> None:
+        """Give surplus tasks back, renew claims, prune, and report progress, each if it is due."""
         now = clock.monotonic()
         if now - self._claimed_at > SURPLUS_AFTER:
             self._give_back(len(self._threads))
@@ -243,7 +242,34 @@ class Worker:
             self._propose(commands.release, claims=[list(claim.key) for claim in not_begun])
 
     def _propose(self, command: Any, **arguments: Any) -> Any:
-        return propose_until_known(command, arguments, self._stopping)
+        """Propose until the outcome is known, under one id, so that it is applied once. The recorder calls it too.
+
+        Returns the result. None: the command failed, its result is not kept any more, or the worker stops and gave up.
+        """
+        proposal_id, pause, stopped_at = "", SHORTEST_PAUSE, None
+        while True:
+            try:
+                return command.with_options(proposal_id=proposal_id).propose(**arguments)
+            except OutcomeUnknown as unknown:
+                proposal_id, reason = unknown.proposal_id, str(unknown)
+            except NotProposed as refused:
+                reason = str(refused)
+            except SessionExpired:
+                return None
+            except CommandFailed as failed:
+                end, reason = "%s failed on every node alike: %s", str(failed)
+                break
+            fields = log_fields("command_retried", about=command.name, reason=reason)
+            logger.warning("%s is proposed again: %s", command.name, reason, extra=fields)
+            if self._stopping.is_set():
+                stopped_at = stopped_at or clock.monotonic()
+                if clock.monotonic() - stopped_at > PATIENCE:
+                    end = "%s is given up, because this worker stops: %s"
+                    break
+            clock.sleep(pause)
+            pause = min(pause * 2, LAST_PAUSE)
+        logger.error(end, command.name, reason, extra=log_fields("command_failed", about=command.name, reason=reason))
+        return None
 
     def _finish(self) -> None:
         self._give_back(0)

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from raftlog.contrib.queue import Task, task
 from raftlog.contrib.schedule.models import NAME_LENGTH
-from raftlog.contrib.schedule.times import Cron, Every, Times
+from raftlog.contrib.schedule.times import Cron, Every
 
 CATCH_UP: Final = ("one", "all", "none")
 DEFAULT_GRACE: Final = 60.0  # seconds
@@ -17,7 +17,7 @@ DEFAULT_GRACE: Final = 60.0  # seconds
 class Job:
     """A task or command, and when it is due. Immutable."""
 
-    def __init__(self, target: Any, times: Times, *, name: str, catch_up: str, grace: float) -> None:
+    def __init__(self, target: Any, times: Cron | Every, *, name: str, catch_up: str, grace: float) -> None:
         self.name = name or target.name
         if not 0 < len(self.name) <= NAME_LENGTH:
             raise ValueError(f"the job's name {self.name!r} has {len(self.name)} characters; use 1 to {NAME_LENGTH}")
@@ -61,8 +61,7 @@ _jobs: dict[str, Job] = {}  # by name; filled by @scheduled, when the module of 
 
 def all_jobs() -> Iterator[Job]:
     """All jobs in the code of this process, by name."""
-    for name in sorted(_jobs):
-        yield _jobs[name]
+    return (_jobs[name] for name in sorted(_jobs))
 
 
 def scheduled(
@@ -92,7 +91,7 @@ def scheduled(
     """
     if bool(cron) == (every is not None):
         raise TypeError("@scheduled: give a cron expression or every=…, and not both")
-    times: Times = Cron(cron, timezone) if cron else Every(every)  # type: ignore[arg-type]
+    times: Cron | Every = Cron(cron, timezone) if cron else Every(every)  # type: ignore[arg-type]
 
     def declare(function: Any) -> Any:
         is_command = hasattr(function, "propose")

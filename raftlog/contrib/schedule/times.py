@@ -1,4 +1,7 @@
-"""When a job is due: `Cron` by the wall clock of a time zone, `Every` so many seconds. Moments are aware, in UTC."""
+"""When a job is due: `Cron` by the wall clock of a time zone, `Every` so many seconds. Moments are aware, in UTC.
+
+Both are immutable. after(moment) is the first due time after it. last(moment) is the last one that is not after it.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ import datetime
 import functools
 import zoneinfo
 from collections.abc import Iterator
-from typing import Final, Protocol
+from typing import Final
 
 from cronsim import CronSim, CronSimError
 
@@ -22,14 +25,6 @@ NICKNAMES: Final = {
     "@monthly": "0 0 1 * *",
     "@yearly": "0 0 1 1 *",
 }
-
-
-class Times(Protocol):
-    def after(self, moment: datetime.datetime) -> datetime.datetime:
-        """The first due time after `moment`."""
-
-    def last(self, moment: datetime.datetime) -> datetime.datetime:
-        """The last due time up to `moment`, `moment` included."""
 
 
 class Cron:
@@ -75,7 +70,7 @@ class Cron:
     def _first(self, found: Iterator[datetime.datetime]) -> datetime.datetime:
         for due in found:
             return due
-        raise ValueError(f"{self.expression!r} is never due: no year has such a day")
+        raise ValueError(f"{self.expression!r} is never due: no year has such a day. Correct day or month")
 
 
 class Every:

@@ -59,8 +59,7 @@ def draw(ctx: Any, name: str, *, restart: Restart = "never", at: datetime.date |
 def last_number(name: str, *, restart: Restart = "never", at: datetime.date | None = None) -> int:
     """The number that was used last, as this host's database has it. 0: none."""
     key = key_of(name, restart, at)
-    found = Sequence.objects.filter(pk=key).values_list("last", flat=True).first()
-    return 0 if found is None else found
+    return Sequence.objects.filter(pk=key).values_list("last", flat=True).first() or 0
 
 
 def reset(
@@ -97,7 +96,7 @@ def _advance(key: str, using: str) -> int:
     if rows.filter(pk=key, last__lt=LARGEST).update(last=F("last") + 1):
         return int(rows.values_list("last", flat=True).get(pk=key))
     if rows.filter(pk=key).exists():
-        raise ValueError(f"the sequence {key!r} is at its end: {LARGEST} is used")
+        raise ValueError(f"the sequence {key!r} is at its end: {LARGEST} is used. Go on under another name")
     # If two transactions begin the same sequence, one of them gets a UniqueConflict, and runs again.
     return rows.create(pk=key, last=1).last
 
