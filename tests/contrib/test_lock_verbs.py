@@ -171,6 +171,20 @@ def test_raft_locks_lists_locks_and_releases_them(lock_node, monkeypatch):
     api.give_back(held)
 
 
+def test_release_spares_a_holder_that_came_while_the_question_was_open(lock_node, monkeypatch):
+    held = [api.take(attempt.Wanted("nightly"))]
+
+    def answer_late(prompt):
+        api.give_back(held.pop())
+        held.append(api.take(attempt.Wanted("nightly")))
+        return "yes"
+
+    monkeypatch.setattr("builtins.input", answer_late)
+    assert "taken away from 0" in raft("locks", "--release", "nightly")[1]
+    assert Claim.objects.get().token == held[0].token
+    api.give_back(held[0])
+
+
 def test_errors_name_the_wrong_option_or_the_missing_app(lock_node, monkeypatch):
     with pytest.raises(CommandError, match=r"ttl of the lock 'x' is 0.1 s"):
         raft("lock", "x", "--ttl", "0.1", "--", "true")

@@ -1,6 +1,7 @@
 """`raft time --set-back` moves the dates of batteries along, so nothing lasts longer for it."""
 
 import datetime
+from unittest import mock
 
 import pytest
 
@@ -14,6 +15,7 @@ from raftlog.contrib.schedule.commands import see
 from raftlog.contrib.schedule.commands import time_set_back as set_schedule_back
 from raftlog.contrib.schedule.models import JobState, Run
 from raftlog.management.raft.time import propose_to_apps
+from raftlog.state_machine.registry import registry
 from tests.contrib.queue_node import queue_node
 from tests.contrib.test_queue import note
 
@@ -25,6 +27,14 @@ DECADE = 10 * 366 * 86_400
 def node(tmp_path, django_db_blocker):
     with django_db_blocker.unblock(), queue_node(tmp_path, Entry, Size, JobState, Run) as made:
         yield made
+
+
+def test_only_the_newest_version_of_a_command_moves_the_dates(monkeypatch):
+    versions = {1: mock.Mock(), 2: mock.Mock()}
+    monkeypatch.setattr(registry, "known", lambda: [("shop.time_set_back", version) for version in versions])
+    monkeypatch.setattr("raftlog.client.command.find_command", lambda name, version: versions[version])
+    propose_to_apps(before=2, by=1)
+    assert [each.propose.call_count for each in versions.values()] == [0, 1]
 
 
 def test_cached_values_and_claims_keep_their_remaining_time(node):

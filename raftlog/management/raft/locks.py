@@ -67,6 +67,7 @@ def _release(found: list[dict[str, Any]], options: dict[str, Any], output: Outpu
     for each in held:
         output.line(f"{name}: held by {each['who']} since {each['since']}, token {each['token']}")
     confirm(output, "Take it away? The holder may go on until its next renewal.", options)
-    count = force_release(name, token)
+    # By their tokens: another process may have got the lock while the question was open.
+    count = sum(force_release(name, each["token"]) for each in held)
     output.result({"released": count})
     output.line(f"{name}: taken away from {count}", style="green")

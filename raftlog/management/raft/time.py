@@ -83,7 +83,7 @@ def propose_to_apps(*, before: int, by: int) -> list[str]:
     from raftlog.state_machine.registry import registry
 
     proposed = []
-    for name, version in registry.known():
+    for name, version in dict(registry.known()).items():  # the newest version only, or dates would move twice
         if name.endswith(".time_set_back") and (command := find_command(name, version)) is not None:
             try:
                 command.propose(before=before, by=by)
