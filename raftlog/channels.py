@@ -94,28 +94,27 @@ class Broadcast:
                     await asyncio.sleep(RETRY)
             has_begun.set()
             async for value in feed:
-                for queue in list(self._queues):
-                    self._put(queue, value)
+                self._put(value)
         except ChangeFeedOff as error:
             logger.error("browsers get no changes: %s", error, extra=log_fields("feed_ended", reason=str(error)))
         except Exception:  # no browser must wait for ever
             logger.exception("browsers get no more changes", extra=log_fields("feed_ended"))
         has_begun.set()
-        for queue in list(self._queues):
-            self._put(queue, None)
+        self._put(None)
 
-    def _put(self, queue: asyncio.Queue[Value | None], value: Value | None) -> None:
-        try:
-            queue.put_nowait(value)
-        except asyncio.QueueFull:
-            self._queues.discard(queue)
+    def _put(self, value: Value | None) -> None:
+        for queue in list(self._queues):
+            if queue.full():
+                self._queues.discard(queue)
+            else:
+                queue.put_nowait(value)
 
 
 _broadcasts: WeakKeyDictionary[asyncio.AbstractEventLoop, Broadcast] = WeakKeyDictionary()
 
 
 class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
-    """One browser. Override can_subscribe() to decide which models a user may follow."""
+    """One browser, on the event loop's thread. Override can_subscribe() to decide which models a user may follow."""
 
     # Messages that may wait for a slow browser. Then it is closed with TOO_SLOW, and comes back with `since`.
     queue_limit: ClassVar[int] = 1_000
@@ -123,7 +122,7 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
     def can_subscribe(self, scope: Mapping[str, Any], model: type[Model]) -> bool:
         """Whether this browser may follow the changes of `model`. It is called once, when a browser subscribes.
 
-        By default, staff may who may view the model. An override may query the database.
+        By default it needs a staff user with the model's view permission. An override may query the database.
         """
         user, options = scope["user"], model._meta
         codename = get_permission_codename("view", options)
@@ -134,11 +133,9 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         self._sending: asyncio.Task[None] | None = None
         user = self.scope.get("user")
         self._is_signed_in = user is not None and user.is_authenticated
+        await self.accept()  # before a refusal too, or the browser would not see its code
         if not self._is_signed_in:
-            await self.accept()  # otherwise the browser would not see the code
             await self.close(ANONYMOUS, "sign in first")
-            return
-        await self.accept()
 
     async def disconnect(self, code: int) -> None:
         if self._sending is not None:
@@ -175,7 +172,7 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             index = await self._catch_up(before, models)
             if since is None:
                 await self._confirm_subscription(index, models)
-            while (value := await self._next(broadcast, queue)) is not None:
+            while (broadcast.has(queue) or not queue.empty()) and (value := await queue.get()) is not None:
                 if isinstance(value, Reset) and value.index < index:
                     index = value.index - 1  # the log has gone back, so the following changes are new
                 if value.index <= index:
@@ -199,9 +196,6 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             if not before.has_read_error and before.index is not None:
                 return before.index
             await asyncio.sleep(RETRY)
-
-    async def _next(self, broadcast: Broadcast, queue: asyncio.Queue[Value | None]) -> Value | None:
-        return None if queue.empty() and not broadcast.has(queue) else await queue.get()
 
     async def _confirm_subscription(self, index: int, models: Mapping[str, type[Model]]) -> None:
         """Changes after `index` follow. If the connection ends before they come, the browser uses it as `since`."""

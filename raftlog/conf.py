@@ -147,7 +147,7 @@ class Settings:
     def socket_path(self) -> Path:
         """Path of the node's Unix socket: DATA_DIR/node.sock, or a short one where that is too long for a socket.
 
-        The short one lives in a folder of the user whose DATA_DIR is, under the system's temporary folder.
+        The short one is in the system's temporary folder, and belongs to the owner of DATA_DIR.
         """
         path = self.data_dir.absolute() / "node.sock"
         if len(os.fsencode(path)) <= MAX_SOCKET_PATH_BYTES:
@@ -181,8 +181,7 @@ DEFAULT_ADDRESS = "ws://127.0.0.1:8000"
 
 def load_settings(raw: Mapping[str, Any] | None = None) -> Settings:
     """Read RAFTLOG (or `raw`, a dictionary of the same keys). Raises SettingsError with every mistake found."""
-    reader = _Reader(getattr(django_settings, "RAFTLOG", {}) if raw is None else raw)
-    return reader.read()
+    return _Reader(getattr(django_settings, "RAFTLOG", {}) if raw is None else raw).read()
 
 
 def find_problems(raw: Mapping[str, Any] | None = None) -> list[Problem]:
@@ -195,7 +194,7 @@ def find_problems(raw: Mapping[str, Any] | None = None) -> list[Problem]:
 
 
 class _Reader:
-    """Reads one dictionary once, and collects its mistakes."""
+    """Reads one dictionary, for one call of load_settings(). `problems` only grows."""
 
     def __init__(self, raw: Any) -> None:
         self.raw: Mapping[str, Any] = {}
@@ -382,12 +381,8 @@ def _conflicts(settings: Settings) -> Iterator[tuple[str, str, str, str]]:
             f"RAFTLOG['MAX_UNCOMMITTED_BYTES'] is {settings.max_uncommitted_bytes}, less than one entry may have "
             f"(MAX_TRANSACTION_BYTES {settings.max_transaction_bytes}, MAX_COMMAND_BYTES {settings.max_command_bytes})."
         )
-        yield (
-            "E004",
-            "MAX_UNCOMMITTED_BYTES",
-            message,
-            "Raise it, or lower MAX_TRANSACTION_BYTES and MAX_COMMAND_BYTES.",
-        )
+        hint = "Raise it, or lower MAX_TRANSACTION_BYTES and MAX_COMMAND_BYTES."
+        yield "E004", "MAX_UNCOMMITTED_BYTES", message, hint
     for unit in ("BYTES", "ENTRIES"):
         kept, limit = (getattr(settings, f"{name}_log_{unit.lower()}") for name in ("keep", "compact"))
         if kept >= limit:

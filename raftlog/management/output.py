@@ -23,7 +23,7 @@ MEASURED: Final = 1_000  # columns of a terminal in which every table has its fu
 
 
 class Output:
-    """With `as_json`, only result() prints, and it prints one JSON object. Without, all other methods print."""
+    """Prints for one verb, on its thread. With `as_json` only result() prints; without, only the other methods do."""
 
     def __init__(self, stream: Any, errors: Any = None, *, as_json: bool = False) -> None:
         self.stream: TextIO = getattr(stream, "_out", stream)  # Django's OutputWrapper adds newlines of its own
@@ -142,7 +142,7 @@ def steps_in_words(steps: Sequence[dict[str, str]]) -> RenderableType:
 
 
 def in_plain_text(condition: dict[str, Any]) -> str:
-    """The same for a message, which no terminal's width folds."""
+    """A condition as in_words() shows it, but as text with unbroken lines, for an error message."""
     return _as_text(in_words(condition), 100_000, soft_wrap=True)  # rich cuts indented text at the width
 
 

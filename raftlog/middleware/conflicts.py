@@ -24,7 +24,7 @@ _BODY: Final = frozenset({"_body", "_post", "_files", "_read_started", "_stream"
 
 
 class _Run:
-    """One run of a request. process_exception() changes the fields."""
+    """One run of a request. process_exception() changes the fields, on the request's thread."""
 
     def __init__(self, effects: Effects, *, is_last: bool) -> None:
         self.effects = effects

@@ -32,6 +32,8 @@ logger = logging.getLogger("raftlog.middleware")
 # recorded, nor is any 5xx, and the view's writes are rolled back.
 RETRIABLE: Final = frozenset({401, 403, 408, 409, 423, 425, 429})
 FORMS: Final = ("application/x-www-form-urlencoded", "multipart/form-data")
+# Attributes of a session that a view changes. A login makes a new key.
+SESSION_STATE: Final = ("_session_cache", "_session_key", "accessed", "modified")
 CSRF_FIELD: Final = "csrfmiddlewaretoken"  # another one each time that a form is shown
 
 
@@ -44,7 +46,7 @@ class Idempotency:
     A view marked with @transaction.non_atomic_requests runs outside a transaction. Its commands then get keys made from
     the request's key, so that a repeat of the view does not run them again.
 
-    Subclass it to set the attributes below or to override scope().
+    Subclass it to set the attributes below or to override scope(). All threads share it, and change nothing in it.
     """
 
     header: str = "Idempotency-Key"
@@ -116,7 +118,9 @@ class Idempotency:
     def _in_a_transaction(self, request: HttpRequest, name: IdempotencyName, asked: Any) -> HttpResponse:
         """Run the view and record its response in one transaction."""
         response: HttpResponse | None = None
-        session = SessionBefore(getattr(request, "session", None))
+        # SessionMiddleware must not save the changes of a view that was rolled back.
+        session = getattr(request, "session", None)
+        before = {key: copy.deepcopy(getattr(session, key)) for key in SESSION_STATE if hasattr(session, key)}
         with idempotent(name.key, scope=name.scope, asked=asked) as once:
             if not once.is_repeat:
                 response = self.get_response(request)
@@ -132,7 +136,10 @@ class Idempotency:
             return response
         if response is not None:  # another request was first, and this transaction was rolled back
             response.close()
-            session.restore()
+            if hasattr(session, "_session_cache"):
+                delattr(session, "_session_cache")  # it is loaded again when needed
+            for key, value in before.items():
+                setattr(session, key, value)
         return replayed(once.result)
 
     def _outside(self, request: HttpRequest, name: IdempotencyName, asked: Any) -> HttpResponse:
@@ -165,28 +172,6 @@ class Idempotency:
             "headers": {name: response[name] for name in self.recorded_headers if name in response},
             "body": response.content if is_kept else None,
         }
-
-
-class SessionBefore:
-    """A request's session before its view. Otherwise SessionMiddleware would save changes that were rolled back."""
-
-    def __init__(self, session: Any) -> None:
-        self._session = session
-        if session is not None:
-            was_loaded = hasattr(session, "_session_cache")
-            self._content = copy.deepcopy(session._session_cache) if was_loaded else None
-            self._state = (session._session_key, session.accessed, session.modified)
-
-    def restore(self) -> None:
-        """Restore content and key. A view that logged somebody in has made a new key."""
-        session = self._session
-        if session is None:
-            return
-        if self._content is not None:
-            session._session_cache = self._content
-        elif hasattr(session, "_session_cache"):
-            del session._session_cache  # it is loaded again when needed
-        session._session_key, session.accessed, session.modified = self._state
 
 
 def is_final(response: HttpResponse) -> bool:

@@ -40,7 +40,7 @@ class ReadYourWrites:
     sync_capable = True
     async_capable = True
 
-    # To be changed in a subclass.
+    # A subclass may set these. No field changes after __init__, so all threads share one object without a lock.
     cookie_name = "raftlog_written"
     header_name = "Raftlog-Written"
     max_age = 3600  # seconds; no host should be further behind

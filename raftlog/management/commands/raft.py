@@ -2,7 +2,7 @@
 
 Each module of raftlog.management.raft is one verb. The module's docstring is its help. `add_arguments(parser)` adds its
 options. `run(options, output)` does the work, and returns the exit code, or None for 0. A verb of a battery names the
-app that it needs as BATTERY.
+app that it needs as BATTERY. Verbs run on the main thread.
 """
 
 from __future__ import annotations

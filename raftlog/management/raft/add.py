@@ -71,5 +71,5 @@ def pairs(words: list[str]) -> dict[str, str]:
     if len(words) % 2:
         raise CommandError(f"{words[-1]} has no address: write node_id address, for each node")
     if 2 * len(added) != len(words):
-        raise CommandError(f"a node is named twice: {' '.join(words)}")
+        raise CommandError(f"a node is named twice: {' '.join(words)}. Name each once")
     return added

@@ -76,7 +76,7 @@ def run(options: dict[str, Any], output: Output) -> int:
         output.note(f"raft lock: {text}")
 
     name, key = options["lock"], options["once"]
-    # The key is checked before the command is run, whose end could not be noted.
+    # Checked first: with a wrong key the command would run, and could not be noted as done.
     if key is not None and (not 0 < len(key) <= NAME_LENGTH or "\0" in key):
         raise CommandError(f"the key of a step has {len(key)} characters; give it 1 to {NAME_LENGTH}, no NUL")
     try:
@@ -120,5 +120,5 @@ def prepare(say: Callable[[str], None]) -> None:
         except DatabaseError as error:  # another host was faster, or no leader is there yet
             missing = error
         if clock.monotonic() >= deadline:
-            raise CommandError(f"the tables of locks could not be made: {missing}") from missing
+            raise CommandError(f"the tables of locks could not be made: {missing}. See `raft status`") from missing
         clock.sleep(random.SystemRandom().uniform(0, LONGEST_PAUSE))

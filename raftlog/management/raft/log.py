@@ -78,14 +78,11 @@ def show(reader: Reader, matches: Matches, options: dict[str, Any], output: Outp
         for entry in reader.newest(matches, first, last, limit):
             show_entry(entry, output)
     else:
-        shown = 0
-        for entry in reader.entries(first, last):
-            if matches(entry):
-                if shown == limit and not options["follow"]:
-                    output.line(f"More: manage.py raft log --from {entry['index']}", style="dim")
-                    return
-                show_entry(entry, output)
-                shown += 1
+        for shown, entry in enumerate(filter(matches, reader.entries(first, last))):
+            if shown == limit and not options["follow"]:
+                output.line(f"More: manage.py raft log --from {entry['index']}", style="dim")
+                return
+            show_entry(entry, output)
     while options["follow"]:
         clock.sleep(FOLLOW_INTERVAL)
         source.refresh()
@@ -108,12 +105,12 @@ def rendered(entry: dict[str, Any]) -> str:
 
 
 def matching(options: dict[str, Any]) -> Matches:
-    """Raises CommandError for an option that means nothing."""
+    """The filter that the options describe. Raises CommandError if one of them cannot be read."""
     since, until = moment(options["since"], "--since"), moment(options["until"], "--until")
     try:
         pattern = re.compile(options["grep"]) if options["grep"] else None
     except re.error as error:
-        raise CommandError(f"--grep {options['grep']}: {error}") from error
+        raise CommandError(f"--grep {options['grep']}: {error}. Give a regular expression of Python") from error
 
     def matches(entry: dict[str, Any]) -> bool:
         return (
@@ -131,11 +128,8 @@ def moment(text: str | None, option: str) -> datetime.datetime | None:
     if text is None:
         return None
     try:
-        parsed = parse_datetime(text) or parse_datetime(f"{text}T00:00")
+        parsed = parse_datetime(text) or datetime.datetime.strptime(text, "%Y-%m-%d")
     except ValueError as error:
-        raise CommandError(f"{option} {text}: {error}") from error
-    if parsed is None:
-        raise CommandError(
-            f"{option} {text}: write it as 2026-03-01T12:00:00, in the time zone of the settings or with +00:00"
-        )
+        hint = "write it as 2026-03-01T12:00:00, in the time zone of the settings or with +00:00"
+        raise CommandError(f"{option} {text}: {hint}") from error
     return timezone.make_aware(parsed) if timezone.is_naive(parsed) else parsed

@@ -4,7 +4,7 @@ A voter counts for majorities. A learner gets the log, and does not count. An ad
 voter by itself once it has caught up.
 
 columns:
-  priority   of the voters that may lead, the one of the highest priority is to (raft promote ID --priority N)
+  priority   the voter with the highest one gets the leadership, if it may lead (raft promote ID --priority N)
   may lead   no: its disk is full or does not answer, or its database is not the log's (raft status says what)
 
 examples:

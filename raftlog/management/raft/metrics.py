@@ -29,5 +29,5 @@ def run(options: dict[str, Any], output: Output) -> None:
     try:
         text = ask(load_settings(), "metrics", timeout=options["timeout"])
     except (RaftlogError, OSError) as error:
-        raise CommandError(f"the node does not answer: {error}") from error
+        raise CommandError(f"the node does not answer: {error}. Start it with `manage.py raft run`") from error
     output.line(text.rstrip())

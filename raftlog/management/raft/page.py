@@ -58,7 +58,7 @@ def make_key(settings: Settings, wanted: str) -> tuple[str, str, str]:
         except (RaftlogError, OSError) as error:
             problem = f"{settings.node_id}: {error}"
             if wanted:
-                raise CommandError(problem) from error
+                raise CommandError(f"{problem}. Start this node, or name another one") from error
     rows = report_of_cluster(settings)["members"]
     if wanted and wanted not in [row["node_id"] for row in rows]:
         raise CommandError(f"{wanted} is no member; there are {', '.join(row['node_id'] for row in rows)}")

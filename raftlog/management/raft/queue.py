@@ -5,7 +5,7 @@ A dead letter is a task that has failed as often as it may. The list comes from 
 columns:
   due       ready, and their time has come
   later     ready at a later time (run_after, or after a failure)
-  oldest    seconds for which the first of those that are due has been
+  oldest    seconds for which the oldest due task has waited
 
 examples:
   manage.py raft queue
@@ -47,9 +47,9 @@ def run(options: dict[str, Any], output: Output) -> None:
         else:
             _change(options, output)
     except ValidationError as error:
-        raise CommandError(f"no id of a task: {'; '.join(error.messages)}") from error
+        raise CommandError(f"no id of a task: {'; '.join(error.messages)} `raft queue` lists ids.") from error
     except DatabaseError as error:
-        raise CommandError(f"nothing was changed or shown: {error}") from error
+        raise CommandError(f"nothing was changed or shown: {error}. If a table is missing, run `migrate`") from error
 
 
 def _show(options: dict[str, Any], output: Output) -> None:
@@ -72,7 +72,9 @@ def _change(options: dict[str, Any], output: Output) -> None:
     rows = reports.selected(queue=options["queue"], ids=options["ids"] or None, state=state)
     found = rows.count()
     if options["ids"] and found < len(set(options["ids"])):
-        raise CommandError(f"only {found} of {len(set(options['ids']))} are {state} tasks of this database")
+        raise CommandError(
+            f"only {found} of {len(set(options['ids']))} are {state} tasks of this database: check the ids"
+        )
     if found and not is_retry:
         confirm(output, f"Remove {found} {state} tasks?", options)
     count = (reports.retry if is_retry else reports.purge)(rows) if found else 0

@@ -1,7 +1,7 @@
-"""Take nodes out of the cluster; they learn so and stop.
+"""Take nodes out of the cluster. They stop once they hear of it.
 
-The nodes may be up or down. A leader that is removed hands leadership over first. Refused where the voters that stay
-would have no majority that can be reached.
+The nodes may be up or down. A leader that is removed hands leadership over first. The verb refuses unless
+a majority of the remaining voters can be reached.
 
 examples:
   manage.py raft remove d

@@ -76,7 +76,7 @@ def run(options: dict[str, Any], output: Output) -> int:
         return DONE
     directory, filesystem = os.fspath(settings.data_dir), RealFileSystem()
     if not os.path.isdir(directory):
-        raise CommandError(f"{directory} is not there: this host has no log to repair")
+        raise CommandError(f"{directory} is not there: this host has no log to repair. Check DATA_DIR")
     lock = filesystem.lock(f"{directory}/{LOCK}")
     try:
         return repair_log(filesystem, plan_repair(filesystem, directory), settings, options, output)
@@ -180,7 +180,7 @@ def repair_database(settings: Settings, output: Output, options: dict[str, Any])
     except DirectoryInUse:
         raise
     except StorageError as error:
-        raise CommandError(f"the log must be repaired first: {error}") from error
+        raise CommandError(f"the log must be repaired first: {error}. Run `manage.py raft repair`") from error
     try:
         applied = applied_index(settings.database) if from_peers else 0
         source = find_source(settings, storage, output, from_peers=from_peers)
@@ -221,12 +221,16 @@ def find_source(settings: Settings, storage: Storage, output: Output, *, from_pe
     if storage.log.base.index == 0 and not from_peers:
         if findings := check_folder(storage.filesystem, storage.directory, output).findings:
             damage = "; ".join(map(str, findings))
-            raise CommandError(f"this node's log is damaged, so the database is left as it is: {damage}")
+            raise CommandError(
+                f"this node's log is damaged, so the database is left as it is: {damage}. Run `raft repair`"
+            )
         return f"this node's log, entries 1-{storage.log.last_index}"
     healthy, reasons = healthy_peers(settings)
     if not healthy:
         text = "the rows would have to come from a peer, and no healthy one answers"
-        raise CommandError(f"{text} ({'; '.join(reasons) or 'there is none'}); the database is left as it is")
+        raise CommandError(
+            f"{text} ({'; '.join(reasons) or 'there is none'}); the database is left as it is. Start one"
+        )
     return f"a snapshot of {' or '.join(healthy)}"
 
 

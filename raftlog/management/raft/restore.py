@@ -57,7 +57,7 @@ def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--to-time", metavar="TIME", help="up to this moment, ISO 8601")
     parser.add_argument("--to-index", metavar="N", type=int, help="up to this entry")
     parser.add_argument("--replace", action="store_true", help="set aside what this host has")
-    parser.add_argument("--unsigned", action="store_true", help="whoever has signed it: trust who can write there")
+    parser.add_argument("--unsigned", action="store_true", help="check no signature: only for a storage that you trust")
     add_confirm_arguments(parser)
 
 

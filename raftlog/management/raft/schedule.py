@@ -30,7 +30,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     try:
         found, runs = _jobs(), _runs(options["runs"])
     except DatabaseError as error:
-        raise CommandError(f"the jobs' tables cannot be read: {error}") from error
+        raise CommandError(f"the jobs' tables cannot be read: {error}. Run `manage.py migrate`") from error
     output.result({"jobs": found, "runs": runs})
     columns = ["job", "times", "last_due", "last_error", "next", "catch_up"]
     output.show(table(columns, [[row[column] for column in columns] for row in found]))

@@ -32,7 +32,7 @@ exit codes:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any
 
@@ -57,29 +57,21 @@ def add_arguments(parser: CommandParser) -> None:
 def run(options: dict[str, Any], output: Output) -> int:
     settings, timeout = load_settings(), options["timeout"]
     look = partial(collect, settings, partial(fetch_status, settings, timeout=timeout), timeout)
-    if options["watch"]:
-        return watch(look, output)
     report = look()
-    show(report, output)
-    return int(report["exit_code"])
-
-
-def watch(look: Callable[[], dict[str, Any]], output: Output) -> int:
-    """Until Ctrl-C. In a terminal the table is redrawn in place; elsewhere one follows the other."""
-    report = look()
-    try:
-        if not output.is_terminal:
-            while True:
-                show(report, output)
-                clock.sleep(1)
-                report = look()
-        with Live(rendered(report), console=output.console, auto_refresh=False) as live:
-            while True:
-                live.update(rendered(report), refresh=True)
-                clock.sleep(1)
-                report = look()
-    except KeyboardInterrupt:
+    if not options["watch"]:
+        show(report, output)
         return int(report["exit_code"])
+    # In a terminal the table is redrawn in place. Elsewhere one follows the other.
+    screen = Live(console=output.console, auto_refresh=False) if output.is_terminal else nullcontext()
+    with suppress(KeyboardInterrupt), screen as live:
+        while True:
+            if live:
+                live.update(rendered(report), refresh=True)
+            else:
+                show(report, output)
+            clock.sleep(1)
+            report = look()
+    return int(report["exit_code"])
 
 
 def show(report: dict[str, Any], output: Output) -> None:
@@ -113,7 +105,7 @@ def rendered(report: dict[str, Any]) -> RenderableType:
 
 
 def role_of(row: dict[str, Any]) -> str:
-    """Of a member, and what it is where that is no voter."""
+    """A member's role, and its kind unless it is a voter."""
     if not row["reachable"]:
         return "unreachable"
     kind = row["kind"]

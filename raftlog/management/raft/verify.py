@@ -22,7 +22,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from contextlib import closing
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
@@ -42,7 +42,7 @@ MAX_PROBLEMS: Final = 20  # of each kind, in a database
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("--data-dir", metavar="PATH", help="another folder than DATA_DIR, a copy for one")
+    parser.add_argument("--data-dir", metavar="PATH", help="another folder than DATA_DIR, such as a copy")
     parser.add_argument("--database", action="store_true", help="check the database as well")
 
 
@@ -53,7 +53,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     names = filesystem.list_directory(directory) if os.path.isdir(directory) else []
     if METADATA not in names and not any(name.endswith(".segment") for name in names):
         output.result({"ok": False, "directory": directory, "error": "no log is there"})
-        output.line(f"{directory} holds no log", style="red")
+        output.line(f"{directory} holds no log: name a node's folder with --data-dir", style="red")
         return NOTHING_THERE
     checked = check_folder(filesystem, directory, output)
     for finding in checked.findings:
@@ -71,17 +71,8 @@ def run(options: dict[str, Any], output: Output) -> int:
         for text in problems or [words]:
             output.line(f"database {settings.database}: {text}", style="red" if problems else "green")
     ok = not checked.findings and not problems
-    output.result(
-        {
-            "ok": ok,
-            "directory": directory,
-            "segments": checked.segments,
-            "read_bytes": checked.read_bytes,
-            "entries": checked.entries,
-            "findings": [finding_as_data(finding) for finding in checked.findings],
-            "database": database,
-        }
-    )
+    findings = [finding_as_data(finding) for finding in checked.findings]
+    output.result({"ok": ok, "directory": directory, **asdict(checked), "findings": findings, "database": database})
     return WHOLE if ok else DAMAGED
 
 
