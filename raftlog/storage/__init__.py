@@ -34,7 +34,7 @@ from raftlog.storage.folder import (
 )
 from raftlog.storage.hard_state import HARD_STATE_SLOTS, DurableHardState, open_hard_state
 from raftlog.storage.log_base import BASE_SLOTS, BaseRecord
-from raftlog.storage.recovery import list_segments, load_log
+from raftlog.storage.recovery import list_segments
 from raftlog.storage.scan import Scanner
 from raftlog.storage.segment import create_segment, publish_segment
 from raftlog.storage.segmented_log import SEGMENT_BYTES, SegmentedLog
@@ -112,18 +112,24 @@ def open_storage(
     """
     disk = filesystem or RealFileSystem()
     path = os.fspath(directory)
-    with _storage_errors(path):
+    with _storage_errors(path), contextlib.ExitStack() as on_failure:
         if not disk.exists(path):
             disk.make_directory(path)
             disk.sync_directory(os.path.dirname(path) or ".")
         lock = disk.lock(f"{path}/{LOCK}")
-        try:
-            if not disk.exists(f"{path}/{METADATA}"):
-                _create(disk, path, Metadata(FORMAT, cluster, cluster_id, node_id, new_incarnation), segment_bytes)
-            return _open(disk, path, lock, node_id, cluster, cluster_id, segment_bytes)
-        except BaseException:
-            lock.release()
-            raise
+        on_failure.callback(lock.release)
+        if not disk.exists(f"{path}/{METADATA}"):
+            _create(disk, path, Metadata(FORMAT, cluster, cluster_id, node_id, new_incarnation), segment_bytes)
+        metadata = load_metadata(disk, path)
+        check_identity(f"{path}/{METADATA}", metadata, node_id=node_id, cluster=cluster, cluster_id=cluster_id)
+        hard_state = open_hard_state(disk, path)
+        on_failure.callback(hard_state.close)
+        log = SegmentedLog(disk, path, segment_bytes, writable=True)
+        storage = Storage(path, log, hard_state, metadata, disk, lock)
+        if cluster_id:
+            storage.set_cluster_id(cluster_id)
+        on_failure.pop_all()
+    return storage
 
 
 def open_for_reading(directory: str | os.PathLike[str], filesystem: FileSystem | None = None) -> SegmentedLog:
@@ -137,25 +143,8 @@ def open_for_reading(directory: str | os.PathLike[str], filesystem: FileSystem |
     for _ in range(_LOOKS - 1):
         # The owner may have been writing or removing a file. So look again before damage is believed.
         with contextlib.suppress(LogDamaged, FileNotFoundError):
-            return SegmentedLog(disk, path, load_log(disk, path, writable=False), SEGMENT_BYTES, read_only=True)
-    return SegmentedLog(disk, path, load_log(disk, path, writable=False), SEGMENT_BYTES, read_only=True)
-
-
-def _open(
-    disk: FileSystem, path: str, lock: Lock, node_id: str, cluster: str, cluster_id: str, segment_bytes: int
-) -> Storage:
-    metadata = load_metadata(disk, path)
-    check_identity(f"{path}/{METADATA}", metadata, node_id=node_id, cluster=cluster, cluster_id=cluster_id)
-    hard_state = open_hard_state(disk, path)
-    try:
-        log = SegmentedLog(disk, path, load_log(disk, path, writable=True), segment_bytes)
-    except BaseException:
-        hard_state.close()
-        raise
-    storage = Storage(path, log, hard_state, metadata, disk, lock)
-    if cluster_id:
-        storage.set_cluster_id(cluster_id)
-    return storage
+            return SegmentedLog(disk, path, SEGMENT_BYTES, writable=False)
+    return SegmentedLog(disk, path, SEGMENT_BYTES, writable=False)
 
 
 def _create(disk: FileSystem, path: str, metadata: Metadata, segment_bytes: int) -> None:

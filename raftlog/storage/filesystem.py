@@ -124,22 +124,15 @@ class RealFile:
 
     def pread(self, size: int, offset: int) -> bytes:
         data = os.pread(self._descriptor, size, offset)
-        if len(data) == size or not data:
-            return data
-        parts = [data]
-        got = len(data)
-        while got < size:  # a signal or Linux' limit of 2 GiB may cut a read short
-            data = os.pread(self._descriptor, size - got, offset + got)
-            if not data:
-                break
-            parts.append(data)
-            got += len(data)
-        return b"".join(parts)
+        # A signal or Linux' limit of 2 GiB may cut a read short.
+        while 0 < len(data) < size and (more := os.pread(self._descriptor, size - len(data), offset + len(data))):
+            data += more
+        return data
 
     def pwrite(self, data: Buffer, offset: int) -> None:
         end = offset + len(data)
         written = os.pwrite(self._descriptor, data, offset)
-        if written < len(data):
+        if offset + written < end:
             self._write_rest(memoryview(data)[written:], offset + written)
         if end > self._written_end:
             zeros = min(len(_ZEROS), self._size - end)
@@ -178,17 +171,13 @@ class RealLock:
         self._descriptor = descriptor  # -1: released
         _held_locks.add(self)
 
-    def release(self) -> None:
+    def release(self, *, in_child: bool = False) -> None:
+        """A forked child only closes its copy of the descriptor, so that the parent keeps the lock."""
         descriptor, self._descriptor = self._descriptor, -1
         if descriptor >= 0:
-            fcntl.flock(descriptor, fcntl.LOCK_UN)  # a child between fork and exec may have the descriptor, too
+            if not in_child:
+                fcntl.flock(descriptor, fcntl.LOCK_UN)  # a child between fork and exec may have the descriptor, too
             os.close(descriptor)  # the file stays, harmless
-
-    def forked(self) -> None:
-        """In the child: close the copy of the descriptor, so that only the parent has the lock."""
-        descriptor, self._descriptor = self._descriptor, -1
-        if descriptor >= 0:
-            os.close(descriptor)
 
 
 # The locks of this process. A forked child gives them up.
@@ -197,7 +186,7 @@ _held_locks: weakref.WeakSet[RealLock] = weakref.WeakSet()
 
 def _leave_locks_to_the_parent() -> None:
     for lock in list(_held_locks):
-        lock.forked()
+        lock.release(in_child=True)
 
 
 os.register_at_fork(after_in_child=_leave_locks_to_the_parent)

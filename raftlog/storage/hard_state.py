@@ -13,43 +13,37 @@ from raftlog.consensus.state import HardState
 from raftlog.exceptions import StorageFailed
 from raftlog.storage.filesystem import File, FileSystem
 from raftlog.storage.folder import HARD_STATE, damaged
-from raftlog.storage.slots import Slots
+from raftlog.storage.slots import SlotFile, Slots
 
-HARD_STATE_SLOTS: Final = Slots(HARD_STATE, b"RLHARD1\n", 1, HardState)
+HARD_STATE_SLOTS: Final = Slots(HARD_STATE, b"RLHARD1\n", 1, HardState, "term and vote are lost")
 
 
 class DurableHardState:
     """HardStateStore on disk. One thread saves at a time; it alone changes the fields."""
 
-    def __init__(self, path: str, file: File, sequence: int, hard_state: HardState) -> None:
-        self._path = path
+    def __init__(self, file: SlotFile[HardState]) -> None:
         self._file = file
-        # Sequence number of the newest slot.
-        self._sequence = sequence
-        self._hard_state = hard_state
         # Why this store takes no more writes, or "".
         self._failure = ""
 
     def load(self) -> HardState:
-        return self._hard_state
+        return self._file.value
 
     def save(self, hard_state: HardState) -> None:
         """Durable when it returns. Raises StorageFailed; then the process must stop."""
         if self._failure:
             raise StorageFailed(self._failure)
         try:
-            HARD_STATE_SLOTS.write(self._file, self._sequence + 1, hard_state)
+            self._file.save(hard_state)
         except OSError as error:
             self._failure = (
-                f"{self._path}: the hard state could not be saved: {error}. The process must stop. Start it again once "
-                "the disk is in order"
+                f"{self._file.path}: the hard state could not be saved: {error}. The process must stop. Start it again "
+                "once the disk is in order"
             )
             raise StorageFailed(self._failure) from error
-        self._sequence += 1
-        self._hard_state = hard_state
 
     def close(self) -> None:
-        self._failure = self._failure or f"{self._path} is closed"
+        self._failure = self._failure or f"{self._file.path} is closed"
         self._file.close()
 
 
@@ -71,19 +65,5 @@ def read_hard_state(path: str, file: File) -> tuple[int, HardState]:
     return newer
 
 
-def open_hard_state(filesystem: FileSystem, directory: str) -> DurableHardState:
-    """Load the hard state, and make sure that it is durable. Raises LogDamaged, OSError."""
-    path = f"{directory}/{HARD_STATE}"
-    try:
-        file = filesystem.open(path, writable=True)
-    except FileNotFoundError:
-        raise damaged(path, "the file is missing; term and vote are lost") from None
-    try:
-        sequence, hard_state = read_hard_state(path, file)
-        # A process that died between write and sync left this slot in the page cache only. A failed sync may even have
-        # marked the page as clean. So write it anew before this process relies on it.
-        HARD_STATE_SLOTS.write(file, sequence, hard_state)
-    except BaseException:
-        file.close()
-        raise
-    return DurableHardState(path, file, sequence, hard_state)
+def open_hard_state(filesystem: FileSystem, directory: str, *, writable: bool = True) -> DurableHardState:
+    return DurableHardState(HARD_STATE_SLOTS.open(filesystem, directory, read_hard_state, writable))

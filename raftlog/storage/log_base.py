@@ -20,7 +20,7 @@ import msgspec
 from raftlog.consensus.log_base import NO_BASE, LogBase
 from raftlog.storage.filesystem import File, FileSystem
 from raftlog.storage.folder import BASE, damaged
-from raftlog.storage.slots import Slots
+from raftlog.storage.slots import SlotFile, Slots
 
 
 class BaseRecord(msgspec.Struct, array_like=True, frozen=True):
@@ -30,43 +30,16 @@ class BaseRecord(msgspec.Struct, array_like=True, frozen=True):
     oldest: int = 1
 
 
-BASE_SLOTS: Final = Slots(BASE, b"RLBASE1\n", 16, BaseRecord)
-
-
-class BaseFile:
-    """The base of one log. One thread saves at a time."""
-
-    def __init__(self, path: str, file: File, sequence: int, record: BaseRecord) -> None:
-        self.path = path
-        self._file = file
-        self._sequence = sequence  # of the newest slot, which holds `record`
-        self.record = record
-
-    def save(self, record: BaseRecord) -> None:
-        """Durable when it returns. Raises OSError: then the older record stands, unless it was the sync that failed."""
-        BASE_SLOTS.write(self._file, self._sequence + 1, record)
-        self._sequence += 1
-        self.record = record
-
-    def close(self) -> None:
-        self._file.close()
+BASE_SLOTS: Final = Slots(BASE, b"RLBASE1\n", 16, BaseRecord, "it is not known where the log begins")
+BaseFile = SlotFile[BaseRecord]
 
 
 def open_base(filesystem: FileSystem, directory: str, *, writable: bool) -> BaseFile:
-    """Load the base. With `writable` it is durable on return. Raises LogDamaged, OSError."""
-    path = f"{directory}/{BASE}"
-    try:
-        file = filesystem.open(path, writable=writable)
-    except FileNotFoundError:
-        raise damaged(path, "the file is missing, so it is not known where the log begins") from None
-    try:
-        slots = [slot for slot in BASE_SLOTS.read(path, file) if slot is not None]
-        if not slots:
-            raise damaged(path, "neither slot is valid, so it is not known where the log begins")
-        sequence, record = max(slots, key=lambda slot: slot[0])
-        if writable:
-            BASE_SLOTS.write(file, sequence, record)  # as with the hard state: it may stand in the page cache only
-    except BaseException:
-        file.close()
-        raise
-    return BaseFile(path, file, sequence, record)
+    return BASE_SLOTS.open(filesystem, directory, _newest, writable)
+
+
+def _newest(path: str, file: File) -> tuple[int, BaseRecord]:
+    slots = [slot for slot in BASE_SLOTS.read(path, file) if slot is not None]
+    if not slots:
+        raise damaged(path, f"neither slot is valid, so {BASE_SLOTS.loss}")
+    return max(slots, key=lambda slot: slot[0])

@@ -32,12 +32,14 @@ from __future__ import annotations
 import struct
 import sys
 from array import array
+from itertools import starmap
 from operator import itemgetter
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from raftlog.consensus.entries import CONFIGURATION, KINDS, TIME_SET_BACK_PAYLOAD, EntryBatch, Run
-from raftlog.exceptions import InvalidEntry
+import msgspec
+
+from raftlog.consensus.entries import CONFIGURATION, EntryBatch, Run
 from raftlog.storage.filesystem import SECTOR_BYTES
 
 BATCH: Final = b"RLB\x01"
@@ -48,6 +50,8 @@ HEAD: Final = b"\xb5"
 REST: Final = b"\xca"
 SECTOR_DATA: Final = SECTOR_BYTES - 1
 MARKERS: Final = slice(SECTOR_DATA, None, SECTOR_BYTES)
+# A larger batch becomes several records (with one write), so that reading a part of it costs less.
+RECORD_BYTES: Final = 256 << 10
 
 _HEADER: Final = struct.Struct("<4sIIIQIIQIII")
 _CHECKED: Final = struct.Struct("<IIQIIQIII")  # the header without magic and its own checksum
@@ -55,7 +59,6 @@ _PREFIX: Final = struct.Struct("<4sI")
 HEADER_BYTES: Final = _HEADER.size
 _RUN: Final = struct.Struct("<IQQ")
 _FIRST_DATA: Final = SECTOR_DATA - HEADER_BYTES
-_KINDS: Final = bytes(sorted(KINDS))
 _first_of = itemgetter(0)
 
 
@@ -82,12 +85,15 @@ class RecordHeader(NamedTuple):
         return self.first_index + self.entries - 1
 
 
-class BatchBody(NamedTuple):
-    """An encoded batch, ready to be framed. `size` is the sum of the parts' lengths in bytes."""
+class Draft(msgspec.Struct, frozen=True):
+    """A record that has no place in a file yet. `configurations` are the indices of its CONFIGURATION entries."""
 
-    parts: list[bytes]
-    size: int
-    configurations: list[int]
+    magic: bytes
+    first_index: int
+    body: bytes = b""
+    entries: int = 0
+    runs: int = 0
+    configurations: list[int] = []
 
 
 def sectors_for(body_bytes: int) -> int:
@@ -95,94 +101,51 @@ def sectors_for(body_bytes: int) -> int:
     return -(-(HEADER_BYTES + body_bytes) // SECTOR_DATA)
 
 
-def split(batch: EntryBatch, max_bytes: int) -> list[EntryBatch]:
-    """The batch in pieces of at most `max_bytes` of payload, or of one larger entry. Most batches are one piece.
+def encode_batch(batch: EntryBatch) -> list[Draft]:
+    """The records of a batch: mostly one. Raises InvalidEntry if the batch breaks a guarantee of its type.
 
-    Raises InvalidEntry if it is split and breaks a guarantee of its type.
+    For speed this works on whole lists instead of single entries (`benchmarks/`, log only).
     """
-    if len(batch.payloads) == 1 or batch.payload_bytes <= max_bytes:
-        return [batch]
-    batch.check()  # a piece by itself may look right
+    batch.check()
+    payloads = batch.payloads
+    lengths = array("I", map(len, payloads))
+    if sum(lengths) > RECORD_BYTES and len(payloads) > 1:
+        return [draft for piece in _split(batch) for draft in encode_batch(piece)]
+    body = b"".join((*starmap(_RUN.pack, batch.runs), little_endian(lengths), *payloads))
+    configurations = configurations_in(batch) if CONFIGURATION in map(_first_of, payloads) else []
+    return [Draft(BATCH, batch.first_index, body, len(payloads), len(batch.runs), configurations)]
+
+
+def _split(batch: EntryBatch) -> list[EntryBatch]:
+    """The batch in pieces of at most RECORD_BYTES of payload, or of one larger entry."""
     pieces, start, size = [], batch.first_index, 0
     for index, payload in enumerate(batch.payloads, batch.first_index):
-        if size and size + len(payload) > max_bytes:
+        if size and size + len(payload) > RECORD_BYTES:
             pieces.append(batch.slice(start, index - 1))
             start, size = index, 0
         size += len(payload)
     return [*pieces, batch.slice(start, batch.last_index)]
 
 
-def encode_batch(batch: EntryBatch) -> BatchBody:
-    """Encode the body of a batch. Raises InvalidEntry if the batch breaks a guarantee of its type.
-
-    For speed this works on whole lists instead of single entries (`benchmarks/`, log only).
-    """
-    payloads = batch.payloads
-    try:
-        kinds = bytes(map(_first_of, payloads))
-    except IndexError:
-        kinds = b"\xff"
-    if kinds.translate(None, _KINDS) or not _runs_are_valid(batch):
-        batch.check()  # names what is wrong
-        raise InvalidEntry(f"entries {batch.first_index}-{batch.last_index} are not valid: this is a bug in raftlog")
-    runs = [_RUN.pack(*run) for run in batch.runs]
-    lengths = array("I", map(len, payloads))
-    size = len(runs) * _RUN.size + 4 * len(lengths) + sum(lengths)
-    configurations: list[int] = []
-    position = kinds.find(CONFIGURATION)
-    while position >= 0:
-        configurations.append(batch.first_index + position)
-        position = kinds.find(CONFIGURATION, position + 1)
-    return BatchBody([*runs, little_endian(lengths), *payloads], size, configurations)
+def configurations_in(batch: EntryBatch) -> list[int]:
+    return [index for index, payload in enumerate(batch.payloads, batch.first_index) if payload[0] == CONFIGURATION]
 
 
-def _runs_are_valid(batch: EntryBatch) -> bool:
-    total = term = log_time = 0
-    for run in batch.runs:
-        if run[0] < 1 or run[1] < term:
-            return False
-        if run[2] < log_time and batch.payloads[total : total + 1] != [TIME_SET_BACK_PAYLOAD]:
-            return False
-        total += run[0]
-        term, log_time = run[1], run[2]
-    return total == len(batch.payloads) and batch.first_index >= 1 and (not batch.runs or batch.runs[0].term >= 1)
-
-
-def little_endian(numbers: array[int]) -> bytes:
+def little_endian(numbers: array[int]) -> array[int]:
+    """Turn this machine's order of bytes into that of the disk, or back."""
     if sys.byteorder == "big":
         numbers = numbers[:]
-        numbers.byteswap()
-    return numbers.tobytes()
-
-
-def from_little_endian(typecode: str, data: bytes) -> array[int]:
-    numbers = array(typecode)
-    numbers.frombytes(data)
-    if sys.byteorder == "big":
         numbers.byteswap()
     return numbers
 
 
-def frame(
-    magic: bytes,
-    parts: list[bytes],
-    size: int,
-    *,
-    sequence: int,
-    position: int,
-    synced: int,
-    first_index: int,
-    entries: int = 0,
-    runs: int = 0,
-    configurations: int = 0,
-) -> bytes:
-    """The bytes of a record as they stand on disk, markers included. `size`: bytes of all parts."""
-    sectors = sectors_for(size)
-    body = b"".join((*parts, bytes(sectors * SECTOR_DATA - HEADER_BYTES - size)))
-    checked = _CHECKED.pack(
-        crc32(body), sectors, sequence, position, synced, first_index, entries, runs, configurations
-    )
-    header = _PREFIX.pack(magic, crc32(checked, crc32(magic))) + checked
+def frame(draft: Draft, sequence: int, position: int, synced: int) -> bytes:
+    """The bytes of a record as they stand on disk, markers included."""
+    sectors = sectors_for(len(draft.body))
+    body = draft.body.ljust(sectors * SECTOR_DATA - HEADER_BYTES, b"\0")
+    counts = draft.entries, draft.runs, len(draft.configurations)
+    checked = _CHECKED.pack(crc32(body), sectors, sequence, position, synced, draft.first_index, *counts)
+    header = _PREFIX.pack(draft.magic, crc32(checked, crc32(draft.magic))) + checked
     if sectors == 1:
         return header + body + HEAD
     rest = [body[start : start + SECTOR_DATA] for start in range(_FIRST_DATA, len(body), SECTOR_DATA)]
@@ -191,6 +154,8 @@ def frame(
 
 def parse_header(sector: bytes, *, sequence: int, position: int) -> RecordHeader:
     """Decode the header in a record's first sector. Raises BadRecord if it is none, or of another place."""
+    if len(sector) < SECTOR_BYTES:
+        raise BadRecord("the file ends here")
     magic, header_crc, *rest = _HEADER.unpack_from(sector)
     if sector[SECTOR_DATA:SECTOR_BYTES] != HEAD:
         raise BadRecord(f"the sector's marker is {sector[SECTOR_DATA:SECTOR_BYTES].hex()}, not a record's beginning")
@@ -249,7 +214,7 @@ def decode_batch(header: RecordHeader, body: bytes) -> EntryBatch:
     lengths_start = header.runs * _RUN.size
     start = lengths_start + 4 * header.entries
     payloads: list[bytes] = []
-    for length in from_little_endian("I", body[lengths_start:start]):
+    for length in little_endian(array("I", body[lengths_start:start])):
         stop = start + length
         payloads.append(body[start:stop])
         start = stop

@@ -21,14 +21,13 @@ from bisect import bisect_left, bisect_right
 from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import Final
+from typing import Final, NamedTuple
 
-from raftlog.consensus.entries import CONFIGURATION
 from raftlog.consensus.state import TermRun
 from raftlog.storage.filesystem import SECTOR_BYTES, File, FileSystem
 from raftlog.storage.folder import TEMPORARY, damaged, segment_name, segments_in
 from raftlog.storage.log_base import BaseFile, open_base
-from raftlog.storage.record import FOOTER, TRUNCATION, BadRecord, RecordHeader, decode_batch, runs_of
+from raftlog.storage.record import FOOTER, TRUNCATION, BadRecord, RecordHeader, configurations_in, decode_batch, runs_of
 from raftlog.storage.scan import Scanner
 from raftlog.storage.segment import (
     BatchTable,
@@ -84,8 +83,7 @@ class LogContents:
         return self.term_runs[-1].term == term
 
 
-@dataclass(slots=True)
-class LoadedLog:
+class LoadedLog(NamedTuple):
     """The log as load_log() has found it. SegmentedLog goes on with its parts."""
 
     contents: LogContents
@@ -130,7 +128,7 @@ def load_base(filesystem: FileSystem, directory: str, *, writable: bool) -> tupl
     if not names:
         raise damaged(directory, "there is no segment of the log", entries="all")
     base = open_base(filesystem, directory, writable=writable)
-    oldest = base.record.oldest
+    oldest = base.value.oldest
     if names[0][0] > oldest:
         base.close()
         raise damaged(directory, f"segment {oldest} is missing; the log begins in it", entries="it held")
@@ -140,7 +138,7 @@ def load_base(filesystem: FileSystem, directory: str, *, writable: bool) -> tupl
 def _load_segments(
     filesystem: FileSystem, directory: str, base: BaseFile, names: list[tuple[int, int]], *, writable: bool
 ) -> LoadedLog:
-    oldest = base.record.oldest
+    oldest = base.value.oldest
     unneeded = [name for name in names if name[0] < oldest]
     needed = names[len(unneeded) :]
     if not needed:
@@ -148,15 +146,14 @@ def _load_segments(
             return _before_reset(filesystem, directory, base, names[-1])
         needed = [_begin_anew(filesystem, directory, base, names[-1])]
     contents = LogContents()
-    expected = 0
     for sequence, first_index in needed[:-1]:
-        expected = _load_sealed(filesystem, directory, contents, sequence, first_index, expected)
+        _load_sealed(filesystem, directory, contents, sequence, first_index)
     sequence, first_index = needed[-1]
     path = f"{directory}/{segment_name(sequence, first_index)}"
     file = filesystem.open(path, writable=writable)
     try:
         sectors, oldest_then = check_first_sector(path, file, sequence, first_index)
-        _check_succession(path, first_index, expected)
+        _check_succession(path, first_index, contents)
         segment = OpenSegment(sequence, path, file, sectors, first_index, BatchTable.empty(first_index - 1))
         scanner = Scanner(file, sequence, sectors)
         last_synced = _replay(scanner, segment, contents)
@@ -179,7 +176,7 @@ def _begin_anew(filesystem: FileSystem, directory: str, base: BaseFile, last: tu
     """Make the first segment of a log that was being reset, as long as its `last` segment was. Raises OSError."""
     with closing(filesystem.open(f"{directory}/{segment_name(*last)}")) as old:
         sectors = max(old.size() // SECTOR_BYTES, 8)
-    sequence, first_index = base.record.oldest, base.record.base.index + 1
+    sequence, first_index = base.value.oldest, base.value.base.index + 1
     create_segment(filesystem, directory, sequence, first_index, sequence, sectors).close()
     publish_segment(filesystem, directory, sequence, first_index)
     return sequence, first_index
@@ -188,7 +185,7 @@ def _begin_anew(filesystem: FileSystem, directory: str, base: BaseFile, last: tu
 def _before_reset(filesystem: FileSystem, directory: str, base: BaseFile, last: tuple[int, int]) -> LoadedLog:
     """For a reader, a log that is being reset is empty. The `last` segment stands in for the one to come."""
     path = f"{directory}/{segment_name(*last)}"
-    last_index = base.record.base.index
+    last_index = base.value.base.index
     file = filesystem.open(path)
     sectors = file.size() // SECTOR_BYTES
     segment = OpenSegment(last[0], path, file, sectors, last_index + 1, BatchTable.empty(last_index))
@@ -197,7 +194,7 @@ def _before_reset(filesystem: FileSystem, directory: str, base: BaseFile, last: 
 
 def _check_base(base: BaseFile, contents: LogContents, newest: OpenSegment, oldest_then: int) -> None:
     """Raise LogDamaged unless the log goes on from its base."""
-    record, last_index = base.record, newest.table.last_index
+    record, last_index = base.value, newest.table.last_index
     first_index = contents.sealed[0].first_index if contents.sealed else newest.first_index
     if oldest_then > record.oldest:
         raise damaged(
@@ -211,7 +208,6 @@ def _check_base(base: BaseFile, contents: LogContents, newest: OpenSegment, olde
             f"it says that the log begins after entry {record.base.index}, but the segments hold "
             f"{first_index}-{last_index}",
         )
-    newest.oldest = record.oldest
 
 
 def remove_segments(filesystem: FileSystem, directory: str, paths: list[str]) -> None:
@@ -224,28 +220,23 @@ def remove_segments(filesystem: FileSystem, directory: str, paths: list[str]) ->
         filesystem.sync_directory(directory)
 
 
-def _load_sealed(
-    filesystem: FileSystem, directory: str, contents: LogContents, sequence: int, first_index: int, expected: int
-) -> int:
-    """Add a sealed segment by its footer. Returns the first index that the next one must have."""
+def _load_sealed(disk: FileSystem, directory: str, contents: LogContents, sequence: int, first_index: int) -> None:
+    """Add a sealed segment by its footer."""
     path = f"{directory}/{segment_name(sequence, first_index)}"
-    with closing(filesystem.open(path)) as file:
+    with closing(disk.open(path)) as file:
         sectors, _ = check_first_sector(path, file, sequence, first_index)
-        _check_succession(path, first_index, expected)
+        _check_succession(path, first_index, contents)
         footer = load_footer(path, file, sequence, sectors)
     contents.cut(footer.first_index)
     if not all(contents.add_run(run.first_index, run.term) for run in footer.term_runs):
-        raise damaged(path, "the footer's terms go back", entries=f"{footer.first_index}-{footer.last_index}")
+        raise damaged(path, "the footer's terms go back", entries=f"{footer.first_index}-{footer.table.last_index}")
     contents.configurations.extend(footer.configurations)
-    contents.sealed.append(Segment(sequence, path, sectors, footer.first_index, footer.last_index))
-    return footer.last_index + 1
+    contents.sealed.append(Segment(sequence, path, sectors, footer.first_index, footer.table.last_index))
 
 
-def _check_succession(path: str, first_index: int, expected: int) -> None:
-    if expected and first_index != expected:
-        raise damaged(
-            path, f"the segment begins at entry {first_index}, the one before it ends at {expected - 1}", offset=0
-        )
+def _check_succession(path: str, first_index: int, contents: LogContents) -> None:
+    if contents.sealed and first_index - 1 != (end := contents.sealed[-1].last_index):
+        raise damaged(path, f"the segment begins at entry {first_index}, the one before it ends at {end}", offset=0)
 
 
 def _replay(scanner: Scanner, segment: OpenSegment, contents: LogContents) -> int:
@@ -292,8 +283,7 @@ def _replay_record(segment: OpenSegment, contents: LogContents, header: RecordHe
         index += run.count
     segment.term_runs += header.runs
     if header.configurations:
-        payloads = enumerate(decode_batch(header, body).payloads, header.first_index)
-        contents.configurations += [index for index, payload in payloads if payload[0] == CONFIGURATION]
+        contents.configurations += configurations_in(decode_batch(header, body))
         segment.configurations += header.configurations
     segment.table.add(header.first_index, header.last_index, header.position, header.sectors)
 

@@ -36,7 +36,7 @@ from raftlog.storage.filesystem import SECTOR_BYTES, File, FileSystem
 from raftlog.storage.folder import HARD_STATE, METADATA, parse_segment_name, segment_name, segments_in
 from raftlog.storage.hard_state import HARD_STATE_SLOTS, open_hard_state
 from raftlog.storage.log_base import BaseRecord, open_base
-from raftlog.storage.record import TRUNCATION, frame
+from raftlog.storage.record import TRUNCATION, Draft, frame
 from raftlog.storage.recovery import load_log
 from raftlog.storage.segment import create_segment, publish_segment
 from raftlog.storage.segmented_log import SEGMENT_BYTES
@@ -91,7 +91,7 @@ def plan_repair(filesystem: FileSystem, directory: str) -> RepairPlan:
         return plan
     names = segments_in(filesystem, directory)
     try:
-        record = open_base(filesystem, directory, writable=False).record
+        record = open_base(filesystem, directory, writable=False).value
     except LogDamaged as error:
         plan.impossible = f"{error.path}: {error.what}. {REPLACE}"
         return plan
@@ -111,13 +111,9 @@ def _plan_log(filesystem: FileSystem, plan: RepairPlan, names: list[tuple[int, i
     damaged = {finding.path for finding in plan.findings}
     if any(f"{plan.directory}/{name}" in damaged for name in unneeded):
         plan.moved += unneeded
-    cut = _Cut(filesystem, plan, record.base.index)
     if not needed or needed[0][0] != record.oldest:
-        cut.cut_from = record.base.index + 1  # the beginning is missing
-    for name in needed:
-        cut.look_at(*name, is_newest=name == needed[-1])
-    plan.cut_from = cut.cut_from
-    plan.truncates = 0 < cut.cut_from <= cut.last_index
+        plan.cut_from = record.base.index + 1  # the beginning is missing
+    _plan_cut(filesystem, plan, needed, record.base.index)
     is_lost = bool(plan.findings) and not needed
     if is_lost or (plan.cut_from and (plan.cut_from <= record.base.index or not plan.replaced)):
         plan.moved += [plan.replaced] if plan.replaced else []
@@ -127,24 +123,13 @@ def _plan_log(filesystem: FileSystem, plan: RepairPlan, names: list[tuple[int, i
         plan.begins_anew = max([record.oldest, *(sequence + 1 for sequence, _ in names)])
 
 
-class _Cut:
-    """Finds the place of the cut. Call look_at() for each segment, in order."""
-
-    def __init__(self, filesystem: FileSystem, plan: RepairPlan, last_index: int) -> None:
-        self.cut_from = 0  # the first entry that is cut off. 0: no damage was found yet
-        # The last entry before the damage.
-        self.last_index = last_index
-        self._filesystem = filesystem
-        self._plan = plan
-        # Sequence of the segment that should come next; name of the last one before the damage, and its sectors in use.
-        self._expected = 0
-        self._before = ("", 0)
-
-    def look_at(self, sequence: int, first_index: int, *, is_newest: bool) -> None:
-        plan = self._plan
+def _plan_cut(filesystem: FileSystem, plan: RepairPlan, needed: list[tuple[int, int]], last_index: int) -> None:
+    """Go through the segments in order. `last_index` begins at the base, and follows the entries before the damage."""
+    before = "", 0  # the last segment before the damage, and its sectors in use
+    for number, (sequence, first_index) in enumerate(needed):
         name = segment_name(sequence, first_index)
-        path = f"{plan.directory}/{name}"
-        seen = list(check_segment(self._filesystem, path, sequence, first_index, is_newest=is_newest))
+        is_newest = number == len(needed) - 1
+        seen = list(check_segment(filesystem, f"{plan.directory}/{name}", sequence, first_index, is_newest=is_newest))
         records = [each for each in seen if isinstance(each, RecordSeen)]
         bad = [each for each in seen if isinstance(each, Finding)]
         for record in records:
@@ -153,22 +138,20 @@ class _Cut:
             if record.configuration:
                 plan.configuration = decode_configuration(record.configuration)
         begins = [record.header.first_index for record in records]
-        if self.cut_from:
+        if not plan.cut_from and sequence != needed[0][0] + number:  # one is missing: the one before becomes the newest
+            plan.replaced, plan.keep_sectors = before
+            plan.cut_from = last_index + 1
+        if plan.cut_from:
             plan.moved.append(name)
-            self.cut_from = min([self.cut_from, first_index, *begins])
-            return
-        if self._expected and sequence != self._expected:  # one is missing, so the one before it becomes the newest
-            plan.moved.append(name)
-            plan.replaced, plan.keep_sectors = self._before
-            self.cut_from = min([self.last_index + 1, first_index, *begins])
-            return
-        self._expected = sequence + 1
-        kept = records[: _count_before(records, bad)] if bad else records
-        self.last_index = kept[-1].header.last_index if kept else first_index - 1
-        self._before = name, 1 + sum(record.header.sectors for record in kept)
+            plan.cut_from = min([plan.cut_from, first_index, *begins])
+            continue
+        kept = records[: _count_before(records, bad)]
+        last_index = kept[-1].header.last_index if kept else first_index - 1
+        before = name, 1 + sum(record.header.sectors for record in kept)
         if bad:
-            plan.replaced, plan.keep_sectors = self._before
-            self.cut_from = min([self.last_index + 1, *begins[len(kept) :]])
+            plan.replaced, plan.keep_sectors = before
+            plan.cut_from = min([last_index + 1, *begins[len(kept) :]])
+    plan.truncates = 0 < plan.cut_from <= last_index
 
 
 def _count_before(records: list[RecordSeen], bad: list[Finding]) -> int:
@@ -182,14 +165,8 @@ def _best_hard_state(filesystem: FileSystem, directory: str, log_term: int) -> H
     path = f"{directory}/{HARD_STATE}"
     slots = []
     if filesystem.exists(path):
-        file = filesystem.open(path)
-        for number in range(2):
-            slot = HARD_STATE_SLOTS.decode(
-                file.pread(HARD_STATE_SLOTS.slot_bytes, number * HARD_STATE_SLOTS.slot_bytes)
-            )
-            if slot is not None:
-                slots.append(slot)
-        file.close()
+        with closing(filesystem.open(path)) as file:
+            slots = [slot for slot in HARD_STATE_SLOTS.decode_both(file) if slot is not None]
     newest = max(slots, key=lambda slot: slot[0])[1] if slots else HardState()
     return newest if newest.current_term >= log_term else HardState(log_term, "")
 
@@ -211,7 +188,9 @@ def carry_out(filesystem: FileSystem, plan: RepairPlan, *, recovery_id: int, asi
     directory = plan.directory
     filesystem.make_directory(f"{directory}/{aside}")
     filesystem.sync_directory(directory)
-    hard_state = plan.hard_state or _read_hard_state(filesystem, directory)
+    if (hard_state := plan.hard_state) is None:
+        with closing(open_hard_state(filesystem, directory)) as store:
+            hard_state = store.load()
     if filesystem.exists(f"{directory}/{HARD_STATE}"):
         _copy_aside(filesystem, directory, aside, HARD_STATE)
     HARD_STATE_SLOTS.create(filesystem, directory, msgspec.structs.replace(hard_state, recovery_id=recovery_id))
@@ -226,12 +205,6 @@ def carry_out(filesystem: FileSystem, plan: RepairPlan, *, recovery_id: int, asi
     load_log(filesystem, directory, writable=False).open_segment.file.close()
 
 
-def _read_hard_state(filesystem: FileSystem, directory: str) -> HardState:
-    store = open_hard_state(filesystem, directory)
-    store.close()
-    return store.load()
-
-
 def _replace_segment(filesystem: FileSystem, plan: RepairPlan, aside: str) -> None:
     """Replace the damaged segment by one of the same name, with the records before the damage.
 
@@ -241,28 +214,23 @@ def _replace_segment(filesystem: FileSystem, plan: RepairPlan, aside: str) -> No
     parsed = parse_segment_name(plan.replaced)
     assert parsed is not None
     sequence, first_index = parsed
-    oldest = open_base(filesystem, directory, writable=False).record.oldest
+    oldest = open_base(filesystem, directory, writable=False).value.oldest
     _copy_aside(filesystem, directory, aside, plan.replaced)
     with closing(filesystem.open(f"{directory}/{plan.replaced}")) as source:
         sectors = max(source.size() // SECTOR_BYTES, plan.keep_sectors + _SPARE_SECTORS)
-        file = create_segment(filesystem, directory, sequence, first_index, oldest, -(-sectors // 8) * 8)
-        try:
+        sectors += -sectors % 8  # whole pages of 4 KiB
+        with closing(create_segment(filesystem, directory, sequence, first_index, oldest, sectors)) as file:
             _copy(source, file, SECTOR_BYTES, plan.keep_sectors * SECTOR_BYTES)
             if plan.truncates:
-                position = plan.keep_sectors
-                mark = frame(
-                    TRUNCATION, [], 0, sequence=sequence, position=position, synced=1, first_index=plan.cut_from
-                )
-                file.pwrite(mark, position * SECTOR_BYTES)
+                mark = frame(Draft(TRUNCATION, plan.cut_from), sequence, plan.keep_sectors, synced=1)
+                file.pwrite(mark, plan.keep_sectors * SECTOR_BYTES)
             file.sync()
-        finally:
-            file.close()
     publish_segment(filesystem, directory, sequence, first_index)
 
 
 def _begin_anew(filesystem: FileSystem, directory: str, sequence: int) -> None:
     with closing(open_base(filesystem, directory, writable=True)) as base:
-        record = base.record
+        record = base.value
         base.save(BaseRecord(record.base, sequence))
     first_index = record.base.index + 1
     create_segment(filesystem, directory, sequence, first_index, sequence, SEGMENT_BYTES // SECTOR_BYTES).close()

@@ -35,7 +35,7 @@ class Record(NamedTuple):
 
 
 class Scanner:
-    """Reads one segment. Positions count sectors.
+    """Reads one segment, for one thread. Positions count sectors.
 
     Args:
         sectors: of the file.
@@ -64,8 +64,6 @@ class Scanner:
         sector = self.fetch(self.position, 1)
         if sector == ZERO_SECTOR:
             return None
-        if len(sector) < SECTOR_BYTES:
-            raise BadRecord("the file ends here")
         header = parse_header(sector, sequence=self.sequence, position=self.position)
         if header.magic == FOOTER:
             return Record(header, b"")

@@ -31,7 +31,6 @@ from array import array
 from bisect import bisect_left, bisect_right
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
-from zlib import crc32
 
 from raftlog.consensus.entries import EntryBatch
 from raftlog.consensus.state import TermRun
@@ -43,21 +42,21 @@ from raftlog.storage.record import (
     FOOTER,
     SECTOR_DATA,
     BadRecord,
+    Draft,
     body_of,
     decode_batch,
     frame,
-    from_little_endian,
     is_whole,
     little_endian,
     parse_header,
     sectors_for,
 )
+from raftlog.storage.slots import has_crc, with_crc
 
 _FIRST_MAGIC: Final = b"RAFTLOG\n"
 _LAST_MAGIC: Final = b"RLSEALED"
 _FIRST: Final = struct.Struct("<8sIQQQI")
 _LAST: Final = struct.Struct("<8sQII")
-_CRC: Final = struct.Struct("<I")
 _FOOTER: Final = struct.Struct("<QQIII")
 _FOOTER_BYTES_PER_BATCH: Final = 16
 ZERO_SECTOR: Final = bytes(SECTOR_BYTES)
@@ -91,10 +90,6 @@ class BatchTable:
         keep = bisect_left(self.firsts, index)
         return BatchTable(self.firsts[:keep], self.positions[:keep], self.sectors[:keep], index - 1)
 
-    def find(self, index: int) -> int:
-        """Row of the batch that holds `index`; -1 if the first batch begins after it."""
-        return bisect_right(self.firsts, index) - 1
-
 
 @dataclass(frozen=True, slots=True)
 class Segment:
@@ -122,7 +117,7 @@ class DurableEnd(NamedTuple):
 
 @dataclass(slots=True)
 class OpenSegment:
-    """The newest segment, which takes the appends. Positions count sectors."""
+    """The newest segment, which takes the appends. Only the log's writer changes it. Positions count sectors."""
 
     sequence: int
     path: str
@@ -135,8 +130,6 @@ class OpenSegment:
     position: int = 1
     # Everything before it is synced. Invariant: synced <= position.
     synced: int = 1
-    # Sequence of the oldest segment that is needed; those before it are removed, or about to be.
-    oldest: int = 1
     # Upper bounds for the parts of the footer, which reserve its room.
     term_runs: int = 1
     configurations: int = 0
@@ -159,10 +152,10 @@ class Footer:
     """The index in a sealed segment."""
 
     first_index: int
-    last_index: int
     table: BatchTable
     term_runs: list[TermRun]
     configurations: list[int]
+    place: range  # its own sectors
 
 
 def footer_sectors(batches: int, term_runs: int, configurations: int) -> int:
@@ -182,7 +175,7 @@ def create_segment(
         filesystem.remove(path)
     file = filesystem.create(path, sectors * SECTOR_BYTES)
     try:
-        file.pwrite(_checked(_FIRST.pack(_FIRST_MAGIC, FORMAT, sequence, first_index, oldest, sectors)), 0)
+        file.pwrite(with_crc(_FIRST.pack(_FIRST_MAGIC, FORMAT, sequence, first_index, oldest, sectors)), 0)
         file.sync()
     except OSError:
         file.close()
@@ -199,40 +192,14 @@ def publish_segment(filesystem: FileSystem, directory: str, sequence: int, first
     return path
 
 
-def encode_seal(footer: Footer, *, sequence: int, position: int, synced: int) -> tuple[bytes, bytes]:
+def encode_seal(segment: OpenSegment, term_runs: list[TermRun], configurations: list[int]) -> tuple[bytes, bytes]:
     """The footer's record and the last sector."""
-    table = footer.table
-    numbers = array("Q")
-    for run in footer.term_runs:
-        numbers.extend((run.first_index, run.term))
-    numbers.extend(footer.configurations)
-    counts = (len(table.firsts), len(footer.term_runs), len(footer.configurations))
-    parts = [
-        _FOOTER.pack(footer.first_index, footer.last_index, *counts),
-        *map(little_endian, (table.firsts, table.positions, table.sectors, numbers)),
-    ]
-    record = frame(
-        FOOTER,
-        parts,
-        sum(map(len, parts)),
-        sequence=sequence,
-        position=position,
-        synced=synced,
-        first_index=footer.first_index,
-    )
-    return record, _checked(_LAST.pack(_LAST_MAGIC, sequence, position, len(record) // SECTOR_BYTES))
-
-
-def _checked(data: bytes) -> bytes:
-    """A sector with a checksum of its own, over all of it."""
-    data = data.ljust(SECTOR_BYTES - _CRC.size, b"\0")
-    return data + _CRC.pack(crc32(data))
-
-
-def _is_checked(sector: bytes) -> bool:
-    return len(sector) == SECTOR_BYTES and _CRC.unpack_from(sector, SECTOR_BYTES - _CRC.size)[0] == crc32(
-        sector[: -_CRC.size]
-    )
+    table = segment.table
+    numbers = array("Q", [number for run in term_runs for number in (run.first_index, run.term)] + configurations)
+    body = _FOOTER.pack(segment.first_index, table.last_index, len(table.firsts), len(term_runs), len(configurations))
+    body += b"".join(map(little_endian, (table.firsts, table.positions, table.sectors, numbers)))
+    record = frame(Draft(FOOTER, segment.first_index, body), segment.sequence, segment.position, segment.synced)
+    return record, with_crc(_LAST.pack(_LAST_MAGIC, segment.sequence, segment.position, len(record) // SECTOR_BYTES))
 
 
 # Reading
@@ -244,7 +211,7 @@ def check_first_sector(path: str, file: File, sequence: int, first_index: int) -
     Raises LogDamaged if the first sector or the length is not what was written.
     """
     sector = file.pread(SECTOR_BYTES, 0)
-    if not _is_checked(sector):
+    if not has_crc(sector):
         raise damaged(path, "the first sector's checksum is wrong", offset=0, entries=f"from {first_index} on")
     magic, version, *found, oldest, sectors = _FIRST.unpack_from(sector)
     if magic != _FIRST_MAGIC or version != FORMAT or found != [sequence, first_index]:
@@ -264,13 +231,7 @@ def check_first_sector(path: str, file: File, sequence: int, first_index: int) -
 
 def is_valid_last_sector(sector: bytes, sequence: int) -> bool:
     """Whether it is the last sector of a sealed segment."""
-    return _is_checked(sector) and _LAST.unpack_from(sector)[:2] == (_LAST_MAGIC, sequence)
-
-
-def footer_place(last_sector: bytes) -> tuple[int, int]:
-    """Position and sectors of the footer, from a valid last sector."""
-    _, _, position, count = _LAST.unpack_from(last_sector)
-    return position, count
+    return has_crc(sector) and _LAST.unpack_from(sector)[:2] == (_LAST_MAGIC, sequence)
 
 
 def load_footer(path: str, file: File, sequence: int, sectors: int) -> Footer:
@@ -280,35 +241,30 @@ def load_footer(path: str, file: File, sequence: int, sectors: int) -> Footer:
     if not is_valid_last_sector(last, sequence):
         what = "is missing though a later segment exists" if last == ZERO_SECTOR else "has a wrong checksum"
         raise damaged(path, f"the seal of the segment {what}", offset=offset, entries="of this file and all later ones")
-    position, count = footer_place(last)
+    _, _, position, count = _LAST.unpack_from(last)
     offset = position * SECTOR_BYTES
     try:
         data = file.pread(count * SECTOR_BYTES, offset)
         header = parse_header(data[:SECTOR_BYTES], sequence=sequence, position=position)
         if header.magic != FOOTER or header.sectors != count or not is_whole(data):
             raise BadRecord("the footer is not whole")
-        return _decode_footer(body_of(header, data))
+        return _decode_footer(body_of(header, data), range(position, position + count))
     except (BadRecord, struct.error) as error:
         raise damaged(path, f"footer: {error}", offset=offset, entries="of this file and all later ones") from error
 
 
-def _decode_footer(body: bytes) -> Footer:
+def _decode_footer(body: bytes, place: range) -> Footer:
     first_index, last_index, batches, runs, configurations = _FOOTER.unpack_from(body)
     start = _FOOTER.size
     columns = []
     for typecode, count in (("Q", batches), ("I", batches), ("I", batches), ("Q", 2 * runs), ("Q", configurations)):
         stop = start + count * array(typecode).itemsize
-        columns.append(from_little_endian(typecode, body[start:stop]))
+        columns.append(little_endian(array(typecode, body[start:stop])))
         start = stop
     firsts, positions, sectors, run_numbers, configuration_indices = columns
     term_runs = list(map(TermRun, run_numbers[::2], run_numbers[1::2]))
-    return Footer(
-        first_index,
-        last_index,
-        BatchTable(firsts, positions, sectors, last_index),
-        term_runs,
-        list(configuration_indices),
-    )
+    table = BatchTable(firsts, positions, sectors, last_index)
+    return Footer(first_index, table, term_runs, list(configuration_indices), place)
 
 
 def read_batches(
@@ -316,10 +272,9 @@ def read_batches(
 ) -> list[EntryBatch]:
     """The batch that holds `index` and the ones behind it, at least one, about `max_bytes` in all.
 
-    Each is as it was written, with entries that a later truncation cut off. Raises LogDamaged if the bytes on disk are
-    not what was written.
+    Raises LogDamaged if the bytes on disk are not what was written.
     """
-    row = table.find(index)
+    row = bisect_right(table.firsts, index) - 1
     rows = len(table.firsts)
     if row < 0:
         raise damaged(path, "the segment's index does not hold the entry", entries=f"{index}")
@@ -335,16 +290,15 @@ def read_batches(
     start = 0
     for number in range(row, stop):
         size = table.sectors[number] * SECTOR_BYTES
-        at = table.positions[number]
-        batches.append(_decode_at(path, sequence, data[start : start + size], at, table.firsts[number]))
+        batch = _decode_at(path, sequence, data[start : start + size], table.positions[number], table.firsts[number])
+        # A truncation may have cut a batch in its middle: it ends where the next one begins.
+        batches.append(batch.slice(index, table.firsts[number + 1] - 1) if number + 1 < rows else batch)
         start += size
     return batches
 
 
 def _decode_at(path: str, sequence: int, data: bytes, position: int, first_index: int) -> EntryBatch:
     try:
-        if len(data) < SECTOR_BYTES:
-            raise BadRecord("the file ends before the record")
         header = parse_header(data[:SECTOR_BYTES], sequence=sequence, position=position)
         if header.magic != BATCH or header.first_index != first_index or header.sectors * SECTOR_BYTES != len(data):
             raise BadRecord("another record stands here than the segment's index says")

@@ -19,23 +19,23 @@ import errno
 from bisect import bisect_right
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import lru_cache
-from typing import Final
+from itertools import accumulate
+from typing import Final, NamedTuple
 
-from raftlog.consensus.entries import EntryBatch
+from raftlog.consensus.entries import EntryBatch, Run
 from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.state import TermRun
-from raftlog.exceptions import DiskFull, LogDamaged, StorageError, StorageFailed
+from raftlog.exceptions import DiskFull, LogCompacted, LogDamaged, LogTruncated, StorageError, StorageFailed
 from raftlog.storage.filesystem import SECTOR_BYTES, File, FileSystem
-from raftlog.storage.folder import TEMPORARY, segment_name
+from raftlog.storage.folder import TEMPORARY, damaged, segment_name
 from raftlog.storage.log_base import BaseRecord
-from raftlog.storage.log_view import View, read_view
-from raftlog.storage.record import BATCH, TRUNCATION, BatchBody, encode_batch, frame, sectors_for, split
-from raftlog.storage.recovery import LoadedLog, LogContents, remove_segments, zero_sectors
+from raftlog.storage.record import TRUNCATION, Draft, encode_batch, frame, sectors_for
+from raftlog.storage.recovery import LogContents, load_log, remove_segments, zero_sectors
 from raftlog.storage.segment import (
     BatchTable,
     DurableEnd,
-    Footer,
     OpenSegment,
     Segment,
     create_segment,
@@ -43,6 +43,7 @@ from raftlog.storage.segment import (
     footer_sectors,
     load_footer,
     publish_segment,
+    read_batches,
 )
 
 SEGMENT_BYTES: Final = 64 << 20
@@ -50,30 +51,31 @@ MIN_SEGMENT_BYTES: Final = 4096
 NO_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 # Sectors of each segment that batches leave free, so that a truncation needs no new file on a full disk.
 TRUNCATION_ROOM: Final = 4
-# A larger batch becomes several records (with one write), so that reading a part of it costs less.
-RECORD_BYTES: Final = 256 << 10
 # Indices of sealed segments kept in memory, each at most about 2 MiB.
 CACHED_TABLES: Final = 8
 
 
-class SegmentedLog:
-    """LogStore on disk. Made by `open_storage()`."""
+class View(NamedTuple):
+    """The segments at one moment. A change of them makes a new view; only the open segment's table grows."""
 
-    def __init__(
-        self, filesystem: FileSystem, directory: str, loaded: LoadedLog, segment_bytes: int, *, read_only: bool = False
-    ) -> None:
+    first_index: int  # of the log; the oldest segment may begin before it
+    sealed: list[Segment]  # those with live entries
+    open: OpenSegment  # a copy, which a truncation does not change
+
+
+class SegmentedLog:
+    """LogStore on disk. Made by `open_storage()`. Raises as load_log() does."""
+
+    def __init__(self, filesystem: FileSystem, directory: str, segment_bytes: int, *, writable: bool) -> None:
         if segment_bytes < MIN_SEGMENT_BYTES:
             raise ValueError(f"segment_bytes {segment_bytes} is below {MIN_SEGMENT_BYTES}")
         self._filesystem = filesystem
         self._directory = directory
         self._segment_sectors = segment_bytes // SECTOR_BYTES
-        # Only the writing thread uses the next three. Readers go by `_view`.
-        self._contents = loaded.contents
-        self._open = loaded.open_segment
-        self._base = loaded.base
-        self.torn = loaded.torn  # see LoadedLog
+        # See LoadedLog. Only the writing thread changes these. Readers go by `_view`.
+        self._contents, self._open, self._base, self.torn = load_log(filesystem, directory, writable=writable)
         # Why this log takes no more writes, or "". Invariant: never becomes "" again.
-        self._failure = f"the log in {directory} was opened for reading" if read_only else ""
+        self._failure = "" if writable else f"the log in {directory} was opened for reading"
         # Sectors (from, up to) of the open segment that may hold leftovers of a write on a full disk.
         self._unclean: list[tuple[int, int]] = []
         # lru_cache is safe in threads: a table may be loaded twice, never wrongly.
@@ -85,7 +87,7 @@ class SegmentedLog:
 
     @property
     def base(self) -> LogBase:
-        return self._base.record.base
+        return self._base.value.base
 
     @property
     def first_index(self) -> int:
@@ -93,7 +95,7 @@ class SegmentedLog:
 
     @property
     def last_index(self) -> int:
-        return self._view.table.last_index
+        return self._view.open.table.last_index
 
     @property
     def durable_end(self) -> DurableEnd:
@@ -117,16 +119,25 @@ class SegmentedLog:
             raise ValueError(f"a batch from {batch.first_index} does not follow entry {expected - 1}")
         if not batch.payloads:
             return
-        pieces = [(piece, encode_batch(piece)) for piece in split(batch, RECORD_BYTES)]
-        new_runs = self._new_runs(batch)
-        sectors = sum(sectors_for(body.size) for _, body in pieces)
-        configurations = sum(len(body.configurations) for _, body in pieces)
-        self._clean()
-        if not self._open.has_room(sectors, len(pieces), len(new_runs), configurations, TRUNCATION_ROOM):
-            self._roll(sectors, len(pieces), len(new_runs), configurations)
-        self._write_pieces(pieces)
-        self._contents.term_runs.extend(new_runs)
-        self._open.term_runs += len(new_runs)
+        drafts, new_runs = encode_batch(batch), self._new_runs(batch)
+        starts = [0]  # of each record and of the space behind them, in sectors from the first
+        configurations: list[int] = []
+        for draft in drafts:
+            starts.append(starts[-1] + sectors_for(len(draft.body)))
+            configurations += draft.configurations
+        segment = self._with_room(starts[-1], len(drafts), len(new_runs), len(configurations), TRUNCATION_ROOM)
+        records = []
+        for draft, start in zip(drafts, starts, strict=False):
+            records.append(frame(draft, segment.sequence, segment.position + start, segment.synced))
+        self._write(b"".join(records), segment.position)
+        self._contents.configurations += configurations
+        segment.configurations += len(configurations)
+        for draft, record in zip(drafts, records, strict=True):
+            sectors = len(record) // SECTOR_BYTES
+            segment.table.add(draft.first_index, draft.first_index + draft.entries - 1, segment.position, sectors)
+            segment.position += sectors
+        self._contents.term_runs += new_runs
+        segment.term_runs += len(new_runs)
 
     def _new_runs(self, batch: EntryBatch) -> list[TermRun]:
         runs: list[TermRun] = []
@@ -141,35 +152,6 @@ class SegmentedLog:
             last_term = term
             index += count
         return runs
-
-    def _write_pieces(self, pieces: list[tuple[EntryBatch, BatchBody]]) -> None:
-        """Write all pieces at once, then show them to readers."""
-        segment = self._open
-        position = segment.position
-        records = []
-        for batch, body in pieces:
-            record = frame(
-                BATCH,
-                body.parts,
-                body.size,
-                sequence=segment.sequence,
-                position=position,
-                synced=segment.synced,
-                first_index=batch.first_index,
-                entries=len(batch.payloads),
-                runs=len(batch.runs),
-                configurations=len(body.configurations),
-            )
-            records.append(record)
-            position += len(record) // SECTOR_BYTES
-        self._write(b"".join(records), segment.position)
-        for (batch, body), record in zip(pieces, records, strict=True):
-            sectors = len(record) // SECTOR_BYTES
-            if body.configurations:
-                segment.configurations += len(body.configurations)
-                self._contents.configurations.extend(body.configurations)
-            segment.table.add(batch.first_index, batch.last_index, segment.position, sectors)
-            segment.position += sectors
 
     def sync(self) -> None:
         """One sync, or none if everything is durable already."""
@@ -190,12 +172,9 @@ class SegmentedLog:
             raise ValueError(f"entries from {index} on cannot be removed: the log begins at {self.first_index}")
         if index > self.last_index:
             return
-        self._clean()
-        if not self._open.has_room(1, 0, 0, 0, 0):
-            self._roll(1, 0, 0, 0)
-        segment = self._open
-        place = {"sequence": segment.sequence, "position": segment.position, "synced": segment.synced}
-        self._write(frame(TRUNCATION, [], 0, first_index=index, **place), segment.position)
+        segment = self._with_room(1, batches=0, term_runs=0, configurations=0, spare=0)
+        record = frame(Draft(TRUNCATION, index), segment.sequence, segment.position, segment.synced)
+        self._write(record, segment.position)
         segment.position += 1
         self.sync()
         self._contents.cut(index)
@@ -220,9 +199,8 @@ class SegmentedLog:
         while count < len(sealed) and sealed[count].last_index <= base.index:
             count += 1
         unneeded = [segment.path for segment in sealed[:count]]
-        self._save_base(base, sealed[count - 1].sequence + 1 if count else self._open.oldest)
+        self._save_base(base, sealed[count - 1].sequence + 1 if count else self._base.value.oldest)
         del sealed[:count]
-        self._open.oldest = self._base.record.oldest
         first_index = sealed[0].first_index if sealed else self._open.first_index
         self._contents.term_runs, self._contents.configurations = self._contents.since(first_index, self.last_index)
         self._publish()
@@ -272,7 +250,7 @@ class SegmentedLog:
         while True:
             view = self._view
             try:
-                batch = read_view(view, first_index, last_index, max_bytes, self._load_table)
+                batch = self._read(view, first_index, last_index, max_bytes)
             except (OSError, LogDamaged) as error:
                 if self._view is view:
                     if isinstance(error, StorageError):
@@ -284,6 +262,45 @@ class SegmentedLog:
             if self._view is view:
                 return batch
 
+    def _read(self, view: View, first_index: int, last_index: int, max_bytes: int) -> EntryBatch:
+        last_held = view.open.table.last_index
+        if first_index < view.first_index:
+            raise LogCompacted(f"entry {first_index} is no more held: the log begins at {view.first_index}")
+        if first_index > last_held or last_index < first_index:
+            raise LogTruncated(f"entries {first_index}-{last_index} are not in the log, which ends at {last_held}")
+        runs: list[Run] = []
+        payloads: list[bytes] = []
+        for batch in self._batches(view, first_index, min(last_index, last_held), max_bytes):
+            first, *others = batch.runs
+            if runs and runs[-1][1:] == first[1:]:
+                first = Run(runs.pop().count + first.count, first.term, first.log_time)
+            runs += first, *others
+            payloads += batch.payloads
+        fitting = bisect_right(list(accumulate(map(len, payloads))), max_bytes)
+        return EntryBatch(first_index, runs, payloads).slice(first_index, first_index + max(fitting, 1) - 1)
+
+    def _batches(self, view: View, index: int, last_index: int, bytes_left: int) -> Iterator[EntryBatch]:
+        """The entries from `index` to `last_index`, record by record, until `bytes_left` are used up."""
+        segment: Segment | OpenSegment
+        while index <= last_index:
+            if index >= view.open.first_index:
+                segment, file, table, end = view.open, view.open.file, view.open.table, last_index
+            else:
+                segment = view.sealed[bisect_right(view.sealed, index, key=lambda old: old.first_index) - 1]
+                file, table = self._load_table(segment)
+                end = min(segment.last_index, last_index)
+            for batch in read_batches(segment.path, segment.sequence, file, table, index, bytes_left):
+                batch = batch.slice(index, end)
+                if batch.first_index != index or not batch.payloads:
+                    raise damaged(segment.path, "a batch ends before the next one begins", entries=f"from {index} on")
+                yield batch
+                index += len(batch.payloads)
+                bytes_left -= batch.payload_bytes
+                if bytes_left <= 0:
+                    return
+                if index > end:
+                    break  # a footer also lists batches beyond `end`, which were cut off later
+
     def _open_sealed(self, segment: Segment) -> tuple[File, BatchTable]:
         """The file of a sealed segment and its index. A few are cached. The file closes with its last reader."""
         file = self._filesystem.open(segment.path)
@@ -293,42 +310,37 @@ class SegmentedLog:
 
     def _publish(self) -> View:
         """Show readers the segments as they are now."""
-        segment = self._open
-        live = tuple(old for old in self._contents.sealed if old.first_index <= old.last_index)
-        self._view = View(
-            self.base.index + 1,
-            live,
-            tuple(old.first_index for old in live),
-            segment.path,
-            segment.sequence,
-            segment.file,
-            segment.first_index,
-            segment.table,
-        )
+        live = [old for old in self._contents.sealed if old.first_index <= old.last_index]
+        self._view = View(self.base.index + 1, live, replace(self._open))
         return self._view
 
-    def _roll(self, sectors: int, batches: int, term_runs: int, configurations: int) -> None:
-        """Seal the open segment and begin a new one with room for records of `sectors`.
+    def _with_room(self, sectors: int, batches: int, term_runs: int, configurations: int, spare: int) -> OpenSegment:
+        """The segment that takes records of `sectors`. If the open one is too full, seal it and begin a new one.
 
         The new file is made first. If there is no room for it, DiskFull leaves everything as it was.
         """
+        if self._unclean:
+            self._clean()
         old = self._open
+        if old.has_room(sectors, batches, term_runs, configurations, spare):
+            return old
         last_index = old.table.last_index
         size = 1 + sectors + footer_sectors(batches, 1 + term_runs, configurations) + 1 + TRUNCATION_ROOM
         size = max(self._segment_sectors, -(-size // 8) * 8)  # whole pages of 4 KiB
-        new = self._create(old.sequence + 1, last_index + 1, old.oldest, size)
+        new = self._create(old.sequence + 1, last_index + 1, self._base.value.oldest, size)
         self._seal(old, new)
         self._publish_segment(new)
         self._contents.sealed.append(Segment(old.sequence, old.path, old.sectors, old.first_index, last_index))
         self._open = new
         self._publish()
+        return new
 
     def _create(self, sequence: int, first_index: int, oldest: int, sectors: int) -> OpenSegment:
         """Make a segment under a temporary name. Raises DiskFull, StorageFailed."""
         path = f"{self._directory}/{segment_name(sequence, first_index)}"
         with self._errors_of(path, "made", may_be_full=True):
             file = create_segment(self._filesystem, self._directory, sequence, first_index, oldest, sectors)
-        return OpenSegment(sequence, path, file, sectors, first_index, BatchTable.empty(first_index - 1), oldest=oldest)
+        return OpenSegment(sequence, path, file, sectors, first_index, BatchTable.empty(first_index - 1))
 
     def _publish_segment(self, segment: OpenSegment) -> None:
         with self._errors_of(segment.path, "made"):
@@ -342,9 +354,7 @@ class SegmentedLog:
 
     def _seal(self, segment: OpenSegment, successor: OpenSegment) -> None:
         """Write and sync the footer and the last sector of `segment`."""
-        live = self._contents.since(segment.first_index, self.last_index)
-        footer = Footer(segment.first_index, segment.table.last_index, segment.table, *live)
-        record, last = encode_seal(footer, sequence=segment.sequence, position=segment.position, synced=segment.synced)
+        record, last = encode_seal(segment, *self._contents.since(segment.first_index, self.last_index))
         try:
             self._write(record, segment.position)
             self._write(last, segment.sectors - 1)
@@ -372,8 +382,6 @@ class SegmentedLog:
 
     def _clean(self) -> None:
         """Zero the leftovers of writes on a full disk, before new records go there. Raises DiskFull, StorageFailed."""
-        if not self._unclean:
-            return
         segment = self._open
         with self._errors_of(segment.path, "written", may_be_full=True):
             for start, end in self._unclean:

@@ -10,7 +10,9 @@ and there the CRC32 (4) of everything before it. Numbers are little-endian.
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from contextlib import closing
+from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 from zlib import crc32
 
@@ -25,27 +27,35 @@ _CRC: Final = struct.Struct("<I")
 Value = TypeVar("Value")
 
 
-class Slots(Generic[Value]):
-    """One kind of file with two slots: its name, its magic, and the type of its value."""
+def with_crc(data: bytes) -> bytes:
+    """Whole sectors: `data`, zeros, and the checksum of both."""
+    data += bytes(-(len(data) + _CRC.size) % SECTOR_BYTES)
+    return data + _CRC.pack(crc32(data))
 
-    def __init__(self, name: str, magic: bytes, sectors: int, kind: type[Value]) -> None:
+
+def has_crc(sectors: bytes) -> bool:
+    return with_crc(sectors[: -_CRC.size]) == sectors
+
+
+class Slots(Generic[Value]):
+    """One kind of file with two slots. It never changes. `loss` says in words what is lost with such a file."""
+
+    def __init__(self, name: str, magic: bytes, sectors: int, kind: type[Value], loss: str) -> None:
         self.name = name
+        self.loss = loss
         self.slot_bytes = sectors * SECTOR_BYTES
         self.max_value_bytes = self.slot_bytes - _HEADER.size - _CRC.size
         self._magic = magic
-        self._encoder = msgspec.msgpack.Encoder()
         self._decoder = msgspec.msgpack.Decoder(kind)
 
     def encode(self, sequence: int, value: Value) -> bytes:
         """Raises ValueError if the value is too large for a slot."""
-        body = self._encoder.encode(value)
+        body = msgspec.msgpack.encode(value)
         if len(body) > self.max_value_bytes:
             raise ValueError(
                 f"{self.name}: {len(body)} bytes are longer than {self.max_value_bytes}; shorten the node ids"
             )
-        slot = _HEADER.pack(self._magic, sequence, len(body)) + body
-        slot += bytes(-(len(slot) + _CRC.size) % SECTOR_BYTES)
-        return slot + _CRC.pack(crc32(slot))
+        return with_crc(_HEADER.pack(self._magic, sequence, len(body)) + body)
 
     def decode(self, slot: bytes) -> tuple[int, Value] | None:
         """(sequence, value), or None if the slot is not valid."""
@@ -53,11 +63,10 @@ class Slots(Generic[Value]):
             return None
         magic, sequence, length = _HEADER.unpack_from(slot)
         end = _HEADER.size + length
-        end += -(end + _CRC.size) % SECTOR_BYTES
-        if magic != self._magic or end + _CRC.size > len(slot) or _CRC.unpack_from(slot, end)[0] != crc32(slot[:end]):
+        if magic != self._magic or not slot.startswith(with_crc(slot[:end])):
             return None
         try:
-            return sequence, self._decoder.decode(slot[_HEADER.size : _HEADER.size + length])
+            return sequence, self._decoder.decode(slot[_HEADER.size : end])
         except msgspec.DecodeError:
             return None
 
@@ -78,13 +87,48 @@ class Slots(Generic[Value]):
         size = file.size()
         if size != 2 * self.slot_bytes:
             raise damaged(path, f"the file has {size} bytes instead of {2 * self.slot_bytes}")
-        slots = [self.decode(file.pread(self.slot_bytes, number * self.slot_bytes)) for number in range(2)]
-        return [slot if slot is not None and slot[0] % 2 == number else None for number, slot in enumerate(slots)]
+        return [slot if slot and slot[0] % 2 == number else None for number, slot in enumerate(self.decode_both(file))]
 
-    def write(self, file: File, sequence: int, value: Value) -> None:
-        """Durable when it returns. For one thread. Raises OSError, and ValueError before anything is written.
+    def decode_both(self, file: File) -> list[tuple[int, Value] | None]:
+        return [self.decode(file.pread(self.slot_bytes, number * self.slot_bytes)) for number in range(2)]
 
-        `sequence`: the newest plus 1 replaces the older value. The newest itself writes that slot again.
-        """
-        file.pwrite(self.encode(sequence, value), sequence % 2 * self.slot_bytes)
-        file.sync()
+    def open(
+        self, filesystem: FileSystem, directory: str, newest: Callable[[str, File], tuple[int, Value]], writable: bool
+    ) -> SlotFile[Value]:
+        """Load the slot that `newest` chooses. With `writable` it is durable on return. Raises LogDamaged, OSError."""
+        path = f"{directory}/{self.name}"
+        try:
+            file = filesystem.open(path, writable=writable)
+        except FileNotFoundError:
+            raise damaged(path, f"the file is missing; {self.loss}") from None
+        try:
+            opened = SlotFile(self, path, file, *newest(path, file))
+            if writable:
+                # A process that died between write and sync left this slot in the page cache only. A failed sync may
+                # even have marked the page as clean. So write it anew before this process relies on it.
+                opened.save(opened.value, is_new=False)
+        except BaseException:
+            file.close()
+            raise
+        return opened
+
+
+@dataclass(slots=True)
+class SlotFile(Generic[Value]):
+    """An open file whose newest slot has `sequence` and `value`. One thread saves at a time, and changes the two."""
+
+    slots: Slots[Value]
+    path: str
+    file: File
+    sequence: int
+    value: Value
+
+    def save(self, value: Value, *, is_new: bool = True) -> None:
+        """Durable when it returns. Raises OSError: then the older value stands, unless it was the sync that failed."""
+        sequence = self.sequence + 1 if is_new else self.sequence
+        self.file.pwrite(self.slots.encode(sequence, value), sequence % 2 * self.slots.slot_bytes)
+        self.file.sync()
+        self.sequence, self.value = sequence, value
+
+    def close(self) -> None:
+        self.file.close()

@@ -15,21 +15,19 @@ zeros behind a footer.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Collection, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
-from typing import NamedTuple
 
 from raftlog.consensus.entries import CONFIGURATION
 from raftlog.exceptions import InvalidEntry, LogDamaged, StorageError
 from raftlog.storage.filesystem import SECTOR_BYTES, FileSystem
-from raftlog.storage.folder import HARD_STATE, METADATA, load_metadata, segment_name, segments_in
-from raftlog.storage.hard_state import read_hard_state
+from raftlog.storage.folder import METADATA, load_metadata, segment_name, segments_in
+from raftlog.storage.hard_state import open_hard_state
 from raftlog.storage.record import BATCH, FOOTER, HEAD, SECTOR_DATA, BadRecord, RecordHeader, decode_batch, parse_header
 from raftlog.storage.recovery import list_segments, load_base, load_log
 from raftlog.storage.scan import CHUNK_SECTORS, Record, Scanner
-from raftlog.storage.segment import DurableEnd, check_first_sector, footer_place, load_footer
+from raftlog.storage.segment import DurableEnd, check_first_sector, load_footer
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +51,8 @@ class Finding:
         return cls(error.path, error.offset, error.what or str(error), error.entries, is_in_use)
 
 
-class Checked(NamedTuple):
+@dataclass(slots=True)
+class Checked:
     """`size` more bytes of `path` were read; `entries` of them were whole."""
 
     path: str
@@ -61,11 +60,12 @@ class Checked(NamedTuple):
     entries: int
 
 
-class RecordSeen(NamedTuple):
+@dataclass(slots=True)
+class RecordSeen(Checked):
     """A record of a segment, whole and correct."""
 
     header: RecordHeader
-    last_term: int  # of a batch; else 0
+    last_term: int = 0  # of a batch; else 0
     configuration: bytes = b""  # payload of the last CONFIGURATION entry in it, if there is one
 
 
@@ -97,12 +97,7 @@ def check_directory(
             for seen in check_segment(filesystem, path, *segment, is_newest=is_newest, durable=durable):
                 if isinstance(seen, Finding):
                     found.add((seen.path, seen.offset))
-                    yield seen
-                elif isinstance(seen, RecordSeen):
-                    header = seen.header
-                    yield Checked(path, header.sectors * SECTOR_BYTES, header.entries if header.magic == BATCH else 0)
-                else:
-                    yield seen
+                yield seen
         except FileNotFoundError:
             continue  # compacted meanwhile; if it was not, the whole does not fit together
         except OSError as error:
@@ -130,12 +125,8 @@ def total_bytes(filesystem: FileSystem, directory: str, end: DurableEnd | None =
     """Bytes of all segments, for progress: about what check_directory() reads."""
     total = 0
     for segment in segments_in(filesystem, directory):
-        try:
-            file = filesystem.open(f"{directory}/{segment_name(*segment)}")
-        except FileNotFoundError:
-            continue
-        total += file.size() if end is None or segment[0] != end.sequence else end.sectors * SECTOR_BYTES
-        file.close()
+        with suppress(FileNotFoundError), closing(filesystem.open(f"{directory}/{segment_name(*segment)}")) as file:
+            total += file.size() if end is None or segment[0] != end.sequence else end.sectors * SECTOR_BYTES
     return total
 
 
@@ -148,18 +139,10 @@ def _check_small_files(filesystem: FileSystem, directory: str) -> Iterator[Findi
         yield Finding.of(error, is_in_use=True)
     except StorageError as error:
         yield Finding(f"{directory}/{METADATA}", None, str(error), is_in_use=True)
-    path = f"{directory}/{HARD_STATE}"
     try:
-        file = filesystem.open(path)
-    except FileNotFoundError:
-        yield Finding(path, None, "the file is missing; term and vote are lost")
-        return
-    try:
-        read_hard_state(path, file)
+        open_hard_state(filesystem, directory, writable=False).close()
     except LogDamaged as error:
         yield Finding.of(error, is_in_use=True)
-    finally:
-        file.close()
 
 
 def _check_together(
@@ -187,7 +170,7 @@ def _check_together(
 
 def check_segment(
     filesystem: FileSystem, path: str, sequence: int, first_index: int, *, is_newest: bool, durable: int | None = None
-) -> Iterator[Finding | Checked | RecordSeen]:
+) -> Iterator[Finding | Checked]:
     """Every record, in the order of the file, also after damage. Raises OSError, FileNotFoundError.
 
     Args:
@@ -201,17 +184,16 @@ def check_segment(
             yield Finding.of(error, is_in_use=is_newest)
         sectors = max(file.size() // SECTOR_BYTES, 2)
         scanner = Scanner(file, sequence, sectors, durable or 0)
-        batches: set[int] = set()
+        check = _RecordCheck(path, scanner, is_newest, first_index - 1, set())
         footer_end = 0
         if not is_newest and durable is None:
             try:
-                batches = set(load_footer(path, file, sequence, sectors).table.positions)
-                scanner.end, count = footer_place(file.pread(SECTOR_BYTES, (sectors - 1) * SECTOR_BYTES))
-                footer_end = scanner.end + count
-                yield Checked(path, count * SECTOR_BYTES, 0)
+                footer = load_footer(path, file, sequence, sectors)
+                check.batches.update(footer.table.positions)
+                scanner.end, footer_end = footer.place.start, footer.place.stop
+                yield Checked(path, len(footer.place) * SECTOR_BYTES, 0)
             except LogDamaged as error:
                 yield Finding.of(error, is_in_use=False)
-        check = _RecordCheck(path, scanner, first_index, batches, is_newest=is_newest)
         yield from check.records()
         if is_newest:
             yield from check.tail()
@@ -219,18 +201,17 @@ def check_segment(
             yield from check.zeros(footer_end)
 
 
+@dataclass(slots=True)
 class _RecordCheck:
-    """Goes through one segment. `batches`: positions that its footer names, and that were not found yet."""
+    """Goes through one segment, for one thread."""
 
-    def __init__(self, path: str, scanner: Scanner, first_index: int, batches: set[int], *, is_newest: bool) -> None:
-        self.path = path
-        self.scanner = scanner
-        self.batches = batches
-        self.is_newest = is_newest
-        # The last entry before the scanner's position, as the records name it.
-        self.last_index = first_index - 1
+    path: str
+    scanner: Scanner
+    is_newest: bool
+    last_index: int  # the last entry before the scanner's position, as the records name it
+    batches: set[int]  # positions that the footer names, and that were not found yet
 
-    def records(self) -> Iterator[Finding | Checked | RecordSeen]:
+    def records(self) -> Iterator[Finding | Checked]:
         scanner = self.scanner
         while scanner.position < scanner.end:
             position = scanner.position
@@ -242,7 +223,7 @@ class _RecordCheck:
                     raise BadRecord("a sector of the record is zero")
                 if record.header.magic == FOOTER:
                     return
-                seen = _seen(record)
+                seen = _seen(self.path, record)
             except BadRecord as error:
                 yield self._finding(position, str(error))
                 yield self._skip(position)
@@ -259,7 +240,7 @@ class _RecordCheck:
         self.batches.discard(start)
         try:
             header = parse_header(scanner.fetch(start, 1), sequence=scanner.sequence, position=start)
-        except (BadRecord, struct.error):
+        except BadRecord:
             scanner.position = start + 1  # it is not known how long the record was
         else:
             scanner.position = start + header.sectors
@@ -289,14 +270,15 @@ class _RecordCheck:
         return Finding(self.path, position * SECTOR_BYTES, what, entries, self.is_newest)
 
 
-def _seen(record: Record) -> RecordSeen:
+def _seen(path: str, record: Record) -> RecordSeen:
     """Raises BadRecord if the entries in the record are not valid."""
+    size = record.header.sectors * SECTOR_BYTES
     if record.header.magic != BATCH:
-        return RecordSeen(record.header, 0)
+        return RecordSeen(path, size, 0, record.header)
     try:
         batch = decode_batch(*record)
         batch.check()
     except InvalidEntry as error:
         raise BadRecord(str(error)) from error
-    configurations = [payload for payload in batch.payloads if payload[0] == CONFIGURATION]
-    return RecordSeen(record.header, batch.last_term, configurations[-1] if configurations else b"")
+    configuration = next((payload for payload in reversed(batch.payloads) if payload[0] == CONFIGURATION), b"")
+    return RecordSeen(path, size, len(batch.payloads), record.header, batch.last_term, configuration)

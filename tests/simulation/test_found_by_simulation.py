@@ -23,7 +23,7 @@ def test_a_read_over_a_truncation_into_a_sealed_segment_goes_on_in_the_next_one(
     storage = open_storage("/node", node_id="n1", filesystem=SimulatedDisk(random.Random(1)), segment_bytes=4096)
     log = storage.log
     index = 1
-    while log._view.open_sequence == 1:
+    while log._view.open.sequence == 1:
         log.append(no_ops(index, index, 1))
         index += 1
     log.truncate_from(3)

@@ -9,11 +9,12 @@ import pytest
 
 from raftlog.storage import folder, hard_state, recovery, segment, segmented_log
 from raftlog.storage.filesystem import SECTOR_BYTES
-from raftlog.storage.hard_state import HARD_STATE_SLOTS, DurableHardState
-from raftlog.storage.log_base import BASE_SLOTS, BaseFile
+from raftlog.storage.hard_state import HARD_STATE_SLOTS
+from raftlog.storage.log_base import BASE_SLOTS
 from raftlog.storage.record import BadRecord
 from raftlog.storage.scan import Scanner
 from raftlog.storage.segmented_log import SegmentedLog
+from raftlog.storage.slots import SlotFile
 from tests.simulation import crash_points
 from tests.simulation.crash_disk import CrashDisk, CrashFile
 
@@ -51,13 +52,20 @@ def test_log_that_does_not_sync_is_found(monkeypatch):
     assert_found("what was appended and synced after recovery is not there")
 
 
-def test_hard_state_that_does_not_sync_is_found(monkeypatch):
-    def save(self, state):
-        self._sequence += 1
-        self._file.pwrite(HARD_STATE_SLOTS.encode(self._sequence, state), self._sequence % 2 * SECTOR_BYTES)
-        self._hard_state = state
+def save_without_sync(monkeypatch, slots):
+    def save(self, value, *, is_new=True):
+        if self.slots is slots and is_new:
+            self.sequence, self.value = self.sequence + 1, value
+            self.file.pwrite(slots.encode(self.sequence, value), self.sequence % 2 * slots.slot_bytes)
+        else:
+            original(self, value, is_new=is_new)
 
-    monkeypatch.setattr(DurableHardState, "save", save)
+    original = SlotFile.save
+    monkeypatch.setattr(SlotFile, "save", save)
+
+
+def test_hard_state_that_does_not_sync_is_found(monkeypatch):
+    save_without_sync(monkeypatch, HARD_STATE_SLOTS)
     assert_found("hard state")
 
 
@@ -163,12 +171,7 @@ def test_reset_that_removes_before_its_segment_is_published_is_found(monkeypatch
 
 
 def test_base_that_does_not_sync_is_found(monkeypatch):
-    def save(self, record):
-        self._sequence += 1
-        self._file.pwrite(BASE_SLOTS.encode(self._sequence, record), self._sequence % 2 * BASE_SLOTS.slot_bytes)
-        self.record = record
-
-    monkeypatch.setattr(BaseFile, "save", save)
+    save_without_sync(monkeypatch, BASE_SLOTS)
     assert_found("is none of")
 
 

@@ -9,7 +9,6 @@ from hypothesis import strategies as st
 from raftlog.consensus.entries import TIME_SET_BACK_PAYLOAD, EntryBatch, Run
 from raftlog.exceptions import InvalidEntry
 from raftlog.storage.record import (
-    BATCH,
     BadRecord,
     body_of,
     decode_batch,
@@ -24,18 +23,8 @@ PLACE = {"sequence": 7, "position": 3}
 
 
 def encoded(batch: EntryBatch) -> bytes:
-    body = encode_batch(batch)
-    return frame(
-        BATCH,
-        body.parts,
-        body.size,
-        **PLACE,
-        synced=2,
-        first_index=batch.first_index,
-        entries=len(batch),
-        runs=len(batch.runs),
-        configurations=len(body.configurations),
-    )
+    [draft] = encode_batch(batch)
+    return frame(draft, **PLACE, synced=2)
 
 
 def decoded(snapshot: bytes) -> EntryBatch:
@@ -57,10 +46,10 @@ def test_a_batch_is_decoded_as_it_was_encoded(payloads, first_index, split):
     runs = [Run(count=split, term=3, log_time=10)] if split else []
     batch = EntryBatch(first_index, [*runs, Run(count=len(payloads) - split, term=1 << 40, log_time=1 << 60)], payloads)
     snapshot = encoded(batch)
-    assert len(snapshot) == sectors_for(encode_batch(batch).size) * 512
+    assert len(snapshot) == sectors_for(len(encode_batch(batch)[0].body)) * 512
     assert decoded(snapshot) == batch
     wanted = [first_index + at for at, payload in enumerate(payloads) if payload[0] == 1]
-    assert encode_batch(batch).configurations == wanted
+    assert encode_batch(batch)[0].configurations == wanted
 
 
 @pytest.mark.parametrize("size", [1, 300, 435, 436, 437, 511, 512, 513, 2000])
