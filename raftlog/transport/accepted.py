@@ -9,18 +9,15 @@ from __future__ import annotations
 import logging
 import socket
 import threading
-from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple, TypeVar
-
-from websockets.protocol import Protocol, Side, State
 
 from raftlog.exceptions import FrameRefused, TransportError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.runtime.afterwards import at_the_end
 from raftlog.transport.close_codes import INTERNAL_ERROR
-from raftlog.transport.framed_socket import MAX_WHOLE_BYTES, FramedSocket, protocol_logger
+from raftlog.transport.framed_socket import PING, FramedSocket
 from raftlog.transport.frames import MAX_FRAME_BYTES
 from raftlog.transport.handshake import Session
 from raftlog.transport.streams import SLICE, block_by_slices
@@ -65,10 +62,8 @@ class AcceptedConnection(FramedSocket[T]):
         on_sent: Callable[[Sequence[T]], None],
         on_overflow: Callable[[], None],
     ) -> None:
-        protocol = Protocol(Side.SERVER, state=State.OPEN, max_size=MAX_WHOLE_BYTES, logger=protocol_logger)
-        super().__init__(protocol, LOST_AFTER)
-        self._socket = lent.socket
-        self._session = session
+        super().__init__(lent.socket, session, LOST_AFTER, is_client=False)
+        self._name = session.remote.node_id
         block_by_slices(lent.socket)
         self._lent = lent
         self._limit = limit
@@ -76,7 +71,7 @@ class AcceptedConnection(FramedSocket[T]):
         self._on_overflow = on_overflow
         # Protects the three below. No thread holds it during I/O.
         self._lock = threading.Lock()
-        self._waiting: deque[T] = deque()
+        self._waiting: list[T] = []
         # True while a thread sends. That thread also sends what others put meanwhile.
         self._sending = False
         # Close code and reason, once the connection was refused. Changes once.
@@ -96,7 +91,7 @@ class AcceptedConnection(FramedSocket[T]):
         except FrameRefused:
             raise
         except (OSError, TransportError) as error:
-            logger.debug("the connection of %s has ended: %s", self.remote.node_id, error)
+            logger.debug("the connection of %s has ended: %s", self._name, error)
 
     def put(self, message: T) -> None:
         """Send `message`, or leave it to the thread that sends just now. Does not wait for the other side to read.
@@ -117,50 +112,40 @@ class AcceptedConnection(FramedSocket[T]):
         else:
             at_the_end(self._send_waiting)
 
-    def _send_waiting(self, *, may_block: bool = False) -> None:
-        """Only the thread that has set `_sending` calls this."""
+    def _send_waiting(self, rest: Callable[[], None] | None = None, messages: Sequence[T] = ()) -> None:
+        """The thread that has set `_sending` calls this, or the one to which it has left the `rest` of `messages`."""
+        may_block = rest is not None
         try:
             while True:
+                if rest is not None:
+                    rest()
+                if messages:
+                    self._on_sent(messages)
                 with self._lock:
-                    messages = list(self._waiting)
-                    self._waiting.clear()
+                    messages, self._waiting = self._waiting, []
                     if not messages:
                         self._sending = False
                         break
                 rest = self.start_sending(messages)
-                if rest is not None:
-                    if not may_block:
-                        # The other side reads more slowly than it is answered, which is rare.
-                        threading.Thread(target=self._send_rest_of, args=(rest, messages), daemon=True).start()
-                        return
-                    rest()
-                self._on_sent(messages)
+                if rest is not None and not may_block:
+                    # The other side reads more slowly than it is answered, which is rare.
+                    threading.Thread(target=self._send_waiting, args=(rest, messages), daemon=True).start()
+                    return
         except (OSError, TransportError):
             self._shut_down()  # the thread that receives notices, and ends the connection
         except Exception:  # a message that cannot be encoded, for example: the other side must not wait forever
-            logger.exception("cannot send to %s", self.remote.node_id, extra=log_fields("send_failed"))
+            logger.exception("cannot send to %s", self._name, extra=log_fields("send_failed"))
             with self._lock:
                 self._refusal = self._refusal or (INTERNAL_ERROR, "")
         if self._refusal is not None:
             self._say_refusal(self._refusal, LINGER if may_block else 0.0)
-
-    def _send_rest_of(self, rest: Callable[[], None], messages: Sequence[T]) -> None:
-        try:
-            rest()
-        except (OSError, TransportError):
-            self._shut_down()
-            return
-        self._on_sent(messages)
-        self._send_waiting(may_block=True)
 
     def _on_silence(self) -> None:
         """Ping a silent host, and give it up after a while. A host that has lost its power closes no connection."""
         if self._silent_for > LOST_AFTER:
             raise TransportError(f"nothing was heard for {self._silent_for:.0f} s")
         if PING_AFTER < self._silent_for <= PING_AFTER + SLICE:  # once in each silence
-            with self._state_lock:
-                self._protocol.send_ping(b"")
-            self._answer()
+            self._send_control(b"", PING)
 
     def refuse(self, code: int, reason: str) -> None:
         """End the connection with a close code and a reason. Its own thread notices soon. Any thread."""
@@ -185,10 +170,9 @@ class AcceptedConnection(FramedSocket[T]):
     def _linger(self) -> None:
         """Discard what comes in for a moment. So the other side can read the close frame before the socket ends."""
         deadline = clock.monotonic() + LINGER
-        assert self._socket is not None
         while clock.monotonic() < deadline:
             try:
-                if not self._socket.recv(MAX_FRAME_BYTES):
+                if not self._lent.socket.recv(MAX_FRAME_BYTES):
                     return
             except BlockingIOError:
                 continue

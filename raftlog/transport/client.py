@@ -21,9 +21,8 @@ import random
 import ssl
 import threading
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -46,7 +45,7 @@ from raftlog.transport.client_messages import (
 from raftlog.transport.close_codes import BAD_FRAME
 from raftlog.transport.connection import ClientTls, Connection
 from raftlog.transport.frames import MAX_MESSAGE_BYTES
-from raftlog.transport.handshake import CLIENT, CLIENT_PATH, ClientHandshake, Identity
+from raftlog.transport.handshake import CLIENT, ClientHandshake, Identity
 
 logger = logging.getLogger("raftlog.transport")
 
@@ -61,26 +60,16 @@ GRACE: Final = 1.0
 LOST: Final = Answer(0, b"", "NodeUnavailable", "the connection to the node was lost, or it gave no answer")
 
 
-class Proposal:
-    """A Propose that lacks some of its outcomes."""
+class Proposal(msgspec.Struct):
+    """A Propose that lacks some of its outcomes. The client's lock protects it."""
 
-    __slots__ = ("deadline", "done", "in_doubt", "payloads", "sent")
-
-    def __init__(self, payloads: list[bytes], deadline: float, done: Done) -> None:
-        # The payloads without an outcome, by payload[KEY].
-        self.payloads = {payload[KEY]: payload for payload in payloads}
-        self.deadline = deadline
-        self.done = done
-        self.sent = False  # whether the node may have it
-        # An earlier copy was sent over a connection that was lost, and may be in the log. So the node's "not proposed"
-        # is about the newer copy only, and the outcome of the proposal is unknown.
-        self.in_doubt = False
-
-    def final_outcome(self, outcome: Outcome) -> Outcome:
-        """The outcome of the proposal, given the node's outcome of its copy."""
-        if self.in_doubt and outcome.status == NOT_PROPOSED:
-            return Outcome(outcome.key, UNKNOWN, 0, outcome.result)
-        return outcome
+    payloads: dict[bytes, bytes]  # those without an outcome, by payload[KEY]
+    deadline: float
+    done: Done
+    sent: bool = False  # whether the node may have it
+    # An earlier copy was sent over a connection that was lost, and may be in the log. So the node's "not proposed" is
+    # about the newer copy only, and the outcome of the proposal is unknown.
+    in_doubt: bool = False
 
 
 class Question(NamedTuple):
@@ -127,11 +116,12 @@ class NodeClient:
     def _start_over(self) -> None:
         """Called at the start, and in a forked child."""
         self._identity = Identity(f"client-{os.getpid()}", self._cluster, self._secret_keys)
+        self._ids = itertools.count(1)  # next() is atomic
         # Protects everything below. No thread holds it during I/O or a callback.
         self._lock = threading.Lock()
         # The thread that makes a connection holds it.
         self._connecting = threading.Lock()
-        # None: there is no connection. If there is a reader then, it is connecting again.
+        # None: there is no connection. If there is a reader then, it is connecting again. A connection has a reader.
         self._connection: Connection[ClientMessage] | None = None
         self._reader: threading.Thread | None = None
         self._outgoing: list[ClientMessage] = []  # not sent yet, in order
@@ -142,7 +132,6 @@ class NodeClient:
         self._proposals: dict[int, Proposal] = {}
         self._questions: dict[int, Question] = {}
         self._waiting = 0  # payloads without an outcome
-        self._ids = itertools.count(1)
 
     # Public
 
@@ -153,17 +142,8 @@ class NodeClient:
             raise PayloadTooLarge(
                 f"{size} bytes proposed at once, the limit is {self._max_message_bytes}: propose less at once"
             )
-        deadline = clock.monotonic() + timeout
-        with self._usable():
-            if self._waiting + len(payloads) > self._max_waiting:
-                text = f"{self._waiting} proposals of this process wait, the limit is {self._max_waiting}"
-                raise Overloaded(f"{text}: try again later")
-            request_id = next(self._ids)
-            proposal = self._proposals[request_id] = Proposal(payloads, deadline, done)
-            self._waiting += len(proposal.payloads)
-            sends_itself = self._enqueue(Propose(request_id, timeout, payloads))
-        if sends_itself:
-            self._send_waiting()
+        proposal = Proposal({payload[KEY]: payload for payload in payloads}, clock.monotonic() + timeout, done)
+        self._submit(Propose(next(self._ids), timeout, payloads), proposal)
 
     def may_block(self) -> bool:
         """Whether a call would first connect, or wait for a thread that does: for up to `connect_timeout`."""
@@ -172,7 +152,8 @@ class NodeClient:
     def request(self, name: str, arguments: dict[str, Any] | None = None, timeout: float = 5.0) -> Any:
         """Ask the node something by name. Raises NodeUnavailable, RequestFailed."""
         answered: Future[Answer] = Future()
-        request_id = self._ask(name, arguments or {}, Question(answered.set_result))
+        request_id = next(self._ids)
+        self._submit(Request(request_id, name, arguments or {}), Question(answered.set_result))
         try:
             answer = answered.result(timeout)
         except TimeoutError:
@@ -195,16 +176,8 @@ class NodeClient:
             found = msgspec.msgpack.decode(answer.result)
             done(found["index"], found["reason"])
 
-        self._ask("read_index", {"timeout": timeout}, Question(answered, clock.monotonic() + timeout + GRACE))
-
-    def _ask(self, name: str, arguments: dict[str, Any], question: Question) -> int:
-        with self._usable():
-            request_id = next(self._ids)
-            self._questions[request_id] = question
-            sends_itself = self._enqueue(Request(request_id, name, arguments))
-        if sends_itself:
-            self._send_waiting()
-        return request_id
+        question = Question(answered, clock.monotonic() + timeout + GRACE)
+        self._submit(Request(next(self._ids), "read_index", {"timeout": timeout}), question)
 
     def tell(self, name: str, arguments: dict[str, Any]) -> None:
         """Send a request without waiting for its answer. Without a connection it is dropped."""
@@ -245,6 +218,27 @@ class NodeClient:
             reader.join(self._connect_timeout + 1.0)
 
     # Sending
+
+    def _submit(self, message: ClientMessage, caller: Proposal | Question) -> None:
+        """Send `message`, now or over the connection that the reader is making. Raises NodeUnavailable, Overloaded."""
+        while True:
+            if self._connection is None or self._closed:
+                self._connect()
+            with self._lock:
+                if self._reader is None:
+                    continue  # the connection was lost meanwhile, with nothing outstanding
+                if isinstance(caller, Question):
+                    self._questions[message.request_id] = caller
+                elif self._waiting + len(caller.payloads) > self._max_waiting:
+                    text = f"{self._waiting} proposals of this process wait, the limit is {self._max_waiting}"
+                    raise Overloaded(f"{text}: try again later")
+                else:
+                    self._proposals[message.request_id] = caller
+                    self._waiting += len(caller.payloads)
+                sends_itself = self._enqueue(message)
+            if sends_itself:
+                self._send_waiting()
+            return
 
     def _enqueue(self, message: ClientMessage) -> bool:
         """Lock: held. True: the caller must call _send_waiting()."""
@@ -290,27 +284,14 @@ class NodeClient:
 
     # Connecting
 
-    @contextmanager
-    def _usable(self) -> Iterator[None]:
-        """Hold the lock, while there is a connection or a reader that is making one. Raises NodeUnavailable."""
-        while True:
-            self._connect_if_needed()
-            with self._lock:
-                # Both are None if the connection was lost meanwhile, with nothing outstanding: connect again.
-                if self._connection is not None or self._reader is not None:
-                    yield
-                    return
-
-    def _connect_if_needed(self) -> None:
+    def _connect(self) -> None:
         """Raises NodeUnavailable."""
-        if self._connection is not None and not self._closed:
-            return
         with self._connecting:
             with self._lock:
                 if self._closed:
                     raise NodeUnavailable("this client was closed")
                 # A reader without a connection is connecting again, and sends what is proposed now.
-                if self._connection is not None or self._reader is not None:
+                if self._reader is not None:
                     return
             try:
                 connection = self._open()
@@ -325,9 +306,9 @@ class NodeClient:
                 self._reader.start()
 
     def _open(self) -> Connection[ClientMessage]:
-        connection: Connection[ClientMessage] = Connection(self.target, CLIENT_PATH, client_tls=self._client_tls)
         handshake = ClientHandshake(self._identity, CLIENT, CLIENT_CODEC, max_message_bytes=self._max_message_bytes)
-        connection.open(handshake, self._connect_timeout)
+        connection = Connection(self.target, handshake, self._client_tls)
+        connection.open(self._connect_timeout)
         return connection
 
     def _use(self, connection: Connection[ClientMessage]) -> None:
@@ -380,14 +361,12 @@ class NodeClient:
                 proposal = self._proposals.get(message.request_id)
                 if proposal is None:
                     return
-                outcomes = [
-                    proposal.final_outcome(o)
-                    for o in message.outcomes
-                    if proposal.payloads.pop(o.key, None) is not None
-                ]
+                outcomes = [each for each in message.outcomes if proposal.payloads.pop(each.key, None) is not None]
                 self._waiting -= len(outcomes)
                 if not proposal.payloads:
                     del self._proposals[message.request_id]
+            if proposal.in_doubt:  # only this thread changes that
+                outcomes = [Outcome(o.key, UNKNOWN, 0, o.result) if o.status == NOT_PROPOSED else o for o in outcomes]
             if outcomes:
                 _call(proposal.done, outcomes)
         elif type(message) is Answer:

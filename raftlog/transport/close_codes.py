@@ -19,6 +19,7 @@ RUNS_TWICE: Final = 4411
 FRAME_TOO_LARGE: Final = 4413
 OVERLOADED: Final = 4429
 
+NORMAL: Final = 1000  # RFC 6455: the connection is not needed any more
 GOING_AWAY: Final = 1001  # RFC 6455: the server is stopping
 INTERNAL_ERROR: Final = 1011  # RFC 6455: a bug on the side that sends it
 

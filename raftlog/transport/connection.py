@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 import socket
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TypeAlias, TypeVar
 
 from websockets.client import ClientProtocol
@@ -14,10 +16,14 @@ from websockets.uri import parse_uri
 from raftlog.exceptions import HandshakeRefused, TransportError
 from raftlog.runtime import clock
 from raftlog.transport.close_codes import TIMEOUT
-from raftlog.transport.framed_socket import SEND_TIMEOUT, FramedSocket, protocol_logger
+from raftlog.transport.framed_socket import SEND_TIMEOUT, FramedSocket
 from raftlog.transport.frames import MAX_FRAME_BYTES
-from raftlog.transport.handshake import ClientHandshake
-from raftlog.transport.streams import SLICE, Target, TlsWire, block_by_slices, connect_socket
+from raftlog.transport.handshake import ClientHandshake, RemoteHello
+from raftlog.transport.streams import RECEIVE_BYTES, Target, TlsWire, block_by_slices, connect_socket
+
+# The protocol would log each header at debug level. Its failures come out as exceptions.
+protocol_logger = logging.getLogger("raftlog.transport.websockets")
+protocol_logger.setLevel(logging.CRITICAL)
 
 T = TypeVar("T")
 ClientTls: TypeAlias = Callable[[], ssl.SSLContext]
@@ -26,24 +32,17 @@ ClientTls: TypeAlias = Callable[[], ssl.SSLContext]
 class Connection(FramedSocket[T]):
     """One thread calls open(), once. After that: send() and receive(). Any thread may call close(), at any time."""
 
-    _protocol: ClientProtocol
-
     def __init__(
-        self,
-        address: str,
-        path: str,
-        *,
-        client_tls: ClientTls = ssl.create_default_context,
-        send_timeout: float = SEND_TIMEOUT,
+        self, address: str, handshake: ClientHandshake[T], client_tls: ClientTls, send_timeout: float = SEND_TIMEOUT
     ) -> None:
-        """`client_tls` is called for a wss address only, each time that this side connects."""
+        """`client_tls` is called for a wss address only. Raises ValueError if `address` is none."""
+        super().__init__(None, None, send_timeout, is_client=True)
         self._target = Target.parse(address)
-        self._url = self._target.url(path)
+        self._url = self._target.url(handshake.path)
+        self._handshake = handshake
         self._client_tls = client_tls
-        protocol = ClientProtocol(parse_uri(self._url), max_size=MAX_FRAME_BYTES, logger=protocol_logger)
-        super().__init__(protocol, send_timeout)
 
-    def open(self, handshake: ClientHandshake[T], timeout: float) -> None:
+    def open(self, timeout: float) -> RemoteHello:
         """Connect, upgrade to a WebSocket and authenticate.
 
         Raises TransportError or OSError. Then the connection is closed.
@@ -55,9 +54,16 @@ class Connection(FramedSocket[T]):
                 wire = TlsWire(self._client_tls(), self._target.host)
                 wire.handshake(self._socket, deadline)
                 self._tls = wire
-            self._socket.settimeout(SLICE)
-            self._upgrade(deadline)
-            self._authenticate(handshake, deadline)
+            block_by_slices(self._socket)
+            self._upgrade(self._socket, deadline)
+            self._send_binary(self._handshake.hello())
+            while self._session is None:
+                _check(deadline)
+                with self._receive_lock:
+                    self._read()
+                if self._session is None and self._failure is not None:
+                    raise self._failure
+            return self._session.remote
         except BaseException as error:
             if isinstance(error, HandshakeRefused):
                 self._say_why(error.code, error.reason)
@@ -78,33 +84,32 @@ class Connection(FramedSocket[T]):
                 error = failure
         raise error or TransportError(f"{self._url} has no address")
 
-    def _upgrade(self, deadline: float) -> None:
-        protocol = self._protocol
+    def _upgrade(self, sock: socket.socket, deadline: float) -> None:
+        """The package websockets does the HTTP. No frame follows the response, because a node waits for the hello."""
+        protocol = ClientProtocol(parse_uri(self._url), max_size=MAX_FRAME_BYTES, logger=protocol_logger)
         protocol.send_request(protocol.connect())
-        with self._send_lock:
-            self._flush()
+        request = b"".join(protocol.data_to_send())
+        sock.sendall(request if self._tls is None else self._tls.wrap(request))
         while protocol.state is State.CONNECTING and protocol.handshake_exc is None:
-            self._read_before(deadline)
+            _check(deadline)
+            with suppress(BlockingIOError):
+                if data := sock.recv(RECEIVE_BYTES):
+                    protocol.receive_data(data if self._tls is None else self._tls.unwrap(data))
+                else:
+                    protocol.receive_eof()
         if protocol.handshake_exc is not None:
             raise TransportError(
                 f"{self._url} took no WebSocket, so it may be no node of raftlog: {protocol.handshake_exc}"
             )
+        with self._send_lock:
+            self._may_send = True
 
-    def _authenticate(self, handshake: ClientHandshake[T], deadline: float) -> None:
-        outgoing = [handshake.hello()]
-        while True:
-            for data in outgoing:
-                self._send_binary(data)
-            if handshake.session is not None:
-                break
-            while not self._binary:
-                self._read_before(deadline)
-            outgoing = handshake.receive(self._binary.pop(0))
-        assert self._socket is not None
-        block_by_slices(self._socket)
-        self._session = handshake.session
+    def _on_handshake(self, data: bytes) -> None:
+        for answer in self._handshake.receive(data):
+            self._send_binary(answer)
+        self._session = self._handshake.session
 
-    def _read_before(self, deadline: float) -> None:
-        if clock.monotonic() >= deadline:
-            raise HandshakeRefused(TIMEOUT, "no answer within the time limit")
-        self._read_socket()
+
+def _check(deadline: float) -> None:
+    if clock.monotonic() >= deadline:
+        raise HandshakeRefused(TIMEOUT, "no answer within the time limit")

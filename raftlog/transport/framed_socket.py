@@ -1,106 +1,110 @@
-"""Messages over a blocking socket that speaks WebSocket: websockets' protocol without its I/O.
+"""Messages over a blocking socket that carries WebSocket frames (RFC 6455, section 5).
 
-connection.py opens such a socket, and accepted.py takes over one that Daphne has accepted. Any thread may send, one at
-a time. One thread receives. There are three locks, and a thread takes them in this order:
+connection.py opens such a socket, and accepted.py takes over one that Daphne has accepted. This file reads and writes
+the frames itself, because the package websockets takes four times as long for each. A thread takes the two locks in
+this order:
 
 - `_receive_lock`: the thread that reads the socket holds it.
 - `_send_lock`: a thread holds it while it sends a frame, which may block.
-- `_state_lock` protects the state of the protocol and of TLS. No thread holds it during I/O.
 """
 
 from __future__ import annotations
 
-import logging
+import itertools
+import os
 import select
 import socket
+import struct
 import threading
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, Generic, TypeVar
 
-from websockets.exceptions import WebSocketException
-from websockets.frames import Frame, Opcode
-from websockets.protocol import Protocol, Side, State
+import websockets.frames
 
 from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
-from raftlog.runtime import clock
-from raftlog.transport.binary_frames import binary_frame, next_frame
-from raftlog.transport.close_codes import BAD_FRAME, close_reason, with_hint
+from raftlog.transport.close_codes import BAD_FRAME, FRAME_TOO_LARGE, NORMAL, close_reason, with_hint
 from raftlog.transport.frames import MAX_FRAME_BYTES
-from raftlog.transport.handshake import RemoteHello, Session
+from raftlog.transport.handshake import Session
 from raftlog.transport.streams import RECEIVE_BYTES, SLICE, TlsWire
 
 SEND_TIMEOUT: Final = 5.0  # seconds without the socket taking a byte
-
-# raftlog itself refuses a frame that is somewhat too large. WebSocket refuses one above this size (1009).
+# A frame that is somewhat too large is read to its end, so that its sender hears why. Above this its head is refused.
 MAX_WHOLE_BYTES: Final = 2 * MAX_FRAME_BYTES
 
+# The first byte of a frame is its opcode, with FIN unless more fragments follow.
+CONTINUATION, TEXT, BINARY, CLOSE, PING, PONG, FIN = 0x0, 0x1, 0x2, 0x8, 0x9, 0xA, 0x80
+# The second byte says whether the frame has a mask. It also has the length, or says that so many bits of it follow.
+MASKED, LENGTH_16, LENGTH_64 = 0x80, 126, 127
+
 CLOSED_HERE: Final = "closed by this side"
+NOT_OPEN: Final = "the connection is not open"
 NO_TEXT: Final = "a text frame came in, but raftlog's frames are binary"
 
-# The protocol would log each frame at debug level. Its failures come out as exceptions.
-protocol_logger = logging.getLogger("raftlog.transport.websockets")
-protocol_logger.setLevel(logging.CRITICAL)
+# A C function, if websockets has one for this platform.
+apply_mask: Final[Callable[[bytes, bytes], bytes]] = vars(websockets.frames)["apply_mask"]
 
 T = TypeVar("T")
 
 
 class FramedSocket(Generic[T]):
-    """Call send() and receive() once there is a session. Any thread may call close(), at any time.
+    """Any thread may send or call close(). One thread receives. A blocked socket call returns every SLICE seconds."""
 
-    A blocked socket call returns every SLICE seconds (streams.py), so that its thread can look at deadlines.
-    """
-
-    def __init__(self, protocol: Protocol, send_timeout: float = SEND_TIMEOUT) -> None:
-        self._protocol = protocol
+    def __init__(
+        self, sock: socket.socket | None, session: Session[T] | None, send_timeout: float, *, is_client: bool
+    ) -> None:
         self._send_timeout = send_timeout
+        self._is_client = is_client  # a client masks its frames, a server does not
         self._receive_lock = threading.Lock()
         self._send_lock = threading.Lock()
-        self._state_lock = threading.Lock()
+        # Only the thread that opens the connection changes these three.
+        self._socket = sock
         self._tls: TlsWire | None = None  # None: the bytes go over the socket as they are
-        self._socket: socket.socket | None = None  # None: open() has not begun
+        self._session = session  # None: the handshake is not over
         self._closed = False  # set by close() or abandon(), and never unset
-        # Complete WebSocket messages, the parts of one that is not, and the beginning of a frame. Receive lock: held.
-        self._binary: list[bytes] = []
-        self._fragments: list[bytes] = []
-        self._unread = b""
-        self._silent_for = 0.0  # seconds that reads have waited since the last byte. Receive lock: held
-        # Messages that read_ahead() has found, and the error that ended it. They are for the next receive().
-        self._ahead: list[T] = []
-        self._failure: Exception | None = None
-        self._session: Session[T] | None = None  # None: the handshake is not over
-
-    @property
-    def remote(self) -> RemoteHello:
-        assert self._session is not None
-        return self._session.remote
+        # Send lock: held, for the next two. Frames may leave from the upgrade until a close frame or a failed write.
+        self._may_send = session is not None
+        self._masks = itertools.chain.from_iterable(  # one system call draws many
+            struct.iter_unpack("4s", os.urandom(4096)) for _ in itertools.count()
+        )
+        # The newest ping or pong that is due. The receiving thread adds it, and a thread that sends takes it along.
+        self._control: deque[tuple[bytes, int]] = deque(maxlen=1)
+        # Receive lock: held, for all that follow.
+        self._unread = b""  # the beginning of a frame
+        self._fragments: bytearray | None = None  # the beginning of a message in several frames
+        self._silent_for = 0.0  # seconds that reads have waited since the last byte
+        self._messages: list[T] = []  # for the next receive()
+        self._failure: Exception | None = None  # receive() raises it after those. Nothing more is read
 
     # Sending
 
     def send(self, messages: Sequence[T], urgent: Callable[[], Sequence[T]] = tuple) -> None:
         """See PeerChannel.send(). Raises TransportError or OSError: the connection has ended."""
-        with self._send_lock:
-            for frame in self._open_session().writer.frames(messages, urgent):
-                self._write(self._framed(frame))
+        if rest := self.start_sending(messages, urgent):
+            rest()
 
     def start_sending(
         self, messages: Sequence[T], urgent: Callable[[], Sequence[T]] = tuple
     ) -> Callable[[], None] | None:
         """See PeerChannel.start_sending(). The returned function holds the send lock until it was called."""
+        if self._session is None:
+            raise TransportError(NOT_OPEN)
         self._send_lock.acquire()
         rest = None
         try:
-            frames = self._open_session().writer.frames(messages, urgent)
+            frames = self._session.writer.frames(messages, urgent)
             for frame in frames:
-                if unsent := self._write_at_once(self._framed(frame)):
+                if unsent := self._write(self._framed(frame), socket.MSG_DONTWAIT):
                     rest = partial(self._send_rest, unsent, frames)
-                    return rest
+                    break
         finally:
             if rest is None:
                 self._send_lock.release()
-        return None
+        return rest
 
-    def _send_rest(self, unsent: memoryview, frames: Iterator[bytearray]) -> None:
+    def _send_rest(self, unsent: bytes, frames: Iterator[bytes]) -> None:
         """start_sending() has left the send lock held."""
         try:
             self._write(unsent)
@@ -109,202 +113,168 @@ class FramedSocket(Generic[T]):
         finally:
             self._send_lock.release()
 
-    def _open_session(self) -> Session[T]:
-        if self._session is None:
-            raise TransportError("the connection is not open")
-        return self._session
-
     def _send_binary(self, data: bytes) -> None:
         with self._send_lock:
             self._write(self._framed(data))
 
-    def _framed(self, data: bytes | bytearray) -> bytes:
-        """The bytes for the socket. Send lock: held."""
-        with self._state_lock:
-            if self._protocol.state is not State.OPEN:
-                raise TransportError(self._why_closed())
-            return self._take(binary_frame(data, is_masked=self._protocol.side is Side.CLIENT))
-
-    def _flush(self) -> None:
-        """Send the protocol's own frames, such as pongs. Send lock: held."""
-        with self._state_lock:
-            out = self._take()
-        if out:
-            self._write(out)
-
-    def _take(self, frame: bytes = b"") -> bytes:
-        """The bytes for the socket: the protocol's own frames, if any wait, then `frame`. State lock: held."""
-        if self._protocol.writes:
-            frame = b"".join([*self._protocol.data_to_send(), frame])
-        return frame if self._tls is None else self._tls.wrap(frame)
-
-    def _write_at_once(self, data: bytes) -> memoryview:
-        """Returns the bytes that the socket does not take now. Send lock: held."""
-        assert self._socket is not None
-        try:
-            sent = self._socket.send(data, socket.MSG_DONTWAIT)
-        except BlockingIOError:
-            sent = 0
-        return memoryview(data)[sent:]
-
-    def _write(self, data: bytes | memoryview) -> None:
-        """Send lock: held."""
-        sock = self._socket
-        assert sock is not None
-        view = memoryview(data)
-        waiting_since = clock.monotonic()
-        while view:
+    def _send_control(self, data: bytes, opcode: int) -> None:
+        """Send a ping or a pong. If another thread sends, the next frame takes it along."""
+        self._control.append((data, opcode))
+        if self._send_lock.acquire(blocking=False):
             try:
-                sent = sock.send(view)
-            except (TimeoutError, BlockingIOError):
-                if clock.monotonic() - waiting_since >= self._send_timeout:
-                    raise TransportError(f"the other side took nothing for {self._send_timeout:g} s") from None
-                continue
-            view = view[sent:]
-            if view:
-                waiting_since = clock.monotonic()
+                if self._control and self._may_send:
+                    self._write(self._framed(*self._control.pop()))
+            finally:
+                self._send_lock.release()
+
+    def _framed(self, data: bytes, opcode: int = BINARY) -> bytes:
+        """The bytes for the socket. Send lock: held."""
+        if not self._may_send:
+            raise TransportError(str(self._failure or NOT_OPEN))
+        control = self._framed(*self._control.pop()) if self._control and opcode == BINARY else b""
+        size, masked = len(data), MASKED if self._is_client else 0
+        if size < LENGTH_16:
+            head = struct.pack(">BB", FIN | opcode, masked | size)
+        elif size < 1 << 16:
+            head = struct.pack(">BBH", FIN | opcode, masked | LENGTH_16, size)
+        else:
+            head = struct.pack(">BBQ", FIN | opcode, masked | LENGTH_64, size)
+        if masked:
+            (mask,) = next(self._masks)
+            head, data = head + mask, apply_mask(data, mask)
+        try:
+            return control + (head + data if self._tls is None else self._tls.wrap(head + data))
+        except OSError:
+            self._shut_down()  # TLS has failed, and receive() must raise too
+            raise
+
+    def _write(self, data: bytes, flags: int = 0) -> bytes:
+        """Write all of `data`. With MSG_DONTWAIT, return what the socket does not take now. Send lock: held."""
+        assert self._socket is not None
+        waited = 0.0  # seconds since the socket took a byte
+        try:
+            while data:
+                try:
+                    data, waited = data[self._socket.send(data, flags) :], 0.0
+                except BlockingIOError:
+                    if flags:
+                        break
+                    waited += SLICE
+                    if waited >= self._send_timeout:
+                        raise TransportError(f"the other side took nothing for {waited:g} s") from None
+        except (OSError, TransportError):
+            self._may_send = False  # a part of a frame may have left
+            self._shut_down()  # so that receive() raises too
+            raise
+        return data
 
     # Receiving
 
     def receive(self) -> list[T]:
         """The next messages, or none after SLICE seconds. Raises TransportError or OSError when the connection ends."""
         with self._receive_lock:
-            if self._ahead:
-                messages, self._ahead = self._ahead, []
-                return messages
-            if self._failure is not None:
+            if not self._messages and self._failure is None:
+                self._read()
+            if not self._messages and self._failure is not None:
                 raise self._failure
-            if not self._binary:
-                self._read_socket()
-            return self._messages()
+            messages, self._messages = self._messages, []
+            return messages
 
     def read_ahead(self) -> Sequence[T]:
         """The messages that have come in while the receiving thread is busy. Any thread; does not wait.
 
         The next receive() returns them too, or raises the error that was found here.
         """
-        sock = self._socket
-        if sock is None or not self._receive_lock.acquire(blocking=False):
+        if not self._receive_lock.acquire(blocking=False):
             return ()  # the thread is receiving, so nothing lies unread
         try:
-            while self._failure is None and not self._closed and is_ready(sock, select.POLLIN):
-                self._read_socket()
-                self._ahead += self._messages()
-        except (OSError, TransportError) as error:
-            self._failure = error
+            while self._failure is None and not self._closed and self._is_ready(select.POLLIN):
+                self._read()
+            return self._messages[:]
         finally:
             self._receive_lock.release()
-        return self._ahead
 
-    def _messages(self) -> list[T]:
-        """The messages in the complete frames."""
-        session = self._open_session()
-        messages: list[T] = []
-        frames, self._binary = self._binary, []
+    def _read(self) -> None:
+        """Read once, into `_messages` or `_failure`. Receive lock: held, here and in the methods that this calls."""
+        assert self._socket is not None
         try:
-            for frame in frames:
-                messages.extend(session.reader.messages(frame))
-        except FrameRefused as error:
-            self._say_why(error.code, str(error))
-            raise
-        return messages
+            try:
+                data = self._socket.recv(RECEIVE_BYTES)
+            except BlockingIOError:
+                self._silent_for += SLICE
+                self._on_silence()
+                return
+            except OSError as error:
+                raise TransportError(CLOSED_HERE if self._closed else f"the connection was lost ({error})") from error
+            if not data:
+                raise TransportError(CLOSED_HERE if self._closed else "the connection was lost")
+            self._silent_for = 0.0
+            self._unread = self._split(self._unread + (data if self._tls is None else self._tls.unwrap(data)))
+        except (OSError, TransportError) as error:
+            self._failure = error
+            if isinstance(error, FrameRefused):
+                self._say_why(error.code, str(error))
 
-    def _read_socket(self) -> None:
-        """Read once. Complete frames go to `_binary`. Raises if the connection has ended."""
-        sock = self._socket
-        assert sock is not None
-        try:
-            data = sock.recv(RECEIVE_BYTES)
-        except (TimeoutError, BlockingIOError):
-            self._silent_for += SLICE
-            self._on_silence()
-            return
-        except OSError as error:
-            raise TransportError(f"{self._why_closed()} ({error})" if not self._closed else CLOSED_HERE) from error
-        self._silent_for = 0.0
-        if not data:
-            with self._state_lock:
-                self._protocol.receive_eof()
-        elif self._tls is not None:
-            with self._state_lock:
-                data = self._tls.unwrap(data)
-        if data and self._session is not None:
-            self._split(data)
-        else:
-            self._feed(data)
-
-    def _split(self, data: bytes) -> None:
-        """Put each message that is one whole frame into `_binary`. Leave all other frames to the protocol."""
-        if self._unread:
-            data = self._unread + data
-        at, is_masked = 0, self._protocol.side is Side.SERVER
-        while at < len(data):
-            message, end = next_frame(data, at, is_masked=is_masked, max_bytes=MAX_WHOLE_BYTES)
-            if end == at:
+    def _split(self, data: bytes) -> bytes:
+        """Take each whole frame in `data`, and return the rest. Raises if the connection ends."""
+        start, stop = 0, len(data)
+        while start + 2 <= stop:
+            first, size, at = data[start], data[start + 1] & ~MASKED, start + 2
+            if size >= LENGTH_16:  # a length that is cut off gives a smaller number, and `at` is behind `stop`
+                at += 2 if size == LENGTH_16 else 8
+                size = int.from_bytes(data[start + 2 : at], "big")
+            if (data[start + 1] >= MASKED) is self._is_client:
+                raise FrameRefused("a client must mask its frames, and a server must not", BAD_FRAME)
+            if size > MAX_WHOLE_BYTES:
+                raise FrameRefused(f"frame is {size} bytes, the limit is {MAX_FRAME_BYTES}", FRAME_TOO_LARGE)
+            end = at + size if self._is_client else at + 4 + size
+            if end > stop:
                 break
-            if message is not None:
-                self._binary.append(message)
-            else:
-                self._feed(data[at:end])
-            at = end
-        self._unread = data[at:]
+            payload = data[at:end] if self._is_client else apply_mask(data[at + 4 : end], data[at : at + 4])
+            whole = payload if first == FIN | BINARY and self._fragments is None else self._unusual(first, payload)
+            if whole is not None:
+                if self._session is None:
+                    self._on_handshake(whole)
+                else:
+                    self._messages += self._session.reader.messages(whole)
+            start = end
+        return data[start:]
 
-    def _feed(self, data: bytes) -> None:
-        """Give bytes to the protocol. Raises if the connection has ended."""
-        with self._state_lock:
-            if data:
-                self._protocol.receive_data(data)
-            events = self._protocol.events_received()
-            ended = self._protocol.state in (State.CLOSING, State.CLOSED) or self._protocol.parser_exc is not None
-        for event in events:
-            if isinstance(event, Frame):  # else it is the response to the upgrade
-                self._collect(event)
-        self._answer()
-        if ended and not self._binary:
-            raise self._ended()
+    def _unusual(self, first: int, payload: bytes) -> bytes | None:
+        """Take a control frame, or a fragment, which a proxy may make. Returns the message that this completes."""
+        if first == BINARY and self._fragments is None:
+            self._fragments = bytearray(payload)
+        elif first & ~FIN == CONTINUATION and self._fragments is not None:
+            self._fragments += payload
+            if len(self._fragments) > MAX_WHOLE_BYTES:
+                raise FrameRefused(f"fragments are over the limit of {MAX_FRAME_BYTES} bytes", FRAME_TOO_LARGE)
+            if first & FIN:
+                whole, self._fragments = bytes(self._fragments), None
+                return whole
+        elif first not in (FIN | PING, FIN | PONG, FIN | CLOSE) or len(payload) >= LENGTH_16:
+            text = f"a WebSocket frame of {len(payload)} bytes must not begin with {first:#x} here"
+            raise FrameRefused(NO_TEXT if first & ~FIN == TEXT else text, BAD_FRAME)
+        elif first == FIN | PING:
+            self._send_control(payload, PONG)
+        elif first == FIN | CLOSE:
+            self._say_why(NORMAL, "")
+            code = int.from_bytes(payload[:2], "big")
+            reason = close_reason(code, payload[2:].decode(errors="replace"))
+            if 4400 <= code < 4500:
+                raise HandshakeRefused(code, with_hint(code, reason))
+            raise TransportError(f"closed by the other side: {reason} (close code {code})")
+        return None
+
+    def _on_handshake(self, data: bytes) -> None:
+        """Called with each message until there is a session."""
+        raise NotImplementedError
 
     def _on_silence(self) -> None:
         """Called after SLICE seconds without a byte. May raise TransportError."""
 
-    def _collect(self, frame: Frame) -> None:
-        """The protocol itself answers a ping or a close. Raises FrameRefused."""
-        if frame.opcode is Opcode.TEXT:
-            raise FrameRefused(NO_TEXT, BAD_FRAME)
-        if frame.opcode in (Opcode.BINARY, Opcode.CONT):
-            self._fragments.append(bytes(frame.data))
-            if frame.fin:
-                self._binary.append(b"".join(self._fragments))
-                self._fragments = []
-
-    def _answer(self) -> None:
-        """Send pongs, close frames and TLS's own bytes. If another thread sends, the next send takes them along."""
-        if self._send_lock.acquire(blocking=False):
-            try:
-                self._flush()
-            except OSError:
-                pass  # the next read fails too
-            finally:
-                self._send_lock.release()
-
-    def _ended(self) -> TransportError:
-        close = self._protocol.close_rcvd
-        if close is not None and 4400 <= close.code < 4500:
-            reason = close.reason or close_reason(close.code, "")
-            return HandshakeRefused(close.code, with_hint(close.code, reason))
-        return TransportError(self._why_closed())
-
-    def _why_closed(self) -> str:
-        close = self._protocol.close_rcvd
-        if close is not None:
-            return f"closed by the other side: {close.reason or close_reason(close.code, '')} (close code {close.code})"
-        if self._closed:
-            return CLOSED_HERE
-        error = self._protocol.parser_exc
-        return f"the connection was lost ({error})" if error else "the connection was lost"
-
     # Closing
 
-    def close(self, code: int = 1000, reason: str = "") -> None:
+    def close(self, code: int = NORMAL, reason: str = "") -> None:
         """Have a blocked open(), send() or receive() raise. Any thread, any number of times.
 
         The receiving thread then calls release().
@@ -316,12 +286,9 @@ class FramedSocket(Generic[T]):
         self._shut_down()
 
     def _shut_down(self, how: int = socket.SHUT_RDWR) -> None:
-        sock = self._socket
-        if sock is not None:
-            try:
-                sock.shutdown(how)
-            except OSError:
-                pass  # not connected, or closed already
+        if self._socket is not None:
+            with suppress(OSError):  # not connected, or closed already
+                self._socket.shutdown(how)
 
     def release(self) -> None:
         """Close the socket, once no thread receives any more. Blocks until a running send() has ended."""
@@ -338,27 +305,23 @@ class FramedSocket(Generic[T]):
 
     def _say_why(self, code: int, reason: str, wait: float = 0.0) -> None:
         """Send a close frame, if the socket takes it within `wait` seconds."""
-        sock = self._socket
-        if sock is None or sock.fileno() < 0 or not self._send_lock.acquire(blocking=False):
+        if not self._send_lock.acquire(blocking=False):
             return
         try:
-            with self._state_lock:
-                if self._protocol.state is not State.OPEN:
-                    return
-                self._protocol.send_close(code, close_reason(code, reason) if code != 1000 else "")
-            if is_ready(sock, select.POLLOUT, wait):
-                self._flush()
-        except (OSError, WebSocketException):
+            if self._may_send and self._is_ready(select.POLLOUT, wait):
+                self._write(self._framed(code.to_bytes(2, "big") + close_reason(code, reason).encode(), CLOSE))
+        except (OSError, TransportError):
             pass  # the connection ends without a reason
         finally:
+            self._may_send = False
             self._send_lock.release()
 
-
-def is_ready(sock: socket.socket, event: int, wait: float = 0.0) -> bool:
-    """Whether `event` (select.POLLIN, POLLOUT) comes within `wait` seconds. Raises OSError if the socket is closed."""
-    poll = select.poll()
-    try:
-        poll.register(sock, event)
-    except ValueError as error:  # another thread has just closed it
-        raise OSError("the socket is closed") from error
-    return bool(poll.poll(1000 * wait))
+    def _is_ready(self, event: int, wait: float = 0.0) -> bool:
+        """Whether `event` (select.POLLIN, POLLOUT) comes within `wait` seconds."""
+        assert self._socket is not None
+        poll = select.poll()
+        try:
+            poll.register(self._socket, event)
+        except ValueError:  # another thread has just closed it
+            return False
+        return bool(poll.poll(1000 * wait))

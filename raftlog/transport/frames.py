@@ -10,7 +10,7 @@ or moved, and ends the connection.
 
 There are two kinds:
 
-- MESSAGES: a msgpack list of messages. Everything that waits goes into one frame.
+- MESSAGES: a msgpack list of messages. Everything that waits goes into one frame, if it fits.
 - CHUNK: a part of one message that is too large for a frame. It begins with the total size and the offset (8 bytes
   each, big-endian), and at most CHUNK_BYTES of the message follow. Frames with other messages may stand between two
   chunks, but no chunks of another message.
@@ -50,6 +50,7 @@ MAX_MESSAGE_BYTES: Final = 68 * KIB * KIB
 MESSAGES: Final = 0
 CHUNK: Final = 1
 
+_TAGGED: Final = struct.Struct(">QB")  # sequence and kind
 _CHUNK_HEADER: Final = struct.Struct(">QQ")
 
 T = TypeVar("T")
@@ -59,29 +60,23 @@ class Codec(Generic[T]):
     """Encodes and decodes lists of messages of one union. Stateless: any thread may use it."""
 
     def __init__(self, message_type: Any) -> None:
-        encoder = msgspec.msgpack.Encoder()
-        self.encode: Callable[[Sequence[T]], bytes] = encoder.encode
-        self.encode_into: Callable[[Sequence[T], bytearray, int], None] = encoder.encode_into
+        self.encode: Callable[[Sequence[T]], bytes] = msgspec.msgpack.Encoder().encode
         self._decoder: msgspec.msgpack.Decoder[list[T]] = msgspec.msgpack.Decoder(list[message_type])
 
     def decode(self, data: bytes | memoryview) -> list[T]:
-        """Each message is checked. Raises FrameRefused."""
+        """Entries from outside must keep the guarantees of an EntryBatch. Raises FrameRefused."""
         try:
             messages = self._decoder.decode(data)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise FrameRefused(f"a body of {len(data)} bytes cannot be decoded: {error}", BAD_FRAME) from error
         for message in messages:
-            check_message(message)
+            if type(message) is AppendEntries and (message.entries.payloads or message.entries.runs):
+                try:
+                    message.entries.check()
+                except InvalidEntry as error:
+                    text = f"entries of an AppendEntries from {message.sender}: {error}"
+                    raise FrameRefused(text, BAD_FRAME) from error
         return messages
-
-
-def check_message(message: Any) -> None:
-    """Check that entries from outside keep the guarantees of an EntryBatch. Raises FrameRefused."""
-    if type(message) is AppendEntries and (message.entries.payloads or message.entries.runs):
-        try:
-            message.entries.check()
-        except InvalidEntry as error:
-            raise FrameRefused(f"entries of an AppendEntries from {message.sender}: {error}", BAD_FRAME) from error
 
 
 PEER_CODEC: Final[Codec[PeerMessage]] = Codec(PeerMessage)
@@ -106,69 +101,53 @@ class FrameWriter(Generic[T]):
         self._codec = codec
         self.sequence = 0  # of the next frame
 
-    def frames(self, messages: Sequence[T], urgent: Callable[[], Sequence[T]] = tuple) -> Iterator[bytearray]:
+    def frames(self, messages: Sequence[T], urgent: Callable[[], Sequence[T]] = tuple) -> Iterator[bytes]:
         """Frames with `messages` in order. Send each one before you take the next.
 
         The messages that `urgent()` returns go between the chunks of a large message.
         """
-        frame = bytearray(BODY_AT)
-        self._codec.encode_into(messages, frame, BODY_AT)
-        if len(frame) <= BODY_AT + WHOLE_BYTES:
-            yield self.seal(frame, MESSAGES)
-            return
+        body = self._codec.encode(messages)
+        return iter([self.seal(body, MESSAGES)]) if len(body) <= WHOLE_BYTES else self._several(messages, urgent)
+
+    def _several(self, messages: Sequence[T], urgent: Callable[[], Sequence[T]]) -> Iterator[bytes]:
         group: list[T] = []
         group_bytes = 0
         for message in messages:
-            encoded = self._codec.encode([message])
-            if group and group_bytes + len(encoded) > WHOLE_BYTES - 8:
-                yield self._sealed(group)
+            body = self._codec.encode([message])
+            if group and group_bytes + len(body) > WHOLE_BYTES - 8:
+                yield self.seal(self._codec.encode(group), MESSAGES)
                 group, group_bytes = [], 0
-            if len(encoded) > WHOLE_BYTES - 8:
-                yield from self._chunks(encoded, urgent)
-            else:
+            if len(body) <= WHOLE_BYTES - 8:
                 group.append(message)
-                group_bytes += len(encoded)
+                group_bytes += len(body)
+                continue
+            for offset in range(0, len(body), CHUNK_BYTES):
+                if offset and (first := urgent()):
+                    yield self.seal(self._codec.encode(first), MESSAGES)
+                yield self.seal(_CHUNK_HEADER.pack(len(body), offset) + body[offset : offset + CHUNK_BYTES], CHUNK)
         if group:
-            yield self._sealed(group)
+            yield self.seal(self._codec.encode(group), MESSAGES)
 
-    def _sealed(self, messages: Sequence[T]) -> bytearray:
-        frame = bytearray(BODY_AT)
-        self._codec.encode_into(messages, frame, BODY_AT)
-        return self.seal(frame, MESSAGES)
-
-    def _chunks(self, encoded: bytes, urgent: Callable[[], Sequence[T]]) -> Iterator[bytearray]:
-        view = memoryview(encoded)
-        for offset in range(0, len(view), CHUNK_BYTES):
-            if offset and (first := urgent()):
-                yield self._sealed(first)
-            frame = bytearray(BODY_AT)
-            frame += _CHUNK_HEADER.pack(len(view), offset)
-            frame += view[offset : offset + CHUNK_BYTES]
-            yield self.seal(frame, CHUNK)
-
-    def seal(self, frame: bytearray, kind: int) -> bytearray:
-        """Fill in the part of `frame` before its body."""
-        frame[0:TAG_AT] = self.sequence.to_bytes(8, "big")
-        frame[KIND_AT] = kind
+    def seal(self, body: bytes, kind: int) -> bytes:
+        """The next frame."""
+        head = _TAGGED.pack(self.sequence, kind)
         self.sequence += 1
         tag = self._tag.copy()
-        tag.update(frame[0:TAG_AT])
-        tag.update(memoryview(frame)[KIND_AT:])
-        frame[TAG_AT:KIND_AT] = tag.digest()
-        return frame
+        tag.update(head)
+        tag.update(body)
+        return head[:TAG_AT] + tag.digest() + head[TAG_AT:] + body
 
 
 class FrameReader(Generic[T]):
-    """The receiving half of a session. After a FrameRefused the connection must be ended."""
+    """The receiving half of a session, for one thread at a time. After a FrameRefused the connection must be ended."""
 
     def __init__(self, key: bytes, codec: Codec[T], max_message_bytes: int = MAX_MESSAGE_BYTES) -> None:
         self._tag = blake2b(key=key, digest_size=TAG_BYTES)
         self._codec = codec
         self._max_message_bytes = max_message_bytes
         self.sequence = 0  # that the next frame must have
-        # Of a message that travels in chunks: those received so far, their bytes, and the bytes of the whole. Or 0.
-        self._parts: list[bytes] = []
-        self._received = 0
+        # Of a message that travels in chunks: the part received so far, and the bytes of the whole.
+        self._part = bytearray()
         self._total = 0
 
     def messages(self, frame: bytes) -> Sequence[T]:
@@ -214,17 +193,14 @@ class FrameReader(Generic[T]):
             )
         if len(data) > CHUNK_BYTES:
             raise FrameRefused(f"chunk is {len(data)} bytes, the limit is CHUNK_BYTES {CHUNK_BYTES}", FRAME_TOO_LARGE)
-        if offset != self._received or (offset and total != self._total):
-            raise FrameRefused(
-                f"chunk at offset {offset} of {total} bytes, where {self._received} of {self._total} follows", BAD_FRAME
-            )
+        if offset != len(self._part) or (offset and total != self._total):
+            follows = f"{len(self._part)} of {self._total} follows"
+            raise FrameRefused(f"chunk at offset {offset} of {total} bytes, where {follows}", BAD_FRAME)
         if offset + len(data) > total:
             raise FrameRefused(f"chunk ends at {offset + len(data)}, beyond its message's {total} bytes", BAD_FRAME)
-        self._parts.append(bytes(data))
+        self._part += data
         self._total = total
-        self._received += len(data)
-        if self._received < total:
+        if len(self._part) < total:
             return ()
-        encoded = b"".join(self._parts)
-        self._parts, self._received, self._total = [], 0, 0
-        return self._codec.decode(encoded)
+        encoded, self._part, self._total = self._part, bytearray(), 0
+        return self._codec.decode(memoryview(encoded))

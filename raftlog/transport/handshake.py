@@ -41,7 +41,7 @@ from raftlog.transport.close_codes import (
     WRONG_VERSION,
     with_hint,
 )
-from raftlog.transport.frames import BODY_AT, MAX_BODY_BYTES, MAX_MESSAGE_BYTES, Codec, FrameReader, FrameWriter
+from raftlog.transport.frames import MAX_BODY_BYTES, MAX_MESSAGE_BYTES, Codec, FrameReader, FrameWriter
 
 MIN_VERSION: Final = 1
 MAX_VERSION: Final = 1
@@ -211,15 +211,14 @@ def _check_cluster_id(ours: str, theirs: str) -> None:
 
 def _about_frame(identity: Identity, writer: FrameWriter[Any], found_at: str) -> bytes:
     commands = {name: list(versions) for name, versions in identity.commands.items()}
-    frame = bytearray(BODY_AT)
-    frame += _encode(About(commands, identity.vendor, identity.address, identity.run, found_at))
-    if len(frame) > BODY_AT + MAX_BODY_BYTES:
+    body = _encode(About(commands, identity.vendor, identity.address, identity.run, found_at))
+    if len(body) > MAX_BODY_BYTES:
         raise ValueError(f"the names of {len(commands)} commands take more than {MAX_BODY_BYTES} bytes")
-    return bytes(writer.seal(frame, _ABOUT))
+    return writer.seal(body, _ABOUT)
 
 
 class _Side(Generic[T]):
-    """The common part of both sides."""
+    """The common part of both sides. One thread uses it."""
 
     def __init__(self, identity: Identity, role: str, codec: Codec[T], max_message_bytes: int) -> None:
         self._identity = identity
@@ -273,6 +272,7 @@ class ClientHandshake(_Side[T]):
         on_proved: Callable[[RemoteHello], None] = lambda remote: None,
     ) -> None:
         super().__init__(identity, role, codec, max_message_bytes)
+        self.path = PEER_PATH if role == PEER else CLIENT_PATH
         self._recipient = recipient
         self._found_at = found_at
         self._on_proved = on_proved

@@ -5,19 +5,16 @@ from __future__ import annotations
 import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from raftlog.exceptions import FrameRefused, TransportError
 from raftlog.runtime.ports import PeerMessage
 from raftlog.transport.connection import ClientTls, Connection
 from raftlog.transport.framed_socket import SEND_TIMEOUT
 from raftlog.transport.frames import MAX_MESSAGE_BYTES, PEER_CODEC, check_ends
-from raftlog.transport.handshake import PEER, PEER_PATH, ClientHandshake, Identity, RemoteHello
+from raftlog.transport.handshake import PEER, ClientHandshake, Identity, RemoteHello
 
 CONNECT_TIMEOUT: Final = 2.0  # seconds, for connecting and the handshake together
-
-T = TypeVar("T")
 
 
 @dataclass(eq=False)
@@ -46,13 +43,6 @@ class WebSocketPeerChannel:
     def connect(self) -> None:
         """Raises TransportError (HandshakeRefused among them), OSError."""
         address = self.address()
-        try:
-            connection: Connection[PeerMessage] = Connection(
-                address, PEER_PATH, client_tls=self.client_tls, send_timeout=self.send_timeout
-            )
-        except ValueError as error:
-            raise TransportError(f"address of {self.peer_id}: {error}") from error
-        self._connection = connection
         handshake = ClientHandshake(
             self.identity,
             PEER,
@@ -62,8 +52,11 @@ class WebSocketPeerChannel:
             max_message_bytes=self.max_message_bytes,
             on_proved=self.on_proved,
         )
-        connection.open(handshake, self.connect_timeout)
-        self.on_hello(connection.remote)
+        try:
+            self._connection = Connection(address, handshake, self.client_tls, self.send_timeout)
+        except ValueError as error:
+            raise TransportError(f"address of {self.peer_id}: {error}") from error
+        self.on_hello(self._connection.open(self.connect_timeout))
 
     def receive(self) -> Sequence[PeerMessage]:
         connection = self._newest()
@@ -79,16 +72,12 @@ class WebSocketPeerChannel:
         return messages
 
     def send(self, messages: Sequence[PeerMessage], urgent: Callable[[], Sequence[PeerMessage]] = tuple) -> None:
-        connection = self._newest()
-        _or_close(connection, partial(connection.send, messages, urgent))
+        self._newest().send(messages, urgent)
 
     def start_sending(
         self, messages: Sequence[PeerMessage], urgent: Callable[[], Sequence[PeerMessage]] = tuple
     ) -> Callable[[], None] | None:
-        connection = self._newest()
-        rest = _or_close(connection, partial(connection.start_sending, messages, urgent))
-        # `rest` belongs to this connection, even if there is a newer one when it is called.
-        return partial(_or_close, connection, rest) if rest is not None else None
+        return self._newest().start_sending(messages, urgent)
 
     def _newest(self) -> Connection[PeerMessage]:
         if self._connection is None:
@@ -98,12 +87,3 @@ class WebSocketPeerChannel:
     def close(self) -> None:
         if self._connection is not None:
             self._connection.close()
-
-
-def _or_close(connection: Connection[PeerMessage], send: Callable[[], T]) -> T:
-    """Call `send`. If it raises, close the connection, so that receive() raises too."""
-    try:
-        return send()
-    except (OSError, TransportError):
-        connection.close()
-        raise

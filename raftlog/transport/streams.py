@@ -9,6 +9,8 @@ from __future__ import annotations
 import socket
 import ssl
 import struct
+import threading
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlsplit
@@ -56,9 +58,10 @@ class Target:
 
 
 class TlsWire:
-    """A TLS session between two memory buffers. One thread at a time calls it."""
+    """A TLS session between two memory buffers. After the handshake, `_lock` protects all three."""
 
     def __init__(self, context: ssl.SSLContext, server_hostname: str) -> None:
+        self._lock = threading.Lock()
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=server_hostname)
 
@@ -66,11 +69,9 @@ class TlsWire:
         """Blocks. Raises OSError (ssl.SSLError among them)."""
         while True:
             done = False
-            try:
+            with suppress(ssl.SSLWantReadError):
                 self._tls.do_handshake()
                 done = True
-            except ssl.SSLWantReadError:
-                pass
             if out := self._outgoing.read():
                 sock.settimeout(_left(deadline))
                 sock.sendall(out)
@@ -83,22 +84,19 @@ class TlsWire:
             self._incoming.write(data)
 
     def wrap(self, data: bytes) -> bytes:
-        """The bytes for the socket. TLS may have some of its own, even without `data`."""
-        if data:
+        """The bytes for the socket. Those that TLS has of its own go along."""
+        with self._lock:
             self._tls.write(data)
-        return self._outgoing.read()
+            return self._outgoing.read()
 
     def unwrap(self, data: bytes) -> bytes:
         """Decrypt bytes of the socket. b"": nothing is complete yet."""
-        self._incoming.write(data)
         parts = []
-        try:
+        # The other side may have ended TLS. Frames have their own way to show that something is missing.
+        with self._lock, suppress(ssl.SSLWantReadError, ssl.SSLZeroReturnError, ssl.SSLEOFError):
+            self._incoming.write(data)
             while part := self._tls.read(RECEIVE_BYTES):
                 parts.append(part)
-        except ssl.SSLWantReadError:
-            pass
-        except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
-            pass  # the other side has ended TLS. Frames have their own way to show that something is missing
         return b"".join(parts)
 
 

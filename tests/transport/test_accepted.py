@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-import logging
 import socket
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import pytest
-from websockets.protocol import Protocol, Side, State
 
 from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
 from raftlog.runtime.afterwards import run
 from raftlog.transport import accepted
 from raftlog.transport.accepted import AcceptedConnection, Lent
 from raftlog.transport.close_codes import INTERNAL_ERROR, OVERLOADED
-from raftlog.transport.framed_socket import MAX_WHOLE_BYTES, FramedSocket
+from raftlog.transport.framed_socket import FramedSocket
 from raftlog.transport.frames import PEER_CODEC, FrameReader, FrameWriter
 from raftlog.transport.handshake import PEER, RemoteHello, Session
 from raftlog.transport.streams import block_by_slices
@@ -34,11 +32,8 @@ class Client(FramedSocket[Any]):
     """The other side of the connection, after the handshake."""
 
     def __init__(self, sock: socket.socket) -> None:
-        protocol = Protocol(Side.CLIENT, state=State.OPEN, max_size=MAX_WHOLE_BYTES, logger=logging.getLogger("tests"))
-        super().__init__(protocol)
+        super().__init__(sock, session(KEYS[1], KEYS[0]), WAIT, is_client=True)
         block_by_slices(sock)
-        self._socket = sock
-        self._session = session(KEYS[1], KEYS[0])
 
 
 class Pair:

@@ -139,7 +139,7 @@ def large(session: Session[Any]) -> bytes:
 
 
 def flipped(session: Session[Any]) -> bytes:
-    frame = next(session.writer.frames([vote(1)]))
+    frame = bytearray(next(session.writer.frames([vote(1)])))
     frame[-1] ^= 1
     return bytes(frame)
 

@@ -14,7 +14,6 @@ from raftlog.exceptions import FrameRefused
 from raftlog.runtime.ports import PeerMessage
 from raftlog.transport.close_codes import BAD_FRAME, BAD_TAG, FRAME_TOO_LARGE
 from raftlog.transport.frames import (
-    BODY_AT,
     CHUNK,
     CHUNK_BYTES,
     MAX_BODY_BYTES,
@@ -107,7 +106,7 @@ def test_garbage_is_refused(data: bytes) -> None:
 def test_a_changed_byte_is_refused(position: int, change: int) -> None:
     """The tag protects each byte of a frame."""
     writer, reader = pair()
-    frame = next(writer.frames([vote(7)]))
+    frame = bytearray(next(writer.frames([vote(7)])))
     frame[position % len(frame)] ^= change
     refused(reader, bytes(frame), BAD_TAG)
 
@@ -144,7 +143,7 @@ def test_the_two_directions_have_keys_of_their_own() -> None:
 def body(data: bytes, kind: int) -> bytes:
     """A frame with the right tag and this body."""
     writer, _ = pair()
-    return bytes(writer.seal(bytearray(BODY_AT) + data, kind))
+    return writer.seal(data, kind)
 
 
 def chunk(total: int, offset: int, data: bytes) -> bytes:
@@ -187,7 +186,7 @@ def test_a_second_large_message_may_not_start_inside_the_first() -> None:
     writer, reader = pair()
     for total, offset, code in ((1000, 0, None), (1000, 500, BAD_FRAME)):
         data = total.to_bytes(8, "big") + offset.to_bytes(8, "big") + b"x" * 100
-        frame = bytes(writer.seal(bytearray(BODY_AT) + data, CHUNK))
+        frame = writer.seal(data, CHUNK)
         if code is None:
             assert reader.messages(frame) == ()
         else:
