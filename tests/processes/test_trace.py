@@ -1,0 +1,44 @@
+"""How much of raftlog one create() runs through: in an application beside a follower, and in three quiet nodes.
+
+`pytest -s` prints the calls of each file.
+"""
+
+import itertools
+import json
+from collections import Counter
+
+import pytest
+
+from raftlog.testing.processes import ProcessCluster
+
+pytestmark = pytest.mark.processes
+
+MAX_FILES, MAX_CALLS = 50, 1_200
+SCRIPT = """
+import time
+from django.core.management import call_command
+from benchmarks.site.models import Item
+call_command("migrate", run_syncdb=True, verbosity=0)
+for _ in range(30):
+    print(time.monotonic())
+    Item.objects.create(name="ale")
+    time.sleep(0.05)
+"""
+
+
+def test_one_create_enters_few_files_and_makes_few_calls(tmp_path):
+    """Heartbeats and other chores fall into some of the thirty writes. So the least counts."""
+    settings, environment = "tests.processes.traced_settings", {"TRACES": str(tmp_path)}
+    with ProcessCluster(3, tmp_path, settings_module=settings, environment=environment) as cluster:
+        cluster.start()
+        leader = cluster.wait_for_leader(60)
+        follower = next(node for node in cluster if node.node_id != leader)
+        begins = [float(line) for line in follower.manage("shell", "-v0", "-c", SCRIPT, timeout=120).split()]
+        assert [node.stop(60) for node in cluster] == [0, 0, 0]
+    calls = [call for path in tmp_path.glob("*.trace") for call in json.loads(path.read_text())]
+    writes = [[call[1:] for call in calls if begin <= call[0] < end] for begin, end in itertools.pairwise(begins)]
+    whole = [write for write in writes if write.count(["state_machine/books.py", "write_applied"]) == 3]
+    files = Counter(file for file, _ in min(whole, key=len))
+    print(len(files), "files,", files.total(), "calls:", dict(sorted(files.items())))
+    assert len(files) <= MAX_FILES
+    assert files.total() <= MAX_CALLS
