@@ -1,2 +1,1 @@
-"""Snapshots of the database between nodes, compaction of the log, and how a node whose database is lost heals
-itself."""
+"""Snapshots of the database between nodes, compaction of the log, and the healing of a lost database."""

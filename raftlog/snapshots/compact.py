@@ -79,11 +79,8 @@ class Compactor:
                 self._problem = ""
             except (SnapshotError, OSError) as error:
                 if str(error) != self._problem:
-                    logger.warning(
-                        "%s: the log is not compacted: %s",
-                        *(self._state.raft.node_id, error),
-                        extra=log_fields("compaction_failed", node=self._state.raft.node_id, reason=str(error)),
-                    )
+                    fields = log_fields("compaction_failed", node=self._state.raft.node_id, reason=str(error))
+                    logger.warning("%s: the log is not compacted: %s", self._state.raft.node_id, error, extra=fields)
                 self._problem = str(error)
             now_doing("waiting for the log to grow")
             if self._stopping.wait(INTERVAL):

@@ -16,13 +16,14 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from hashlib import blake2b
 from pathlib import Path
-from typing import IO, Final, NamedTuple
+from typing import IO, Any, Final, NamedTuple
 
 import msgspec
 
 from raftlog.consensus.log_base import LogBase
 from raftlog.exceptions import SnapshotDamaged, SnapshotError
 from raftlog.snapshots.signing import SIGNATURE_BYTES, check_signed, signature
+from raftlog.state_machine.apply import MAKE_ANEW
 from raftlog.storage.filesystem import RealFileSystem
 
 BLOCK_BYTES: Final = 256 << 10  # read at once
@@ -85,14 +86,19 @@ POSITION_SQL: Final = (
 )
 
 
-class Contents(NamedTuple):
-    """The copy that a vendor's module made. `rows`: of each table; `server`: the version of the database system."""
+def read_position(connection: Any, name: str, no_table: type[Exception]) -> Position:
+    """Raises SnapshotError where raftlog's tables are not there. `no_table`: the driver's error for that."""
+    try:
+        row = connection.execute(POSITION_SQL).fetchone()
+    except no_table as error:
+        raise SnapshotError(f"{name} is no replicated database: start its node first ({error})") from error
+    if row is None:
+        raise SnapshotError(f"{name}: the row of raftlog_appliedindex is gone. {MAKE_ANEW}")
+    return Position(*row)
 
-    position: Position
-    rows: dict[str, int]
-    server: str
 
-
+# The copy that a vendor's module made: how many rows each table has, and the version of the database system.
+Contents = tuple[dict[str, int], str]
 # (bytes done, bytes in all)
 Progress = Callable[[int, int], None]
 
@@ -128,12 +134,14 @@ def _tail_digest(encoded: bytes, signed: bytes) -> bytes:
 
 
 def make_durable_file(path: Path) -> None:
-    """Sync the bytes of the file. rename_durably() makes its name durable."""
+    """Sync the bytes of the file, but not its name."""
     with closing(_file_system.open(str(path))) as file:
         file.sync()
 
 
 def rename_durably(old: Path, new: Path) -> None:
+    """Sync the file, and then give it its lasting name."""
+    make_durable_file(old)
     _file_system.rename(str(old), str(new))
     _file_system.sync_directory(str(new.absolute().parent))
 
@@ -143,8 +151,7 @@ def rename_durably(old: Path, new: Path) -> None:
 
 def read_header(path: str | Path) -> SnapshotHeader:
     """Raises SnapshotError where the file is no snapshot that this raftlog can read, SnapshotDamaged, OSError."""
-    with Path(path).open("rb") as file:
-        encoded, _ = _read_tail(file)
+    encoded, _ = _read_tail(path)
     try:
         return msgspec.msgpack.decode(encoded, type=SnapshotHeader)
     except msgspec.DecodeError as error:
@@ -163,21 +170,19 @@ def verify_snapshot(path: str | Path, on_progress: Progress = ignore_progress) -
 
 def check_signature(path: str | Path, keys: Sequence[bytes]) -> None:
     """Raises WrongSignature where none of `keys` has signed the snapshot; else as read_header()."""
-    with Path(path).open("rb") as file:
-        encoded, signed = _read_tail(file)
-    check_signed(keys, encoded, signed, path)
+    check_signed(keys, *_read_tail(path), path)
 
 
-def _read_tail(file: IO[bytes]) -> tuple[bytes, bytes]:
+def _read_tail(path: str | Path) -> tuple[bytes, bytes]:
     """The header as it is encoded, and its signature."""
-    length = file.seek(0, 2)
-    file.seek(max(0, length - TAIL.size))
-    tail = file.read(TAIL.size)
-    if len(tail) < TAIL.size or not tail.startswith(MAGIC):
-        raise SnapshotError(f"{file.name} is no snapshot of raftlog, or its end is missing: take another copy")
-    _, size, signed, digest = TAIL.unpack(tail)
-    file.seek(max(0, length - TAIL.size - size))
-    encoded = file.read(min(size, MAX_HEADER_BYTES))
+    with Path(path).open("rb") as file:
+        start = file.seek(max(0, file.seek(0, 2) - TAIL.size))
+        tail = file.read(TAIL.size)
+        if len(tail) < TAIL.size or not tail.startswith(MAGIC):
+            raise SnapshotError(f"{path} is no snapshot of raftlog, or its end is missing: take another copy")
+        _, size, signed, digest = TAIL.unpack(tail)
+        file.seek(max(0, start - size))
+        encoded = file.read(min(size, MAX_HEADER_BYTES))
     if _tail_digest(encoded, signed) != digest:
-        raise SnapshotDamaged(f"{file.name}: the header, at its end, is not what was written; {_INSTEAD}")
+        raise SnapshotDamaged(f"{path}: the header, at its end, is not what was written; {_INSTEAD}")
     return encoded, signed

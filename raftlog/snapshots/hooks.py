@@ -50,10 +50,9 @@ def pack_all(hooks: Mapping[str, Hook], file: IO[bytes]) -> list[Attachment]:
     attachments = []
     for name, hook in sorted(hooks.items()):
         offset = file.seek(0, io.SEEK_END)
-        stream = _Writer(file)
         with _errors_of(name, "pack"):
-            hook.pack(cast(BinaryIO, stream))
-        attachments.append(Attachment(name, offset, stream.written))
+            hook.pack(cast(BinaryIO, _Writer(file)))
+        attachments.append(Attachment(name, offset, file.tell() - offset))
     return attachments
 
 
@@ -84,34 +83,33 @@ def _errors_of(name: str, method: str) -> Iterator[None]:
 
 
 class _Writer(io.RawIOBase):
+    """The end of a file, as a stream of its own."""
+
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
-        self.written = 0
+        self._start = file.tell()
 
     def writable(self) -> bool:
         return True
 
     def write(self, data: Buffer) -> int:  # type: ignore[override]
-        count = self._file.write(data)
-        self.written += count
-        return count
+        return self._file.write(data)
 
     def tell(self) -> int:
-        return self.written
+        return self._file.tell() - self._start
 
 
 class _Reader(io.RawIOBase):
+    """One attachment of a file, as a stream of its own."""
+
     def __init__(self, file: IO[bytes], attachment: Attachment) -> None:
         self._file = file
-        self._position = attachment.offset
-        self._end = attachment.offset + attachment.size
+        self._end = file.seek(attachment.offset) + attachment.size
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: bytearray) -> int:  # type: ignore[override]
-        self._file.seek(self._position)
-        data = self._file.read(min(len(buffer), self._end - self._position))
+        data = self._file.read(min(len(buffer), self._end - self._file.tell()))
         buffer[: len(data)] = data
-        self._position += len(data)
         return len(data)

@@ -6,13 +6,13 @@ DATA_DIR/incoming holds three files. `part` has the bytes so far, and `about` sa
 
 from __future__ import annotations
 
-import os
+import contextlib
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from raftlog.snapshots.file import SnapshotHeader, make_durable_file, read_header, rename_durably, verify_snapshot
+from raftlog.snapshots.file import SnapshotHeader, read_header, rename_durably, verify_snapshot
 from raftlog.storage.filesystem import RealFileSystem
 
 FOLDER: Final = "incoming"
@@ -36,14 +36,12 @@ class Incoming:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._part, self._about, self.snapshot = (directory / name for name in ("part", "about", "snapshot"))
-        self.about = NOTHING
+        self.about = NOTHING  # as the file `about` says
 
     def load(self) -> None:
         """Find the bytes that an earlier process received."""
-        try:
+        with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
             self.about = msgspec.json.decode(self._about.read_bytes(), type=About)
-        except (FileNotFoundError, msgspec.DecodeError):
-            self.about = NOTHING
 
     @property
     def received(self) -> int:
@@ -68,7 +66,6 @@ class Incoming:
         except BaseException:
             self.drop()
             raise
-        make_durable_file(self._part)
         rename_durably(self._part, self.snapshot)
         return header
 
@@ -81,7 +78,7 @@ class Incoming:
         for path in (self._part, self._about, self.snapshot):
             path.unlink(missing_ok=True)
         if self._directory.exists():
-            RealFileSystem().sync_directory(os.fspath(self._directory))
+            RealFileSystem().sync_directory(str(self._directory))
         self.about = NOTHING
 
 

@@ -9,7 +9,7 @@ import contextlib
 import importlib
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from django.db import connections
 
@@ -24,7 +24,6 @@ from raftlog.snapshots.file import (
     SnapshotHeader,
     digest_content,
     ignore_progress,
-    make_durable_file,
     rename_durably,
     seal,
     verify_snapshot,
@@ -39,10 +38,6 @@ from raftlog.state_machine.tables import SCHEMA_VERSION
 Describe = Callable[[int, int], LogBase]
 
 
-# Modules, imported when they are needed: psycopg need not be installed.
-VENDORS: Final = {"sqlite": "raftlog.snapshots.sqlite", "postgresql": "raftlog.snapshots.postgresql"}
-
-
 def make_snapshot(
     alias: str, path: str | Path, describe: Describe, on_progress: Progress = ignore_progress
 ) -> SnapshotHeader:
@@ -52,7 +47,7 @@ def make_snapshot(
     """
     vendor, target = _vendor(alias), Path(path)
     part = target.with_name(f"{target.name}.part")
-    bases: list[LogBase] = []
+    begun: list[tuple[Position, LogBase]] = []
     hooks = load_hooks()
 
     def started(position: Position) -> None:
@@ -67,12 +62,13 @@ def make_snapshot(
                 f"the database stands at entry {position.index} of term {position.term}, the log at entry {base.index} "
                 f"of term {base.term}. `manage.py raft status` says how to mend this node"
             )
-        bases.append(base)
+        begun.append((position, base))
 
     part.unlink(missing_ok=True)
     part.touch(mode=0o600)
     try:
-        contents = vendor.make(alias, part, started, lambda done, total: on_progress(done, 2 * total))
+        rows, server = vendor.make(alias, part, started, lambda done, total: on_progress(done, 2 * total))
+        ((position, base),) = begun
         with part.open("r+b") as file:
             database_bytes = file.seek(0, 2)
             attachments = pack_all(hooks, file)
@@ -80,12 +76,12 @@ def make_snapshot(
             header = SnapshotHeader(
                 vendor=connections[alias].vendor,
                 cluster=load_settings().cluster,
-                cluster_id=contents.position.cluster_id,
-                base=bases[0],
-                tables_version=contents.position.tables_version,
+                cluster_id=position.cluster_id,
+                base=base,
+                tables_version=position.tables_version,
                 raftlog=raftlog.__version__,
-                server=contents.server,
-                rows=contents.rows,
+                server=server,
+                rows=rows,
                 database_bytes=database_bytes,
                 attachments=attachments,
                 content_bytes=size,
@@ -93,7 +89,6 @@ def make_snapshot(
                 created_at=clock.wall_microseconds(),
             )
             seal(file, header, signing_keys(load_settings().secret_keys)[0])
-        make_durable_file(part)
         rename_durably(part, target)
     except BaseException:
         with contextlib.suppress(OSError):
@@ -164,6 +159,6 @@ def estimated_bytes(alias: str) -> int:
 def _vendor(alias: str) -> Any:
     """The module with make(), install(), make_durable() and estimated_bytes(): see sqlite.py. Raises SnapshotError."""
     name = connections[alias].vendor
-    if name not in VENDORS:
-        raise SnapshotError(f"DATABASES[{alias!r}] is {name}; there are snapshots of {' and '.join(VENDORS)}")
-    return importlib.import_module(VENDORS[name])
+    if name not in ("sqlite", "postgresql"):
+        raise SnapshotError(f"DATABASES[{alias!r}] is {name}; there are snapshots of sqlite and postgresql")
+    return importlib.import_module(f"raftlog.snapshots.{name}")  # only now, since psycopg need not be installed

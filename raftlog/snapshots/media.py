@@ -45,7 +45,7 @@ class MediaFiles:
                 path = Path(os.path.normpath(self.root / member.name))
                 # Resolved, so that neither ".." nor a symbolic link on the way leads out.
                 if not Path(os.path.realpath(path)).is_relative_to(os.path.realpath(self.root)):
-                    raise SnapshotError(f"the file {member.name!r} in the snapshot lies outside of MEDIA_ROOT")
+                    raise SnapshotError(f"{member.name!r} of the snapshot lies outside of MEDIA_ROOT: take another one")
                 if member.isfile():
                     wanted.add(path)
                     self._write(archive, member, path)

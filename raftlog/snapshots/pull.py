@@ -18,6 +18,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -108,10 +109,10 @@ class Puller:
         """Monitor: takes it."""
         self._now_doing = now_doing  # used by this thread alone
         self._incoming.load()
-        try:
+        with suppress(_Stopping):
             self._finish_earlier()
             while not self._stopping.is_set():
-                self._set_step("")
+                self._step = ""
                 wanted = snapshots.wanted(self._state)
                 if wanted is None:
                     now_doing("waiting until a snapshot is needed")
@@ -120,30 +121,19 @@ class Puller:
                 try:
                     self._pull(wanted)
                 except _Overtaken as overtaken:
-                    logger.info(
-                        "%s: the snapshot that was pulled is of no use: %s",
-                        *(self._node_id, overtaken),
-                        extra=log_fields("snapshot_useless", node=self._node_id, reason=str(overtaken)),
-                    )
-                    self._incoming.drop()
+                    self._drop(overtaken)
                     self._pause(LOOK)
                 except (SnapshotError, OSError) as error:
                     self._has_failed(str(error))
-        except _Stopping:
-            return
 
     def _set_step(self, step: str) -> None:
         self._step = step
-        if step:
-            self._now_doing(f"{step} {self._source}".strip())
+        self._now_doing(f"{step} {self._source}".strip())
 
     def _has_failed(self, problem: str) -> None:
         if problem != self._problem:
-            logger.warning(
-                "%s: no snapshot yet: %s",
-                *(self._node_id, problem),
-                extra=log_fields("snapshot_failed", node=self._node_id, reason=problem),
-            )
+            fields = log_fields("snapshot_failed", node=self._node_id, reason=problem)
+            logger.warning("%s: no snapshot yet: %s", self._node_id, problem, extra=fields)
         self._problem = problem
         self._pause(PAUSE)
 
@@ -154,28 +144,29 @@ class Puller:
     def _finish_earlier(self) -> None:
         """Install a snapshot that was whole before a restart. Remove it if it does not help any more."""
         try:
-            header = self._incoming.whole()
-            wanted = snapshots.wanted(self._state)
-            is_wanted = header is not None and wanted is not None and header.index >= wanted.minimum_index
-            if header is not None and is_wanted and not self._healing.edits():
+            if (header := self._incoming.whole()) is not None:
+                self._check_wanted(header.index)
+                self._refuse_edits()
                 self._install(header)
-            elif header is not None:
-                self._incoming.drop()
         except (SnapshotError, _Overtaken, OSError) as error:
-            logger.warning(
-                "%s: the snapshot of before the restart is of no use: %s",
-                *(self._node_id, error),
-                extra=log_fields("snapshot_useless", node=self._node_id, reason=str(error)),
-            )
-            self._incoming.drop()
+            self._drop(error)
+
+    def _drop(self, reason: Exception) -> None:
+        fields = log_fields("snapshot_useless", node=self._node_id, reason=str(reason))
+        level = logging.INFO if isinstance(reason, _Overtaken) else logging.WARNING
+        logger.log(level, "%s: the snapshot that was pulled is of no use: %s", self._node_id, reason, extra=fields)
+        self._incoming.drop()
+
+    def _refuse_edits(self) -> None:
+        if edits := self._healing.edits():
+            raise SnapshotError(edits)
 
     # One snapshot
 
     def _pull(self, wanted: SnapshotWanted) -> None:
         """Raises SnapshotError, OSError, _Overtaken: no peer gave one, or the rows here must not be replaced."""
         self._set_step("reading the tables before they are replaced by a snapshot")
-        if edits := self._healing.edits():
-            raise SnapshotError(edits)
+        self._refuse_edits()
         problems = []
         for peer in self._sources(wanted):
             self._source = peer
@@ -183,11 +174,8 @@ class Puller:
                 about, header = self._fetch(peer, wanted)
             except (RequestFailed, TransportError) as error:
                 problems.append(f"{peer}: {error}")
-                logger.info(
-                    "%s: no snapshot from %s: %s",
-                    *(self._node_id, peer, error),
-                    extra=log_fields("snapshot_failed", node=self._node_id, peer=peer, reason=str(error)),
-                )
+                fields = log_fields("snapshot_failed", node=self._node_id, peer=peer, reason=str(error))
+                logger.info("%s: no snapshot from %s: %s", self._node_id, peer, error, extra=fields)
                 continue
             self._install(header)
             self._tell_done(peer, about)

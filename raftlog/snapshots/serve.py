@@ -46,12 +46,15 @@ class Snapshot:
 
     def __init__(self, path: Path, header: SnapshotHeader) -> None:
         self.path = path
-        self.header = header
+        self.index = header.index
         self.id = path.name
         self.bytes = path.stat().st_size
         self.read_at = clock.monotonic()
         # Nodes that opened it and have not closed it.
         self.readers: set[str] = set()
+
+    def about(self) -> dict[str, Any]:
+        return {"snapshot": self.id, "index": self.index, "bytes": self.bytes}
 
 
 class SnapshotServer:
@@ -76,8 +79,7 @@ class SnapshotServer:
         # snapshot, it does without the lock in two places: it sets `_progress`, and it looks at `_stopping`.
         self._lock = threading.Condition()
         self._snapshots: dict[str, Snapshot] = {}  # by id
-        # A snapshot up to this index, at least, is being made. 0: none is.
-        self._wanted_index = 0
+        self._is_making = False  # set by a request, cleared by main()
         self._progress = (0, 0)  # of that snapshot: bytes done, bytes in all
         # Why the last attempt to make one failed, and when. "": it did not.
         self._failure = ("", 0.0)
@@ -87,16 +89,8 @@ class SnapshotServer:
         with self._lock:
             done, total = self._progress
             return {
-                "making": {"bytes": done, "total": total} if self._wanted_index else None,
-                "snapshots": [
-                    {
-                        "snapshot": snapshot.id,
-                        "index": snapshot.header.index,
-                        "bytes": snapshot.bytes,
-                        "to": sorted(snapshot.readers),
-                    }
-                    for snapshot in self._snapshots.values()
-                ],
+                "making": {"bytes": done, "total": total} if self._is_making else None,
+                "snapshots": [each.about() | {"to": sorted(each.readers)} for each in self._snapshots.values()],
             }
 
     # Requests
@@ -110,22 +104,20 @@ class SnapshotServer:
         """
         minimum_index, by = int(arguments["minimum_index"]), str(arguments["by"])
         with self._lock:
-            snapshot = self._snapshots.get(str(arguments["snapshot"])) or self._newest()
-            if snapshot is not None and snapshot.header.index >= minimum_index:
+            newest = max(self._snapshots.values(), key=lambda snapshot: snapshot.index, default=None)
+            snapshot = self._snapshots.get(str(arguments["snapshot"]), newest)
+            if snapshot is not None and snapshot.index >= minimum_index:
                 snapshot.read_at = clock.monotonic()
                 snapshot.readers.add(by)
-                return {"snapshot": snapshot.id, "index": snapshot.header.index, "bytes": snapshot.bytes}
+                return snapshot.about()
             failure, failed_at = self._failure
             if failure and clock.monotonic() - failed_at < WAIT:
                 raise SnapshotError(failure)
-            if not self._wanted_index:
-                self._wanted_index, self._progress = max(minimum_index, 1), (0, 0)
+            if not self._is_making:
+                self._is_making, self._progress = True, (0, 0)
                 self._lock.notify_all()
             done, total = self._progress
             return {"snapshot": "", "done": done, "total": total}
-
-    def _newest(self) -> Snapshot | None:
-        return max(self._snapshots.values(), key=lambda snapshot: snapshot.header.index, default=None)
 
     @request("snapshot_read")
     def _read(self, arguments: dict[str, Any]) -> bytes:
@@ -162,12 +154,12 @@ class SnapshotServer:
         while True:
             with self._lock:
                 self._remove_unread()
-                if not self._wanted_index and not self._stopping:
+                if not self._is_making and not self._stopping:
                     now_doing("waiting for somebody who needs a snapshot")
                     self._lock.wait(WAIT)
                 if self._stopping:
                     return
-                if not self._wanted_index:
+                if not self._is_making:
                     continue
             now_doing("making a snapshot")
             self._make()
@@ -188,7 +180,7 @@ class SnapshotServer:
                     "no snapshot could be made: %s", error, extra=log_fields("snapshot_failed", reason=str(error))
                 )
             with self._lock:
-                self._failure, self._wanted_index = (str(error), clock.monotonic()), 0
+                self._failure, self._is_making = (str(error), clock.monotonic()), False
             return
         snapshot = Snapshot(path, header)
         took = clock.monotonic() - began
@@ -200,7 +192,7 @@ class SnapshotServer:
         )
         with self._lock:
             self._snapshots[snapshot.id] = snapshot
-            self._failure, self._wanted_index = ("", 0.0), 0
+            self._failure, self._is_making = ("", 0.0), False
 
     def _on_progress(self, done: int, total: int) -> None:
         self._progress = (done, total)
@@ -211,7 +203,7 @@ class SnapshotServer:
         """Remove the oldest snapshots beyond the limit. Raises SnapshotError if the disk has no room for another."""
         with self._lock:
             while len(self._snapshots) >= MAX_SNAPSHOTS:
-                self._remove(min(self._snapshots.values(), key=lambda snapshot: snapshot.header.index))
+                self._remove(min(self._snapshots.values(), key=lambda snapshot: snapshot.index))
         needed, free = self._size() + MIN_FREE, shutil.disk_usage(self._directory).free
         if free < needed:
             raise SnapshotError(
@@ -229,8 +221,5 @@ class SnapshotServer:
         """Called with _lock held. A puller that still reads it gets NoSuchSnapshot."""
         del self._snapshots[snapshot.id]
         snapshot.path.unlink(missing_ok=True)
-        logger.info(
-            "the snapshot at entry %d was removed",
-            snapshot.header.index,
-            extra=log_fields("snapshot_removed", index=snapshot.header.index),
-        )
+        fields = log_fields("snapshot_removed", index=snapshot.index)
+        logger.info("the snapshot at entry %d was removed", snapshot.index, extra=fields)

@@ -16,12 +16,11 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
-from urllib.parse import quote
 
 from django.db import connections
 
 from raftlog.exceptions import SnapshotError
-from raftlog.snapshots.file import POSITION_SQL, Contents, Position, Progress, SnapshotHeader, make_durable_file
+from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader, make_durable_file, read_position
 from raftlog.state_machine.apply import MAKE_ANEW
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.shapes import Schema, TableShape, quoted
@@ -39,17 +38,16 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
     """
     name = _name(alias)
     with _errors(f"no snapshot of {name} could be made"), contextlib.ExitStack() as stack:
-        source = stack.enter_context(contextlib.closing(_connect(name, "ro")))
+        source = stack.enter_context(_connect(name, "ro"))
         source.execute("BEGIN")
-        position = read_position(source, name)
-        started(position)
+        started(read_position(source, name, sqlite3.OperationalError))
         # The file is synced as a whole when it is complete, and thrown away if it never is.
-        with contextlib.closing(_connect(str(path.absolute()), "rwc")) as target:
+        with _connect(path, "rwc") as target:
             target.execute("PRAGMA journal_mode = OFF")
             target.execute("PRAGMA synchronous = OFF")
             _copy(source, target, on_progress)
         source.execute("ROLLBACK")
-        target = stack.enter_context(contextlib.closing(_connect(str(path.absolute()), "rw")))
+        target = stack.enter_context(_connect(path, "rw"))
         # As the source, it says that it has a WAL; but it is a file to be read, by itself.
         target.execute("PRAGMA synchronous = OFF")
         target.execute("PRAGMA journal_mode = DELETE").fetchall()
@@ -60,8 +58,8 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
             raise SnapshotError(f"{name} is damaged, so no snapshot of it is made: {'; '.join(damage)}. {MAKE_ANEW}")
         derived = Schema(target).derived
         names = [table for (table,) in target.execute(_TABLES).fetchall() if table not in derived]
-        rows = {table: _count(target, table) for table in names}
-    return Contents(position=position, rows=rows, server=f"SQLite {sqlite3.sqlite_version}")
+        rows = {table: target.execute(f"SELECT count(*) FROM {quoted(table)}").fetchone()[0] for table in names}
+    return rows, f"SQLite {sqlite3.sqlite_version}"
 
 
 def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress) -> Position:
@@ -71,9 +69,9 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
     if is_file:
         make_database(name)
     with _errors(f"the snapshot {path} could not be installed into {name}"), contextlib.ExitStack() as stack:
-        source = stack.enter_context(contextlib.closing(_connect(str(path.absolute()), "ro")))
+        source = stack.enter_context(_connect(path, "ro"))
         stack.enter_context(port_of(connections[alias]).host_write_lock())
-        target = stack.enter_context(contextlib.closing(_connect(name, "rw")))
+        target = stack.enter_context(_connect(name, "rw"))
         target.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
         target.execute("PRAGMA synchronous = FULL")
         _copy(_with_pages_of(target, source, path, stack), target, on_progress)
@@ -83,13 +81,13 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
             # state.
             target.execute("PRAGMA busy_timeout = 0")
             target.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-        return read_position(target, name)
+        return read_position(target, name, sqlite3.OperationalError)
 
 
 def make_durable(alias: str) -> int:
     """Returns the applied index that a power cut leaves. Raises SnapshotError, OSError."""
     name = _name(alias)
-    with _errors(f"{name} could not be made durable"), contextlib.closing(_connect(name, "rw")) as connection:
+    with _errors(f"{name} could not be made durable"), _connect(name, "rw") as connection:
         connection.execute("PRAGMA synchronous = FULL")
         (index,) = connection.execute("SELECT applied_index FROM raftlog_appliedindex WHERE id = 1").fetchone()
         if name.startswith("file:"):
@@ -115,24 +113,9 @@ def estimated_bytes(alias: str) -> int:
     return sum(file.stat().st_size for file in files if file.exists())
 
 
-def read_position(connection: sqlite3.Connection, name: str) -> Position:
-    """Raises SnapshotError where raftlog's tables are not there."""
-    try:
-        row = connection.execute(POSITION_SQL).fetchone()
-    except sqlite3.OperationalError as error:
-        raise SnapshotError(f"{name} is no replicated database: {error}") from error
-    if row is None:
-        raise SnapshotError(f"{name}: the row of raftlog_appliedindex is gone. {MAKE_ANEW}")
-    return Position(*row)
-
-
 # The change feed is this node's.
 _NODE_LOCAL: Final = "SELECT name FROM sqlite_master WHERE name IN ('raftlog_change', 'raftlog_changefeed')"
 _TABLES: Final = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite_%' ORDER BY name"
-
-
-def _count(connection: sqlite3.Connection, table: str) -> int:
-    return int(connection.execute(f"SELECT count(*) FROM {quoted(table)}").fetchone()[0])
 
 
 def _copy(source: sqlite3.Connection, target: sqlite3.Connection, on_progress: Progress) -> None:
@@ -160,8 +143,8 @@ def _with_pages_of(
     converted.unlink(missing_ok=True)
     source.execute(f"PRAGMA page_size = {wanted}")
     source.execute("VACUUM INTO ?", (str(converted.absolute()),))
-    made = stack.enter_context(contextlib.closing(_connect(str(converted.absolute()), "rw")))
-    made.execute("ATTACH ? AS snapshot", (f"file:{quote(str(path.absolute()))}?mode=ro",))
+    made = stack.enter_context(_connect(converted, "rw"))
+    made.execute("ATTACH ? AS snapshot", (f"{path.absolute().as_uri()}?mode=ro",))
     schema = Schema(made)
     for table in schema.supported_tables():
         # A search index knows rows by them, even where the table has another key.
@@ -187,9 +170,9 @@ def _name(alias: str) -> str:
     return name if name.startswith("file:") else str(Path(name).absolute())
 
 
-def _connect(name: str, mode: str) -> sqlite3.Connection:
-    uri = name if name.startswith("file:") else f"file:{quote(name)}?mode={mode}"
-    return sqlite3.connect(uri, uri=True, isolation_level=None)
+def _connect(name: str | Path, mode: str) -> contextlib.closing[sqlite3.Connection]:
+    uri = str(name) if str(name).startswith("file:") else f"{Path(name).absolute().as_uri()}?mode={mode}"
+    return contextlib.closing(sqlite3.connect(uri, uri=True, isolation_level=None))
 
 
 @contextlib.contextmanager

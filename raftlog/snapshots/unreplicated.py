@@ -59,8 +59,7 @@ class Found(NamedTuple):
 
 
 def look(alias: str) -> Found:
-    """Read tables and position of `DATABASES[alias]`. Does not make a missing SQLite file. Raises what Django
-    raises."""
+    """Read tables and position of `DATABASES[alias]`. A missing SQLite file stays missing. Raises DatabaseError."""
     vendor = connections[alias].vendor
     with querying(alias) as query:
         tables = [(schema, name) for schema, name in query(_TABLES[vendor])]

@@ -165,10 +165,10 @@ def test_a_failed_install_leaves_the_database_as_it_was(database, tmp_path, monk
     stand_at(database, 9)
     database.run("UPDATE parent SET name = 'newer'")
 
-    def fails(self, section):
+    def fails(*arguments):
         raise OSError("killed here")
 
-    monkeypatch.setattr(module._Archive, "run_section", fails)
+    monkeypatch.setattr(module, "_run_statements", fails)
     with pytest.raises(OSError, match="killed here"):
         snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
     assert names(database) == ["newer"]

@@ -455,8 +455,8 @@ def test_an_index_comes_with_a_snapshot_and_open_connections_search_the_new_one(
     add(other, "coffee")
     add(one, "hot tea")
     assert found(other, "coffee") == [1]
-    contents = snapshots.make(one.name, tmp_path / "snapshot", lambda position: None, lambda done, total: None)
-    assert (contents.rows["note"], contents.rows.get("inside"), contents.rows.get("inside_data")) == (2, None, None)
+    rows, _ = snapshots.make(one.name, tmp_path / "snapshot", lambda position: None, lambda done, total: None)
+    assert (rows["note"], rows.get("inside"), rows.get("inside_data")) == (2, None, None)
     with closing(sqlite3.connect(tmp_path / "snapshot")) as raw:
         raw.execute("INSERT INTO inside (rowid, body) VALUES (9, 'tea of another time')")
         raw.commit()
