@@ -50,8 +50,7 @@ class Altering(BaseAltering):
         return super()._rows()
 
     def _written_names(self) -> set[str]:
-        schema = self._applier.schema
-        return {schema.table_by_oid(oid).name for oid in self._written if schema.has_oid(oid)}
+        return self._applier.schema.names_of(self._written)
 
     @contextmanager
     def _taken_back(self, kept: list[KeptTable]) -> Iterator[None]:

@@ -19,34 +19,24 @@ from psycopg import IsolationLevel
 from psycopg.pq import Format
 
 from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
+from raftlog.backends.postgresql import connection as guarded
+from raftlog.backends.postgresql import overrides
 from raftlog.backends.postgresql.apply_port import ApplyPort
-from raftlog.backends.postgresql.connection import (
-    Connection,
-    Cursor,
-    NamedServerBindingCursor,
-    ServerBindingCursor,
-    ServerSideCursor,
-)
 from raftlog.backends.postgresql.control import Control
-from raftlog.backends.postgresql.overrides import (
-    DatabaseCreation,
-    DatabaseIntrospection,
-    DatabaseOperations,
-    DatabaseSchemaEditor,
-)
 from raftlog.backends.postgresql.reading import TableReader
 from raftlog.backends.postgresql.setup import start_session
 from raftlog.backends.postgresql.unblocker import Unblocker
 from raftlog.client.node_log import log_for
+from raftlog.snapshots.postgresql import plain_parameters
 
 
 class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     """One thread's connection to the replicated database of this host."""
 
-    SchemaEditorClass = DatabaseSchemaEditor
-    creation_class = DatabaseCreation
-    introspection_class = DatabaseIntrospection
-    ops_class = DatabaseOperations
+    SchemaEditorClass = overrides.DatabaseSchemaEditor
+    creation_class = overrides.DatabaseCreation
+    introspection_class = overrides.DatabaseIntrospection
+    ops_class = overrides.DatabaseOperations
     apply_port_class = ApplyPort
 
     def get_connection_params(self) -> dict[str, Any]:
@@ -57,8 +47,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
                     f"settings.DATABASES[{self.alias!r}]['OPTIONS'][{option!r}] does not go with raftlog: remove it."
                 )
         if self._is_replicated:
-            is_server_binding = params["cursor_factory"] is stock.ServerBindingCursor
-            params["cursor_factory"] = ServerBindingCursor if is_server_binding else Cursor
+            params["cursor_factory"] = guarded.ServerBindingCursor if self._binds_on_server else guarded.Cursor
         return params
 
     @property
@@ -70,8 +59,8 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         if not self._is_replicated:
             return super().get_new_connection(conn_params)
         self.isolation_level = IsolationLevel.REPEATABLE_READ
-        connection = Connection.connect(**conn_params, autocommit=True)
-        with connection.cursor() as cursor:
+        connection = guarded.Connection.connect(**conn_params, autocommit=True)
+        with psycopg.Cursor(connection) as cursor:
             schema, database = start_session(cursor)
         connection.control = Control(
             connection,
@@ -86,7 +75,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def create_cursor(self, name: str | None = None) -> Any:
         if name is None or not self._is_replicated:
             return super().create_cursor(name)
-        factory: Any = NamedServerBindingCursor if self._binds_on_server else ServerSideCursor
+        factory: Any = guarded.NamedServerBindingCursor if self._binds_on_server else guarded.ServerSideCursor
         cursor = factory(self.connection, name=name, scrollable=False, withhold=self.connection.autocommit)
         if self.timezone != self.connection.adapters.get_loader(stock.TIMESTAMPTZ_OID, Format.TEXT).timezone:
             register_tzloader(self.timezone, cursor)
@@ -119,6 +108,4 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             unblocker.join()
 
     def table_reader(self) -> TableReader:
-        params = stock.DatabaseWrapper.get_connection_params(self)
-        params.pop("isolation", None)
-        return TableReader({**params, "cursor_factory": psycopg.Cursor})
+        return TableReader(plain_parameters(self))

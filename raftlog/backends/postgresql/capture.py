@@ -6,21 +6,38 @@ schema statement, the shapes of the rows captured so far are looked up. Thread-s
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
-from typing import Any, Final
+from itertools import chain
+from typing import Final
 
 from psycopg import Cursor
 from psycopg.errors import Diagnostic
 
-from raftlog.backends.postgresql.row_text import Change, chain, changes
 from raftlog.backends.postgresql.setup import CAPTURED
 from raftlog.backends.postgresql.shapes import Schema, Table
 from raftlog.state_machine.shapes import TableShape
 from raftlog.state_machine.write_set import DELETE, INSERT, UPDATE, Captured, SequenceSet, Statement
 
+Note = Statement | SequenceSet | None  # None: the tables that were truncated since the last note start their keys anew
 START: Final = "set_config('raftlog.rows', '+', true), set_config('raftlog.chunk', '', true)"
 ROWS: Final = "SELECT current_setting('raftlog.rows'), current_setting('raftlog.chunk')"
 _OPERATIONS: Final = {"I": INSERT, "U": UPDATE, "D": DELETE}
+_HEADER: Final = re.compile(r"(\D)(\d+) (\d+) (\d+) ")
+
+
+def _changes(rows: str) -> Iterator[tuple[str, int, str, str]]:
+    """The changes in the setting raftlog.rows: kind, OID of the table, old row, new row.
+
+    Kinds: I, U or D for a row; T for a truncated table; S for a note, whose number takes the place of the OID.
+    """
+    position = 1
+    while position < len(rows):
+        match = _HEADER.match(rows, position)
+        assert match is not None, "another program has written raftlog.rows"
+        middle = match.end() + int(match[3])
+        position = middle + int(match[4])
+        yield match[1], int(match[2]), rows[match.end() : middle], rows[middle:position]
 
 
 class Capture:
@@ -29,7 +46,7 @@ class Capture:
     def __init__(self, cursor: Cursor, schema: Schema) -> None:
         self._cursor = cursor
         self._schema = schema
-        self._last_note = 0
+        self._last_note = 0  # the number of the newest note; it only grows
         cursor.connection.add_notice_handler(self._on_notice)
         self.clear()
 
@@ -39,9 +56,9 @@ class Capture:
         self.bytes = 0  # that PostgreSQL has sent so far
         # Number of a chunk -> the number before it, rows.
         self._chunks: dict[str, tuple[str, str]] = {}
-        self._notes: dict[int, Statement | SequenceSet | None] = {}  # number of a note -> see note()
+        self._notes: dict[int, Note] = {}  # by number
         self._old_shapes: dict[tuple[int, int], Table] = {}  # (last statement before it, OID)
-        self.has_statements = False
+        self.has_statements = False  # a schema statement was noted
         self.has_set_keys = False  # a counter of automatic keys was set, so keys in blocks may be taken
 
     def _on_notice(self, diagnostic: Diagnostic) -> None:
@@ -53,74 +70,61 @@ class Capture:
             self._chunks[number] = (before, rows)
             self.bytes += len(rows)
 
-    def note(self, what: Statement | SequenceSet | None) -> str:
-        """An SQL expression that notes a statement among the captured rows.
-
-        None: the tables that were truncated since the last note start their keys anew.
-        """
+    def note(self, what: Note) -> None:
+        """Note a statement among the captured rows."""
         self._last_note += 1
         self._notes[self._last_note] = what
         if isinstance(what, Statement):
             self.has_statements = True
         else:
             self.has_set_keys = True
-        return f"raftlog.add('S', {self._last_note}, NULL, NULL)"
+        self._cursor.execute(f"SELECT raftlog.add('S', {self._last_note}, NULL, NULL)".encode())
 
     def before_statement(self) -> None:
         """The next statement may change the schema."""
         if self.has_changes:
-            for _ in self._with_shapes(self._rows()):
+            for _ in self._with_shapes(*self._cursor.execute(ROWS).fetchall()[0]):
                 pass
         self._schema.forget()
 
     def row_count(self) -> int:
         """How many changes PostgreSQL has sent so far, with those that were undone."""
-        return sum(1 for _, rows in self._chunks.values() for _ in changes(rows))
+        return sum(1 for _, rows in self._chunks.values() for _ in _changes(rows))
 
     def read(self) -> tuple[list[Captured], dict[int, TableShape]]:
         """All changes, and the shapes by the numbers that they name. Inside the transaction."""
-        return self.parse(*self._rows())
-
-    def _rows(self) -> tuple[str, str]:
-        row: Any = self._cursor.execute(ROWS).fetchone()
-        return row[0], row[1]
+        return self.parse(*self._cursor.execute(ROWS).fetchall()[0])
 
     def parse(self, rows: str, last_chunk: str) -> tuple[list[Captured], dict[int, TableShape]]:
         """As read(), from a row of ROWS."""
         found: list[Captured] = []
-        numbers: dict[int, int] = {}
-        shapes: dict[int, TableShape] = {}
+        numbers: dict[Table, int] = {}
         truncated: list[Table] = []
-        for change, shape in self._with_shapes((rows, last_chunk)):
-            if shape is None:
-                note = self._notes[change.relation]
-                if note is not None:
-                    found.append(note)
-                else:
-                    found += [SequenceSet(table.name, None) for table in truncated if table.autoincrement]
-                    truncated = []
-            elif change.kind == "T":
-                truncated.append(shape)
+        for kind, about, before, after in self._with_shapes(rows, last_chunk):
+            if about is None:
+                found += [SequenceSet(table.name, None) for table in truncated if table.autoincrement]
+                truncated = []
+            elif not isinstance(about, Table):
+                found.append(about)
+            elif kind == "T":
+                truncated.append(about)
             else:
-                number = numbers.setdefault(id(shape), len(numbers))
-                shapes[number] = shape
-                before = shape.image(change.before) if change.before else ()
-                after = shape.image(change.after) if change.after else ()
-                found.append((_OPERATIONS[change.kind], number, before + after))
-        return found, shapes
+                values = (about.image(before) if before else ()) + (about.image(after) if after else ())
+                found.append((_OPERATIONS[kind], numbers.setdefault(about, len(numbers)), values))
+        return found, dict(enumerate(numbers))
 
-    def _with_shapes(self, rows: tuple[str, str]) -> Iterator[tuple[Change, Table | None]]:
-        """Each change with the shape of its table at that time; None for a note."""
-        generation = 0
-        for held in chain(*rows, self._chunks):
-            for change in changes(held):
-                if change.kind == "S":
-                    if isinstance(self._notes[change.relation], Statement):
-                        generation = change.relation
-                    yield change, None
-                    continue
-                where = (generation, change.relation)
-                shape = self._old_shapes.get(where)
-                if shape is None:
-                    shape = self._old_shapes[where] = self._schema.table_by_oid(change.relation)
-                yield change, shape
+    def _with_shapes(self, rows: str, chunk: str) -> Iterator[tuple[str, Table | Note, str, str]]:
+        """Each change that was not undone, with its note, or with the shape of its table at that time."""
+        texts, last_statement = [rows], 0
+        while chunk:
+            chunk, rows = self._chunks[chunk]
+            texts.append(rows)
+        for kind, number, before, after in chain.from_iterable(map(_changes, reversed(texts))):
+            if kind == "S":
+                if isinstance(self._notes[number], Statement):
+                    last_statement = number
+                yield kind, self._notes[number], before, after
+                continue
+            if (last_statement, number) not in self._old_shapes:
+                self._old_shapes[last_statement, number] = self._schema.table_by_oid(number)
+            yield kind, self._old_shapes[last_statement, number], before, after

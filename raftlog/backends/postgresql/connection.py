@@ -5,7 +5,7 @@ Thread-safety: one thread at a time uses the connection, as Django has it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, NoReturn
 
@@ -18,34 +18,6 @@ from raftlog.backends.postgresql.statements import TWO_PHASE_REFUSAL
 from raftlog.client.exceptions import NotReplicable
 
 
-class _Execute:
-    """Runs statements through one cursor, without asking Control. Implements control.Execute."""
-
-    def __init__(self, cursor: Any, run: Callable[[Any, Any], Any]) -> None:
-        self._cursor = cursor
-        self._run = run
-        # The results and texts of the statements so far, inside one_after_other(). None: outside.
-        self._results: list[Any] | None = None
-        self._texts: list[bytes] = []
-
-    def __call__(self, query: Any, parameters: Any, /) -> None:
-        self._run(query, parameters)
-        if self._results is not None:
-            self._results += self._cursor._results
-            self._texts.append(self._cursor._query.query)
-
-    @contextmanager
-    def one_after_other(self) -> Iterator[None]:
-        self._results = results = list[Any]()
-        try:
-            yield
-        finally:
-            self._results = None
-        self._cursor._results = results
-        self._cursor._select_current_result(0)
-        self._cursor._query.query = b";".join(self._texts)  # what Django logs
-
-
 class GuardedCursor:
     """Mixed into Django's cursors: gives each statement to Control, which runs it or refuses it."""
 
@@ -53,15 +25,15 @@ class GuardedCursor:
 
     def execute(self, query: Any, params: Any = None, **keywords: Any) -> Any:
         run = super().execute  # type: ignore[misc]
-        if not hasattr(self.connection, "control"):  # DatabaseWrapper is still setting it up
-            return run(query, params, **keywords)
-        self.connection.control.execute(query, params, _Execute(self, lambda sql, values: run(sql, values, **keywords)))
+        if isinstance(self, psycopg.ServerCursor):  # PostgreSQL keeps its rows for as long as the transaction is open
+            self.connection.control.named_cursors += 1
+        self.connection.control.execute(query, params, self, lambda sql, values: run(sql, values, **keywords))
         return self
 
     def executemany(self, query: Any, params_seq: Iterable[Any], **keywords: Any) -> None:
         run = super().executemany  # type: ignore[misc]
         rows = list(params_seq)
-        self.connection.control.execute(query, None, _Execute(self, lambda sql, _: run(sql, rows, **keywords)))
+        self.connection.control.execute(query, None, self, lambda sql, _: run(sql, rows, **keywords))
 
     def stream(self, query: Any, params: Any = None, **keywords: Any) -> Iterator[Any]:
         # Other statements may run between two rows, so all rows are fetched at once.
@@ -83,19 +55,11 @@ class ServerBindingCursor(GuardedCursor, stock.ServerBindingCursor):
     """For OPTIONS["server_side_binding"]: sends the parameters beside the text."""
 
 
-class NamedCursor(GuardedCursor):
-    """Mixed into named cursors: PostgreSQL keeps their rows, for as long as the transaction is open."""
-
-    def execute(self, query: Any, params: Any = None, **keywords: Any) -> Any:
-        self.connection.control.named_cursors += 1
-        return super().execute(query, params, **keywords)
-
-
-class ServerSideCursor(NamedCursor, stock.ServerSideCursor):
+class ServerSideCursor(GuardedCursor, stock.ServerSideCursor):
     """A named cursor, as for iterator()."""
 
 
-class NamedServerBindingCursor(NamedCursor, psycopg.ServerCursor):
+class NamedServerBindingCursor(GuardedCursor, psycopg.ServerCursor):
     """A named cursor under OPTIONS["server_side_binding"]."""
 
 

@@ -6,13 +6,14 @@ PostgreSQL then forgets its savepoints and settings, so they are sent again.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any, NamedTuple
+
+from raftlog.backends.statements import Kind
 
 
 class _Sent(NamedTuple):
     savepoint: str  # its name as in SQL; "": this is a setting
-    sql: str = ""
+    sql: str
     parameters: Any = None
     lasts: bool = False  # after the transaction, too
 
@@ -21,30 +22,25 @@ class Context:
     """Keeps them in their order. Thread-safety: as the connection."""
 
     def __init__(self) -> None:
-        self._sent: list[_Sent] = []
+        self._sent: list[_Sent] = []  # only those that are in force
         # A function or trigger of the project has run, and may have set anything: a new transaction would differ.
         self.is_opaque = False
 
     def set(self, sql: str, parameters: Any, *, lasts: bool) -> None:
         self._sent.append(_Sent("", sql, parameters, lasts))
 
-    def savepoint(self, name: str) -> None:
-        self._sent.append(_Sent(name))
+    def savepoint(self, kind: Kind, name: str) -> None:
+        """PostgreSQL has accepted a SAVEPOINT, RELEASE or ROLLBACK TO."""
+        if kind is Kind.SAVEPOINT:
+            self._sent.append(_Sent(name, f"SAVEPOINT {name}"))
+            return
+        place = max(place for place, one in enumerate(self._sent) if one.savepoint == name)
+        since = self._sent[place:]
+        self._sent[place:] = since[:1] if kind is Kind.ROLLBACK_TO else [one for one in since if not one.savepoint]
 
-    def released(self, name: str) -> None:
-        place = self._find(name)
-        self._sent[place:] = [one for one in self._sent[place:] if not one.savepoint]
-
-    def rolled_back_to(self, name: str) -> None:
-        del self._sent[self._find(name) + 1 :]
-
-    def _find(self, name: str) -> int:
-        return max(place for place, one in enumerate(self._sent) if one.savepoint == name)
-
-    def statements(self) -> Iterator[tuple[str, Any]]:
+    def statements(self) -> list[tuple[str, Any]]:
         """All statements, for a new local transaction."""
-        for one in self._sent:
-            yield (f"SAVEPOINT {one.savepoint}", None) if one.savepoint else (one.sql, one.parameters)
+        return [(one.sql, one.parameters) for one in self._sent]
 
     def settings(self) -> list[tuple[str, Any]]:
         """The settings that go on after the commit. A local set_config() among them has no effect there."""

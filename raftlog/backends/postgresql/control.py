@@ -1,15 +1,15 @@
 """Control decides what happens to each statement of one connection: read, capture, replay or refuse.
 
-Rules: order of changes, key blocks, schema entries, host's write lock.
+Thread-safety: as the connection. Rules: order of changes, key blocks, schema entries, host's write lock.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, NamedTuple
 
 import psycopg
 from psycopg import sql as psycopg_sql
@@ -27,17 +27,14 @@ from raftlog.client.retry import pause
 from raftlog.state_machine.write_set import SequenceSet, Statement
 
 
-class Execute(Protocol):
-    """Runs a statement through the application's cursor."""
+class Call(NamedTuple):
+    """One statement of the application."""
 
-    def __call__(self, query: Any, parameters: Any, /) -> None: ...
-
-    def one_after_other(self) -> AbstractContextManager[None]:
-        """Stands around the statements of one text. At the end, the cursor has all their results."""
-
-
-class Handler(Protocol):
-    def __call__(self, sql: str, parameters: Any, info: StatementInfo, execute: Execute, /) -> None: ...
+    sql: str
+    parameters: Any
+    info: StatementInfo
+    cursor: Any  # the application's
+    send: Callable[[str, Any], object]  # runs a text with parameters through that cursor, without asking Control
 
 
 class Control(Transaction):
@@ -46,188 +43,174 @@ class Control(Transaction):
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
         self.keys: TransactionKeys = TransactionKeys(self)
-        # The session's own values of settings that differ while entries are applied.
+        # The session's own values of settings that differ while entries are applied. Changes: applying().
         self._own_settings: dict[str, str] = {}
-        # Words that may name settings that the project has made in this session.
+        # Words that may name settings that the project has made in this session. It only grows.
         self._setting_names: set[str] = set()
-        self._handlers: dict[Kind, Handler] = {
-            Kind.READ: self._read,
-            Kind.WRITE: self._write,
-            Kind.SCHEMA: self._schema,
-            Kind.BEGIN: self._begin_statement,
-            Kind.COMMIT: lambda *_: self.commit(),
-            Kind.ROLLBACK: lambda *_: self.rollback(),
-            Kind.ROLLBACK_TO: self._rollback_to,
-            Kind.SAVEPOINT: self._savepoint,
-            Kind.RELEASE: self._release,
-            Kind.SESSION: self._read,
-            Kind.MAINTENANCE: self._read,
-            Kind.CODE: self._write,
-            Kind.SEVERAL: self._several,
-        }
 
     # Statements
 
-    def execute(self, query: Any, parameters: Any, execute: Execute) -> None:
+    def execute(self, query: Any, parameters: Any, cursor: Any, send: Callable[[str, Any], object]) -> None:
         sql = self._text(query)
-        info = self._describe(sql, parameters)
-        if info.refusal and not self.applies:
-            raise NotReplicable(info.refusal)
-        self._setting_names |= own_names(sql, parameters)
-        if self.applies and self.applier.is_entered is not False and self.state is State.OPEN:
-            with self.internal():
-                self.applier.leave(self._own_settings)
-        with self.conflicts_named():
-            self._handlers[info.kind](sql, parameters, info, execute)
-
-    def _describe(self, sql: str, parameters: Any) -> StatementInfo:
         info = describe(sql)
         if info.names_in_values and parameters:
             info = describe(self._merged(sql, parameters))
-        return info
+        if info.refusal and not self.applies:
+            raise NotReplicable(info.refusal)
+        self._setting_names |= own_names(sql, parameters)
+        with self.request():
+            if self.applies and self.applier.is_entered is not False and self.state is State.OPEN:
+                self.applier.leave(self._own_settings)
+            self._handle(Call(sql, parameters, info, cursor, send))
+
+    def _handle(self, call: Call) -> None:
+        match call.info.kind:
+            case Kind.READ | Kind.SESSION | Kind.MAINTENANCE if self.in_autocommit:
+                self._read_alone(call)
+            case Kind.SCHEMA:
+                self.replay_in_entry(partial(self._replay, call), call.sql)
+            case Kind.BEGIN:
+                self.raise_if_dead()
+                if self.state is State.IDLE:
+                    self.state = State.BEGUN
+            case Kind.COMMIT:
+                self.commit()
+            case Kind.ROLLBACK:
+                self.rollback()
+            case Kind.SAVEPOINT | Kind.RELEASE | Kind.ROLLBACK_TO:
+                self._savepoint(call)
+            case _ if self.in_autocommit:
+                self.alone(partial(self._inside, call), call.sql)
+            case _:
+                self._inside(call)
 
     def _merged(self, sql: str, parameters: Any) -> str:
         """The text with its parameters in it."""
-        if parameters is None:
-            return sql
-        with self.internal():
-            return psycopg.ClientCursor(self.connection).mogrify(sql, parameters)
+        return sql if parameters is None else psycopg.ClientCursor(self.connection).mogrify(sql, parameters)
 
-    def _text(self, query: Any) -> str:
+    def _text(self, query: str | bytes | psycopg_sql.Composable) -> str:
         if isinstance(query, str):
             return query
-        if isinstance(query, bytes):
-            return query.decode()
-        assert isinstance(query, psycopg_sql.Composable)
-        return query.as_string(self.connection)
+        return query.decode() if isinstance(query, bytes) else query.as_string(self.connection)
 
-    def _read(self, sql: str, parameters: Any, info: StatementInfo, execute: Execute) -> None:
-        if not self.in_autocommit:
-            self._inside(sql, parameters, info, execute)
-            return
+    def _read_alone(self, call: Call) -> None:
         try:
-            with self.internal():
-                execute(sql, parameters)
-                if info.word in ("RESET", "DISCARD"):
-                    self._cursor.execute(READ_ONLY)
+            call.send(call.sql, call.parameters)
+            if call.info.word in ("RESET", "DISCARD"):
+                self._cursor.execute(READ_ONLY)
         except psycopg.errors.ReadOnlySqlTransaction:  # it calls a function that writes
-            self._write(sql, parameters, replace(info, kind=Kind.CODE), execute)
+            self._handle(call._replace(info=replace(call.info, kind=Kind.CODE)))
 
-    def _write(self, sql: str, parameters: Any, info: StatementInfo, execute: Execute) -> None:
-        if self.in_autocommit:
-            self.alone(partial(self._inside, sql, parameters, info, execute), sql)
-        else:
-            self._inside(sql, parameters, info, execute)
-
-    def _inside(self, sql: str, parameters: Any, info: StatementInfo, execute: Execute) -> None:
+    def _inside(self, call: Call) -> None:
+        info = call.info
         self.raise_if_dead()
-        if self.applies:
-            self.ensure_open()
-            self._run(sql, parameters, info, execute)
-            return
-        if info.kind in (Kind.WRITE, Kind.CODE) or info.has_targets:
+        if not self.applies and (info.kind in (Kind.WRITE, Kind.CODE) or info.has_targets):
             self._before_write(info)
         self.ensure_open()
-        if info.kind is Kind.CODE or self._runs_own_code(info):
-            self._run_code(sql, parameters, info, execute)
+        if info.kind is Kind.SEVERAL:
+            self._run_several(call)
+        elif not self.applies and (info.kind is Kind.CODE or self._runs_own_code(info)):
+            self._run_code(call)
         else:
-            self._run(sql, parameters, info, execute)
+            self._run(call)
+
+    def _run_several(self, call: Call) -> None:
+        """Run the statements of one text one by one. At the end the cursor has all results, as without raftlog."""
+        cursor, results, texts = call.cursor, list[Any](), []
+
+        def send(sql: str, parameters: Any) -> None:
+            call.send(sql, parameters)
+            results.extend(cursor._results)
+            texts.append(cursor._query.query)
+
+        for part in describe(self._merged(call.sql, call.parameters)).parts:
+            self.execute(part, None, cursor, send)
+        cursor._results = results
+        cursor._select_current_result(0)
+        cursor._query.query = b";".join(texts)  # what Django logs
 
     def _runs_own_code(self, info: StatementInfo) -> bool:
         """Whether functions or triggers of the project's own may run. They may change the schema."""
         if info.kind is not Kind.WRITE and not info.calls:
             return False
-        with self.internal():
-            functions, tables = self.schema.code()
+        functions, tables = self.schema.code()
         return not info.calls.isdisjoint(functions) or (info.kind is Kind.WRITE and not info.words.isdisjoint(tables))
 
-    def _run_code(self, sql: str, parameters: Any, info: StatementInfo, execute: Execute) -> None:
+    def _run_code(self, call: Call) -> None:
         """The rows that the code writes are captured. If it changes the schema, the statement runs on every host."""
         ((before, _),) = self.execute_internally(f"SAVEPOINT raftlog_code; {EFFECTS_OF_CODE}")
         with self.schema.apart():
-            self._run(sql, parameters, info, execute)
+            self._run(call)
             ((after, locks),) = self.execute_internally(EFFECTS_OF_CODE)
         if locks:
             self.execute_internally("ROLLBACK TO raftlog_code; SELECT pg_advisory_unlock_all()")
-            raise NotReplicable(f"{info.word} took {ADVISORY_REFUSAL}")
+            raise NotReplicable(f"{call.info.word} took {ADVISORY_REFUSAL}")
         if after != before:
             self.execute_internally("ROLLBACK TO raftlog_code")
             self.after_rollback_to_savepoint()
-            self._schema(sql, parameters, info, execute)
+            self.replay_in_entry(partial(self._replay, call), call.sql)
         self.execute_internally("RELEASE raftlog_code")
         self.context.is_opaque = True
 
-    def _run(self, sql: str, parameters: Any, info: StatementInfo, execute: Execute) -> None:
+    def _run(self, call: Call) -> None:
+        info = call.info
         if not self.applies:
-            self.observed.add(info, parameters)
-        self._try(info, partial(execute, sql, parameters))
+            self.observed.add(info, call.parameters)
+        self._try(call)
         if info.restarts:
-            self.execute_internally(f"SELECT {self.capture.note(None)}")
+            self.capture.note(None)
         for name in info.sets:
             self._note_sequence(name)
         if info.sets_context and not self.applies:
-            self.context.set(sql, parameters, lasts=not info.ends_with_transaction)
+            self.context.set(call.sql, call.parameters, lasts=not info.ends_with_transaction)
 
     def _before_write(self, info: StatementInfo) -> None:
         if not self.capture.has_changes:
-            self._before_first_write(info)
+            was_settled = self.cluster.is_settled
+            is_exposed = not self._attempt and (info.has_targets or bool(self.observed) or self._draws_keys(info))
+            self.cluster.before_write(attempt=self._attempt, is_exposed=is_exposed)
+            if not was_settled and self.cluster.is_held and self.state is State.OPEN:
+                self.renew_snapshot()
         elif info.word in ("INSERT", "COPY") and not self.cluster.is_settled and not self._attempt:
             self.cluster.before_write(attempt=0, is_exposed=self._draws_keys(info))
-
-    def _before_first_write(self, info: StatementInfo) -> None:
-        was_settled = self.cluster.is_settled
-        is_exposed = not self._attempt and (info.has_targets or bool(self.observed) or self._draws_keys(info))
-        self.cluster.before_write(attempt=self._attempt, is_exposed=is_exposed)
-        if not was_settled and self.cluster.is_held and self.state is State.OPEN:
-            self.renew_snapshot()
 
     def _draws_keys(self, info: StatementInfo) -> bool:
         """Whether an INSERT may take keys from a sequence. Another host's sequence may give the same ones."""
         if info.inserts_into is None:
             return True
         table, columns = info.inserts_into
-        try:
-            with self.internal():
-                shape = self.schema.table(table)
-        except KeyError:  # a view, a partitioned table
+        shape = self.schema.find(table)
+        if shape is None:  # a view, a partitioned table
             return True
         return shape.is_opaque or bool(shape.autoincrement and shape.autoincrement.lower() not in columns)
 
-    def _try(self, info: StatementInfo, call: Callable[[], Any]) -> None:
+    def _try(self, call: Call) -> None:
         try:
-            with self.internal():
-                call()
+            call.send(call.sql, call.parameters)
         except psycopg.Error as error:
-            if self.applies:
-                raise
-            self._failed(error, info)
-        if self.capture.bytes > self.max_bytes and not self.applies:
-            self._too_large()
+            if not self.applies:
+                self._failed(error, call.info)
+            raise
+        self._check_size()
 
     def _failed(self, error: psycopg.Error, info: StatementInfo) -> None:
-        """Raise the right error for a failed statement."""
-        if self.capture.bytes > self.max_bytes:
-            self._too_large()
-        met = self.met_another(error)
-        if met is not None:
-            self.die(met)
-            raise met from error
+        """Note a failed statement. Raises a better error, if there is one. request() names conflicts."""
+        self._check_size()
         if isinstance(error, psycopg.IntegrityError):
             self.observed.failed(info)
             self.collided()
         if error.sqlstate == NOT_CAPTURING:
             raise NotReplicable(str(error.diag.message_primary)) from None
-        raise error
 
-    def _too_large(self) -> None:
-        death = self.too_large(self.capture.row_count(), self.capture.bytes)
-        self.die(death)
-        raise death
+    def _check_size(self) -> None:
+        if self.capture.bytes > self.max_bytes and not self.applies:
+            self.die(self.too_large(self.capture.row_count(), self.capture.bytes))
+            self.raise_if_dead()
 
     def _run_alone(self, run: Callable[[], None], attempt: int) -> None:
         self._attempt = attempt
         try:
-            with self.conflicts_named():
+            with self.request():
                 run()
             self.commit()
         finally:
@@ -243,72 +226,53 @@ class Control(Transaction):
     @contextmanager
     def copying(self, query: Any) -> Iterator[None]:
         """Stands around a COPY. Outside a transaction it runs once, since only the application has its data."""
-        with self.conflicts_named():
-            yield from self._copying(query)
-
-    def _copying(self, query: Any) -> Iterator[None]:
-        sql = self._text(query)
-        info = describe(sql)
+        info = describe(self._text(query))
         if info.refusal:
             raise NotReplicable(info.refusal)
         is_alone = info.kind is Kind.WRITE and self.in_autocommit
-        if not self.in_autocommit or is_alone:
-            self.raise_if_dead()
-            if info.kind is Kind.WRITE:
-                self._before_write(info)
-            self.ensure_open()
-            self.observed.add(info, None)
-        try:
-            with self.internal():
+        with self.request():
+            if not self.in_autocommit or is_alone:
+                self.raise_if_dead()
+                if info.kind is Kind.WRITE:
+                    self._before_write(info)
+                self.ensure_open()
+                self.observed.add(info, None)
+            try:
                 yield
-        except psycopg.Error as error:
-            if is_alone:
-                self.rollback()
-            if self.state is not State.OPEN:
+            except BaseException as error:
+                if is_alone:
+                    self.rollback()
+                if isinstance(error, psycopg.Error) and self.state is State.OPEN:
+                    self._failed(error, info)
                 raise
-            self._failed(error, info)
-        except BaseException:
             if is_alone:
-                self.rollback()
-            raise
-        if is_alone:
-            self.commit()
+                self.commit()
 
     def _note_sequence(self, name: str) -> None:
         """A statement has set the sequence of a table's automatic keys. `name`: of the sequence, or of the table."""
-        with self.internal():
-            found = self._cursor.execute(
-                "SELECT CASE c.relkind WHEN 'S' THEN d.refobjid ELSE c.oid END FROM pg_class c "
-                "LEFT JOIN pg_depend d ON d.objid = c.oid AND d.deptype IN ('a', 'i') AND d.refobjsubid > 0 "
-                "WHERE c.oid = to_regclass(%s)",
-                (name,),
-            ).fetchone()
-            shape = self.schema.table_by_oid(found[0]) if found and found[0] else None
-            if shape is None or not shape.sequence:
-                return
-            row = self._cursor.execute(f"SELECT last_value, is_called FROM {shape.sequence}".encode()).fetchone()
-        assert row is not None
-        note = SequenceSet(shape.name, row[0] if row[1] else (row[0] - 1 or None))
-        self.execute_internally(f"SELECT {self.capture.note(note)}")
+        found = self._cursor.execute(
+            "SELECT CASE c.relkind WHEN 'S' THEN d.refobjid ELSE c.oid END FROM pg_class c "
+            "LEFT JOIN pg_depend d ON d.objid = c.oid AND d.deptype IN ('a', 'i') AND d.refobjsubid > 0 "
+            "WHERE c.oid = to_regclass(%s)",
+            (name,),
+        ).fetchone()
+        shape = self.schema.table_by_oid(found[0]) if found and found[0] else None
+        if shape is None or not shape.sequence:
+            return
+        ((last, is_called),) = self.execute_internally(f"SELECT last_value, is_called FROM {shape.sequence}")
+        self.capture.note(SequenceSet(shape.name, last if is_called else (last - 1 or None)))
 
-    # Schema
-
-    def _schema(self, sql: str, parameters: Any, info: StatementInfo, execute: Execute) -> None:
-        self.replay_in_entry(partial(self._replay, sql, parameters, info, execute), sql)
-
-    def _replay(self, sql: str, parameters: Any, info: StatementInfo, execute: Execute) -> None:
+    def _replay(self, call: Call) -> None:
+        """Run a statement that every host will run, too."""
         self.raise_if_dead()
         self.ensure_open()
-        with self.internal():
-            text = self._merged(sql, parameters)
-            self.capture.before_statement()
-        text = replayable(text)
-        with self.internal():
-            settings = read_settings(self._cursor, self._setting_names)
-            with self.altering.statement():
-                self._try(info, partial(execute, text, None))
-        note = self.capture.note(Statement(text, [], settings))
-        self.execute_internally(f"SELECT raftlog.install(), {note}")
+        text = replayable(self._merged(call.sql, call.parameters))
+        self.capture.before_statement()
+        settings = read_settings(self._cursor, self._setting_names)
+        with self.altering.statement():
+            self._try(call._replace(sql=text, parameters=None))
+        self.execute_internally("SELECT raftlog.install()")
+        self.capture.note(Statement(text, [], settings))
 
     # Transaction control
 
@@ -317,49 +281,19 @@ class Control(Transaction):
             self.commit()  # as psycopg2 did
         self.manual = manual
 
-    def _begin_statement(self, sql: str, parameters: Any, info: StatementInfo, execute: Execute) -> None:
+    def _savepoint(self, call: Call) -> None:
+        """SAVEPOINT, RELEASE or ROLLBACK TO."""
+        kind = call.info.kind
+        if self.state is State.DEAD and kind is not Kind.SAVEPOINT:
+            return  # the next statement says what happened, in place of Django
         self.raise_if_dead()
-        if self.state is State.IDLE:
-            self.state = State.BEGUN
-
-    def _savepoint(self, sql: str, parameters: Any, info: StatementInfo, execute: Execute) -> None:
-        self._run_savepoint(sql, parameters, info, execute)
-        self.context.savepoint(savepoint_name(sql))
-
-    def _release(self, sql: str, parameters: Any, info: StatementInfo, execute: Execute) -> None:
-        if self.state is not State.DEAD:  # else the next statement says what happened, in place of Django
-            self._run_savepoint(sql, parameters, info, execute)
-            self.context.released(savepoint_name(sql))
-
-    def _run_savepoint(self, sql: str, parameters: Any, info: StatementInfo, execute: Execute) -> None:
-        self.raise_if_dead()
-        if not self.in_autocommit:  # else PostgreSQL says that there is no transaction
+        if not self.in_autocommit and kind is not Kind.ROLLBACK_TO:  # else PostgreSQL says that there is no transaction
             self.ensure_open()
-        self._try(info, partial(execute, sql, parameters))
-
-    def _rollback_to(self, sql: str, parameters: Any, info: StatementInfo, execute: Execute) -> None:
-        if self.state is State.DEAD:
-            return
-        self._try(info, partial(execute, sql, parameters))
-        self.context.rolled_back_to(savepoint_name(sql))
-        self.applier.rolled_back_to_savepoint()
-        self.after_rollback_to_savepoint()
-
-    def _several(self, sql: str, parameters: Any, info: StatementInfo, execute: Execute) -> None:
-        """Run several statements in one transaction, as PostgreSQL does, but one by one: see _replay()."""
-        parts = describe(self._merged(sql, parameters)).parts
-
-        def run() -> None:
-            self.raise_if_dead()
-            self.ensure_open()
-            with execute.one_after_other():
-                for part in parts:
-                    self.execute(part, None, execute)
-
-        if self.in_autocommit:
-            self.alone(run, sql)
-        else:
-            run()
+        self._try(call)
+        self.context.savepoint(kind, savepoint_name(call.sql))
+        if kind is Kind.ROLLBACK_TO:
+            self.applier.rolled_back_to_savepoint()
+            self.after_rollback_to_savepoint()
 
     # The apply connection
 

@@ -31,7 +31,10 @@ class TransactionKeys(TakenKeys):
 
     def take(self, table: str, count: int) -> list[int] | None:
         """None: PostgreSQL gives the keys. Raises TransactionConflict, and the errors of the log."""
-        transaction = self._transaction
+        with self._transaction.internal():
+            return self._take(self._transaction, table, count)
+
+    def _take(self, transaction: Transaction, table: str, count: int) -> list[int] | None:
         if transaction.applies:
             return transaction.next_keys(table, count) if self._takes_keys(table) else None
         blocks = transaction.log.key_blocks
@@ -74,8 +77,7 @@ class TransactionKeys(TakenKeys):
     def _drawn(self, table: str) -> int:
         """The last key that the sequence gave to any transaction on this host; 0: none."""
         transaction = self._transaction
-        with transaction.internal():
-            row = transaction.applier.cursor.execute(_DRAWN, (transaction.schema.table(table).sequence,)).fetchone()
+        row = transaction.applier.cursor.execute(_DRAWN, (transaction.schema.table(table).sequence,)).fetchone()
         return int(row[0]) if row else 0
 
     def _is_locked(self, table: str) -> bool:
@@ -83,29 +85,22 @@ class TransactionKeys(TakenKeys):
 
         A reservation would then wait for this transaction, and this transaction for the reservation.
         """
-        transaction = self._transaction
-        with transaction.internal():
-            name = transaction.schema.sql_name(table)
-            row = transaction.applier.cursor.execute(_IS_LOCKED, (name,)).fetchone()
-        return row is not None
+        name = self._transaction.schema.sql_name(table)
+        return bool(self._transaction.applier.cursor.execute(_IS_LOCKED, (name,)).fetchall())
 
     def _from_the_counter(self, table: str, count: int) -> list[int]:
         """The next keys, as this transaction sees the table. Its entry moves the counter, which voids all blocks."""
         transaction = self._transaction
         drawn = self._drawn(table)
-        with transaction.internal():
-            transaction.applier.marks.begin()
-            shape = transaction.schema.table(table)
-            first = max(transaction.applier.first_free_key(shape), drawn + 1)
-            last = first + count - 1
-            if shape.sequence:
-                transaction.applier.cursor.execute("SELECT setval(%s, %s)", (shape.sequence, last))
-        transaction.execute_internally(f"SELECT {transaction.capture.note(SequenceSet(table, last))}")
+        transaction.applier.marks.begin()
+        shape = transaction.schema.table(table)
+        first = max(transaction.applier.first_free_key(shape), drawn + 1)
+        last = first + count - 1
+        if shape.sequence:
+            transaction.applier.cursor.execute("SELECT setval(%s, %s)", (shape.sequence, last))
+        transaction.capture.note(SequenceSet(table, last))
         return list(range(first, last + 1))
 
     def _takes_keys(self, table: str) -> bool:
-        try:
-            with self._transaction.internal():
-                return self._transaction.schema.table(table).takes_keys
-        except KeyError:  # the statement itself will say what is wrong
-            return False
+        shape = self._transaction.schema.find(table)
+        return shape is not None and shape.takes_keys  # else the statement itself will say what is wrong

@@ -4,12 +4,12 @@ At the commit, PostgreSQL's own locks name every table that the transaction read
 foreign keys. A lookup by primary key, as Django writes it, counts as a read of that row. A rollback to a savepoint
 releases locks, but the reads have happened. For those, the words of the statements name the tables.
 
-Rule: certification.
+Thread-safety: as the connection. Rule: certification.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from raftlog.backends.postgresql.shapes import Schema, Table
@@ -42,7 +42,7 @@ class Observed:
 
     def __init__(self, schema: Schema) -> None:
         self._schema = schema
-        self._lookups: list[tuple[StatementInfo, Sequence[Any]]] = []
+        self._lookups: list[tuple[StatementInfo, Sequence[Any]]] = []  # statements by one column, with its values
         # Words of the statements that are no lookups, and of those among them that read the rows that they write.
         self._words: set[str] = set()
         self._target_words: set[str] = set()
@@ -58,8 +58,7 @@ class Observed:
         return bool(self._lookups or self._words or self._inserting_words)
 
     def add(self, info: StatementInfo, parameters: Any) -> None:
-        by_key = info.by_column is not None and isinstance(parameters, Sequence) and len(self._lookups) < _MAX_LOOKUPS
-        if by_key:
+        if info.by_column is not None and isinstance(parameters, Sequence) and len(self._lookups) < _MAX_LOOKUPS:
             self._lookups.append((info, parameters[len(parameters) - info.values :]))
         else:
             self._add_words(info)
@@ -85,14 +84,13 @@ class Observed:
         """A statement met a row that was there already, and so the transaction has read it."""
         self._lost_words |= info.words
 
-    def settle(self, locks: Iterable[Lock], *, targets_only: bool) -> Reads:
+    def settle(self, locks: Sequence[Lock], *, targets_only: bool) -> Reads:
         """Work out what the transaction has read. `locks`: all that it holds.
 
         `targets_only`: only rows that it looked for to change or lock them. Snapshot isolation needs no others.
         """
         reads = Reads() if targets_only else Reads(set(self._kept.tables), dict(self._kept.rows))
         keyed = self._settle_lookups(reads, targets_only)
-        locks = list(locks)
         names = {lock: self._schema.name(lock.schema, lock.table) for lock in locks if lock.kind == "r"}
         is_opaque = (
             len(names) < len(locks)
@@ -134,11 +132,8 @@ class Observed:
     def _lookup_table(self, info: StatementInfo, values: Sequence[Any]) -> Table | None:
         assert info.by_column is not None
         table, column = info.by_column
-        try:
-            shape = self._schema.table(table)
-        except KeyError:  # a view, a partitioned table
-            return None
-        if shape.is_opaque or len(shape.key) != 1 or shape.columns[shape.key[0]] != column:
+        shape = self._schema.find(table)  # None: a view, a partitioned table
+        if shape is None or shape.is_opaque or len(shape.key) != 1 or shape.columns[shape.key[0]] != column:
             return None
         return shape if all(type(value) is shape.lookup_type for value in values) else None
 

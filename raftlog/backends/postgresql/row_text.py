@@ -7,14 +7,13 @@ NULL. Its input function accepts the text of `record()`, for all types.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Iterable
+from typing import Final
 
 Image = tuple[str | None, ...]
 
 _FIELD: Final = re.compile(r'"((?:[^"]|"")*)"|([^,]*)')
 _SPECIAL: Final = re.compile(r'["\\(),\s]', re.ASCII)
-_HEADER: Final = re.compile(r"(\D)(\d+) (\d+) (\d+) ")
 
 
 def fields(record: str) -> Image:
@@ -44,36 +43,3 @@ def _field(value: str | None) -> str:
     if value and not _SPECIAL.search(value):
         return value
     return '"' + value.replace("\\", "\\\\").replace('"', '""') + '"'
-
-
-class Change(NamedTuple):
-    """One captured change. `kind`: I, U or D for a row; T for a truncated table; S for a note of raftlog's own.
-
-    `relation`: OID of the table, or the number of the note.
-    """
-
-    kind: str
-    relation: int
-    before: str
-    after: str
-
-
-def changes(rows: str) -> Iterator[Change]:
-    """The changes in the setting raftlog.rows, in order."""
-    position = 1
-    while position < len(rows):
-        match = _HEADER.match(rows, position)
-        assert match is not None, "another program has written raftlog.rows"
-        middle = match.end() + int(match[3])
-        position = middle + int(match[4])
-        yield Change(match[1], int(match[2]), rows[match.end() : middle], rows[middle:position])
-
-
-def chain(rows: str, last: str, chunks: dict[str, tuple[str, str]]) -> Sequence[str]:
-    """All rows that were captured and not undone, oldest first. `chunks`: number -> (number before it, rows)."""
-    found = [rows]
-    while last:
-        last, held = chunks[last]
-        found.append(held)
-    found.reverse()
-    return found

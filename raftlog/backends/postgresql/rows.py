@@ -29,10 +29,7 @@ class TableRows:
         self._schema = schema
 
     def shape_of(self, name: str) -> Table | None:
-        try:
-            return self._schema.table(name)
-        except KeyError:
-            return None
+        return self._schema.find(name)
 
     def images(self, shape: Table, *, in_order: bool = False) -> Iterator[Image]:
         order = ""
@@ -96,13 +93,7 @@ class TableRows:
 
         A role that may not change the catalog keeps the rows that the query gives here.
         """
-        gone = Counter(map(tuple, doomed))
-        rows: list[Sequence[Any]] = list(images)
-        for image in self.images(view):
-            if gone[image]:
-                gone[image] -= 1
-            else:
-                rows.append(image)
+        rows = [*images, *(Counter(self.images(view)) - Counter(map(tuple, doomed))).elements()]
         self._cursor.execute("SAVEPOINT raftlog_view")
         try:
             self._cursor.execute("SET LOCAL allow_system_table_mods = on")

@@ -19,7 +19,7 @@ s.context IN ('user', 'superuser') AND (s.category LIKE 'Client Connection Defau
     OR s.category LIKE 'Client Connection Defaults / Locale and Formatting'
     OR s.category LIKE 'Version and Platform Compatibility%' OR s.category = 'Customized Options')
 AND s.name NOT IN ('client_encoding', 'client_min_messages', 'session_replication_role', 'event_triggers')
-AND s.name !~ '(_timeout$|^(default_)?transaction_|^default_transaction_|^vacuum_|^lc_|^raftlog\\.)'"""
+AND s.name !~ '(_timeout$|^(default_)?transaction_|^vacuum_|^lc_|^raftlog\\.)'"""
 _READ: Final = f"""
 SELECT s.name, s.setting FROM pg_settings s
 WHERE s.setting IS DISTINCT FROM s.boot_val AND {_DECIDES.replace("%", "%%")}

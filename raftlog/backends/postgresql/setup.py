@@ -18,7 +18,7 @@ from typing import Final
 
 import psycopg
 
-from raftlog.state_machine.shapes import OWN_TABLES_SQL
+from raftlog.backends.postgresql.shapes import REPLICATED
 
 # SQLSTATE of the triggers' messages, and of their refusal.
 CAPTURED: Final = "RL000"
@@ -85,13 +85,7 @@ END $$"""
 _CAPTURE: Final = f"""
 CREATE OR REPLACE FUNCTION raftlog.capture() RETURNS trigger LANGUAGE plpgsql {_SETTINGS} AS $$
 BEGIN
-    IF TG_OP = 'INSERT' THEN
-        PERFORM raftlog.add('I', TG_RELID, NULL, NEW::text);
-    ELSIF TG_OP = 'UPDATE' THEN
-        PERFORM raftlog.add('U', TG_RELID, OLD::text, NEW::text);
-    ELSE
-        PERFORM raftlog.add('D', TG_RELID, OLD::text, NULL);
-    END IF;
+    PERFORM raftlog.add(left(TG_OP, 1), TG_RELID, OLD::text, NEW::text);
     RETURN NULL;
 END $$"""
 
@@ -126,8 +120,7 @@ DECLARE
 BEGIN
     FOR made IN
         SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-        WHERE c.relkind = 'r' AND c.relpersistence = 'p' AND c.relname NOT IN ({OWN_TABLES_SQL})
-            AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')
+        WHERE {REPLICATED}
             AND NOT EXISTS (SELECT 1 FROM pg_trigger t WHERE t.tgrelid = c.oid AND t.tgname = 'raftlog_capture')
     LOOP
         EXECUTE format('CREATE TRIGGER raftlog_capture AFTER INSERT OR UPDATE OR DELETE ON %s '
@@ -182,18 +175,15 @@ _DATABASE: Final = (
 
 def own_schema(cursor: psycopg.Cursor) -> str:
     """The schema of raftlog's tables: the project's own one, whatever the session's search_path is."""
-    row = cursor.execute(_OWN_SCHEMA).fetchone()
-    assert row is not None
-    return str(row[0])
+    return str(cursor.execute(_OWN_SCHEMA).fetchall()[0][0])
 
 
 def start_session(cursor: psycopg.Cursor) -> tuple[str, str]:
     """For a new connection of an application. Returns own_schema(), and a name for the database (known.py)."""
     cursor.execute(f"{READ_ONLY}; {_OWN_SCHEMA}, {_DATABASE}".encode())
     cursor.nextset()
-    row = cursor.fetchone()
-    assert row is not None
-    return str(row[0]), str(row[1])
+    ((schema, database),) = cursor.fetchall()
+    return schema, database
 
 
 def cluster_id_of(cursor: psycopg.Cursor, own: str) -> str:

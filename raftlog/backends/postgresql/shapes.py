@@ -10,11 +10,12 @@ Tests: test_statements.py and test_transaction.py in tests/backends/postgresql.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any, Final
+from itertools import compress
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import psycopg
@@ -54,12 +55,11 @@ SELECT i.indisprimary, i.indimmediate, i.indpred IS NOT NULL OR i.indexprs IS NO
     (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[], i.indisexclusion
 FROM pg_index i WHERE i.indrelid = %s AND (i.indisunique OR i.indisexclusion) ORDER BY i.indexrelid"""
 _FOREIGN_KEYS: Final = """
-SELECT c.conrelid, c.confrelid,
+SELECT cn.nspname, cc.relname, pn.nspname, pc.relname,
     ARRAY(SELECT a.attname::text FROM unnest(c.conkey) WITH ORDINALITY k(n, i)
           JOIN pg_attribute a ON a.attrelid = c.conrelid AND a.attnum = k.n ORDER BY k.i),
     ARRAY(SELECT a.attname::text FROM unnest(c.confkey) WITH ORDINALITY k(n, i)
-          JOIN pg_attribute a ON a.attrelid = c.confrelid AND a.attnum = k.n ORDER BY k.i),
-    cn.nspname, cc.relname, pn.nspname, pc.relname
+          JOIN pg_attribute a ON a.attrelid = c.confrelid AND a.attnum = k.n ORDER BY k.i)
 FROM pg_constraint c
 JOIN pg_class cc ON cc.oid = c.conrelid JOIN pg_namespace cn ON cn.oid = cc.relnamespace
 JOIN pg_class pc ON pc.oid = c.confrelid JOIN pg_namespace pn ON pn.oid = pc.relnamespace
@@ -99,14 +99,29 @@ WHERE n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')
     AND NOT EXISTS (SELECT 1 FROM pg_depend d WHERE d.objid = p.oid AND d.classid = 'pg_proc'::regclass
                     AND d.deptype = 'e')"""
 
-# Functions that may write, with those of extensions, and tables whose triggers or rules run on a write.
-_CODE: Final = """
-SELECT ARRAY(SELECT DISTINCT p.proname::text FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
-             WHERE p.provolatile = 'v' AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')),
-    ARRAY(SELECT c.relname::text FROM pg_class c WHERE
-          EXISTS (SELECT 1 FROM pg_trigger t WHERE t.tgrelid = c.oid AND NOT t.tgisinternal
-                  AND t.tgname NOT LIKE 'raftlog\\_%')
-          OR EXISTS (SELECT 1 FROM pg_rewrite r WHERE r.ev_class = c.oid AND r.ev_type <> '1'))"""
+# Functions that may write, with those of extensions.
+_VOLATILE: Final = """
+SELECT p.proname FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
+WHERE p.provolatile = 'v' AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')"""
+# Tables whose triggers or rules run on a write.
+_TRIGGERED: Final = """
+SELECT relname FROM pg_class WHERE oid IN (SELECT ev_class FROM pg_rewrite WHERE ev_type <> '1')
+    OR oid IN (SELECT tgrelid FROM pg_trigger WHERE NOT tgisinternal AND tgname NOT LIKE 'raftlog\\_%')"""
+
+
+class _Column(NamedTuple):
+    """One row of _COLUMNS."""
+
+    name: str
+    number: int
+    declared: str
+    cast: str
+    type_name: str
+    is_generated: bool
+    identity: str  # "a": PostgreSQL always generates the value
+    is_automatic: bool
+    is_deterministic: bool  # its collation
+    sequence: str
 
 
 @dataclass(frozen=True, eq=False)
@@ -117,10 +132,10 @@ class Table(TableShape):
     sql_name: str
     # The type of each column, as in a cast.
     types: tuple[str, ...]
-    # For each column in the text of a row: whether it is generated. Images leave generated columns out.
-    generated: tuple[bool, ...]
-    # The topmost partitioned table of which it is a part; "": none.
-    root: str
+    # For each column in the text of a row: whether images have it. They leave generated columns out.
+    is_stored: tuple[bool, ...]
+    # Foreign keys that refer to it, or to the partitioned table that it is a part of.
+    referring: list[ForeignKey]
     # It has the project's own triggers, rules or policies, so a statement on it may read anything.
     is_opaque: bool
     # Whether a value may be given for the automatic key.
@@ -135,23 +150,14 @@ class Table(TableShape):
 
     def image(self, literal: str) -> Image:
         """The image in the text of a whole row."""
-        found = fields(literal)
-        stored = self._stored
-        return found if stored is None else tuple(found[position] for position in stored)
+        return tuple(compress(fields(literal), self.is_stored))
 
     def literal(self, image: Sequence[Any]) -> str:
         """The text of a whole row with this image; generated columns are NULL in it."""
-        if self._stored is None:
+        if len(self.columns) == len(self.is_stored):
             return record(image)
         values = iter(image)
-        return record(None if is_generated else next(values) for is_generated in self.generated)
-
-    @cached_property
-    def _stored(self) -> tuple[int, ...] | None:
-        """Places of the image's columns in the text of a row; None: the image has all."""
-        if not any(self.generated):
-            return None
-        return tuple(position for position, is_generated in enumerate(self.generated) if not is_generated)
+        return record(next(values) if is_stored else None for is_stored in self.is_stored)
 
     # Statements. Keys come as one array of texts for each column, rows as one array of their texts.
 
@@ -249,10 +255,8 @@ class Catalog:
 
     by_oid: dict[int, Table] = field(default_factory=dict)
     by_name: dict[str, Table] = field(default_factory=dict)
-    # Parent -> the foreign keys that refer to it, and OID of a table -> its own foreign keys.
-    references: tuple[dict[str, list[ForeignKey]], dict[int, tuple[ForeignKey, ...]]] | None = None
-    functions: frozenset[str] | None = None
-    code: tuple[frozenset[str], frozenset[str]] | None = None
+    foreign_keys: list[ForeignKey] | None = None
+    names: dict[str, frozenset[str]] = field(default_factory=dict)  # a query -> the names that it gave
 
 
 class Schema:
@@ -278,7 +282,7 @@ class Schema:
     def apart(self) -> Iterator[None]:
         """Inside, other connections get nothing that is read: the project's own code may be changing the schema."""
         shared = self._catalog
-        self._catalog = replace(shared, by_oid=dict(shared.by_oid), by_name=dict(shared.by_name))
+        self._catalog = Catalog(dict(shared.by_oid), dict(shared.by_name), shared.foreign_keys, dict(shared.names))
         try:
             yield
         finally:
@@ -301,8 +305,15 @@ class Schema:
     def table_by_oid(self, oid: int) -> Table:
         return self._catalog.by_oid.get(oid) or self._load("c.oid = %s", oid)
 
-    def has_oid(self, oid: int) -> bool:
-        return bool(self._rows("SELECT 1 FROM pg_class WHERE oid = %s", oid))
+    def find(self, name: str) -> Table | None:
+        try:
+            return self.table(name)
+        except KeyError:
+            return None
+
+    def names_of(self, oids: Iterable[Any]) -> set[str]:
+        """The names of those tables that are still there."""
+        return {self.name(*row) for row in self._rows(f"{_NAMES} AND c.oid = ANY(%s::oid[])", list(oids))}
 
     def _split(self, name: str) -> tuple[str, str]:
         schema, _, table = name.rpartition(".")
@@ -318,40 +329,30 @@ class Schema:
 
     def functions(self) -> frozenset[str]:
         """Names of the project's own functions."""
-        if self._catalog.functions is None:
-            self._catalog.functions = frozenset(name for (name,) in self._rows(_FUNCTIONS))
-        return self._catalog.functions
+        return self._names(_FUNCTIONS)
 
     def code(self) -> tuple[frozenset[str], frozenset[str]]:
         """Names of functions that may write, and of tables with triggers or rules: not PostgreSQL's, nor raftlog's."""
-        if self._catalog.code is None:
-            ((functions, tables),) = self._rows(_CODE)
-            self._catalog.code = frozenset(functions), frozenset(tables)
-        return self._catalog.code
+        return self._names(_VOLATILE), self._names(_TRIGGERED)
+
+    def _names(self, sql: str) -> frozenset[str]:
+        if sql not in self._catalog.names:
+            self._catalog.names[sql] = frozenset(name for (name,) in self._rows(sql))
+        return self._catalog.names[sql]
 
     def views(self) -> frozenset[str]:
         return frozenset(name for (name,) in self._rows("SELECT relname FROM pg_class WHERE relkind IN ('v', 'm')"))
 
     def referring_to(self, parent: str) -> list[ForeignKey]:
-        """Foreign keys of any table that refer to `parent`, or to the partitioned table that it is a part of."""
-        referring, _ = self._references()
-        found = referring.get(parent, [])
-        root = self.table(parent).root
-        return found + referring.get(root, []) if root else found
+        return self.table(parent).referring
 
-    def _references(self) -> tuple[dict[str, list[ForeignKey]], dict[int, tuple[ForeignKey, ...]]]:
-        """See Catalog.references."""
-        if self._catalog.references is not None:
-            return self._catalog.references
-        referring: dict[str, list[ForeignKey]] = {}
-        own: dict[int, tuple[ForeignKey, ...]] = {}
-        for child, _, columns, to, child_schema, child_name, schema, name in self._rows(_FOREIGN_KEYS):
-            parent = self.name(schema, name)
-            key = ForeignKey(self.name(child_schema, child_name), tuple(columns), parent, tuple(to), is_plain=True)
-            referring.setdefault(parent, []).append(key)
-            own[child] = (*own.get(child, ()), key)
-        self._catalog.references = referring, own
-        return referring, own
+    def _foreign_keys(self) -> list[ForeignKey]:
+        if self._catalog.foreign_keys is None:
+            self._catalog.foreign_keys = [
+                ForeignKey(self.name(*names[:2]), tuple(columns), self.name(*names[2:]), tuple(to), is_plain=True)
+                for *names, columns, to in self._rows(_FOREIGN_KEYS)
+            ]
+        return self._catalog.foreign_keys
 
     def _rows(self, sql: str, *parameters: object) -> list[Any]:
         return self._cursor.execute(sql.encode(), parameters or None).fetchall()
@@ -361,40 +362,39 @@ class Schema:
         if not found:
             raise KeyError(parameters[-1])
         oid, schema, table, root, is_opaque, is_view = found[0]
-        _, references = self._references()
-        rows = self._rows(_COLUMNS, oid)
-        stored = [row for row in rows if not row[5]]
-        positions = {row[0]: position for position, row in enumerate(stored)}
-        by_number = {row[1]: position for position, row in enumerate(stored)}
+        rows = [_Column(*row) for row in self._rows(_COLUMNS, oid)]
+        stored = [row for row in rows if not row.is_generated]
+        positions = {row.name: position for position, row in enumerate(stored)}
+        by_number = {row.number: position for position, row in enumerate(stored)}
         key, unique, deferrable = self._indexes(oid, by_number, len(stored))
-        if any(stored[position][4].startswith("_") for position in key):  # an array has no array type of its own
+        if any(stored[position].type_name.startswith("_") for position in key):  # an array has no array type of its own
             key = ()
         if not key:
             unique = frozenset(positions.values())
-        name = self.name(schema, table)
-        automatic = [row for row in stored if row[7]]
-        described = [name, [row[0] for row in rows], [row[2] for row in rows], list(key)]
+        name, references = self.name(schema, table), self._foreign_keys()
+        parents = (name, self.name(schema, root)) if root else (name,)
+        is_one_column = len(key) == 1 and stored[key[0]].is_deterministic
+        automatic = [row for row in stored if row.is_automatic]
+        described = [name, [row.name for row in rows], [row.declared for row in rows], list(key)]
         shape = Table(
             name=name,
             columns=tuple(positions),
             key=key or tuple(range(len(stored))),
             hidden_key=not key,
             unique=unique,
-            foreign_keys=tuple(
-                reference for reference in references.get(oid, ()) if positions.keys() >= set(reference.columns)
-            ),
-            autoincrement=automatic[0][0] if automatic else "",
-            lookup_type=_lookup_type(stored, key),
+            foreign_keys=tuple(one for one in references if one.table == name and positions.keys() >= set(one.columns)),
+            autoincrement=automatic[0].name if automatic else "",
+            lookup_type=_LOOKUP_TYPES.get(stored[key[0]].type_name) if is_one_column else None,
             digest=hashlib.blake2b(msgspec.msgpack.encode(described), digest_size=8).digest(),
             positions=positions,
             lookups=(),
             sql_name=f"{quoted(schema)}.{quoted(table)}",
-            types=tuple(row[3] for row in stored),
-            generated=tuple(row[5] for row in rows),
-            root=root and self.name(schema, root),
+            types=tuple(row.cast for row in stored),
+            is_stored=tuple(not row.is_generated for row in rows),
+            referring=[one for parent in parents for one in references if one.parent == parent],
             is_opaque=is_opaque,
-            takes_keys=bool(automatic) and automatic[0][6] != "a",
-            sequence=automatic[0][9] if automatic else "",
+            takes_keys=bool(automatic) and automatic[0].identity != "a",
+            sequence=automatic[0].sequence if automatic else "",
             is_view=is_view,
             deferrable=deferrable,
         )
@@ -420,10 +420,3 @@ class Schema:
             if not is_immediate:
                 deferrable.append(positions)
         return key, frozenset(unique), tuple(deferrable)
-
-
-def _lookup_type(stored: Sequence[Any], key: tuple[int, ...]) -> type | None:
-    if len(key) != 1:
-        return None
-    column = stored[key[0]]
-    return _LOOKUP_TYPES.get(column[4]) if column[8] else None

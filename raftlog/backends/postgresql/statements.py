@@ -121,8 +121,11 @@ def describe(sql: str) -> StatementInfo:
     words = Words(tokens)
     word = words[words.main_verb()]
     refusal = _refusal(word, words)
-    names = frozenset(token.text.lower() if token.kind == TokenKind.WORD else token.text
-                      for token in tokens if token.kind in (TokenKind.WORD, TokenKind.NAME))  # fmt: skip
+    names = {
+        place: token.text.lower() if token.kind == TokenKind.WORD else token.text
+        for place, token in enumerate(tokens)
+        if token.kind in (TokenKind.WORD, TokenKind.NAME)
+    }
     text = without_comments(sql, tokens).rstrip("; ")
     by_column = _by_column(text, words)
     return StatementInfo(
@@ -142,8 +145,8 @@ def describe(sql: str) -> StatementInfo:
         ends_with_transaction=word == "SET" and words[words.main_verb() + 1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION"),
         sets=tuple(_sequences_set(words)),
         restarts=word == "TRUNCATE" and words.has(("RESTART",), ("IDENTITY",)),
-        words=names,
-        calls=_calls(words),
+        words=frozenset(names.values()),
+        calls=frozenset(names[place] for place in names if words[place + 1] == "(" and words[place] not in _NO_CODE),
     )
 
 
@@ -203,7 +206,7 @@ def _refusal(word: str, words: Words) -> str:
         (words.has(_ADVISORY_LOCKS, ("(",)), ADVISORY_REFUSAL),
         (words.has(_LARGE_OBJECTS, ("(",)), "large objects are not captured; use a bytea column"),
         (_switches_triggers_off(words), "capture rests on triggers, and so do foreign keys; leave them on"),
-        (_writes_to_own(word, words), "the table or schema belongs to raftlog, which alone writes to it"),
+        (_writes_to_own(word, words), "the table or schema belongs to raftlog, which alone writes to it; leave it out"),
     )
     return next((reason for is_met, reason in reasons if is_met), "")
 
@@ -211,9 +214,7 @@ def _refusal(word: str, words: Words) -> str:
 def _writes_to_own(word: str, words: Words) -> bool:
     """Whether a statement may write to raftlog's own tables, or name another object of its schema."""
     names = {words.text(place) for place, token in enumerate(words.tokens) if token.kind != TokenKind.STRING}
-    if word in ("CREATE", "ALTER", "DROP", "TRUNCATE", "UPDATE", "DELETE", "INSERT") and not names.isdisjoint(
-        _OWN_TABLES
-    ):
+    if word in ("CREATE", "ALTER", "DROP", "TRUNCATE", "UPDATE", "DELETE", "INSERT") and names & _OWN_TABLES:
         return True
     in_own_schema = any(words.text(place) == "raftlog" and words[place + 1] == "." for place in range(len(words)))
     return word != "SELECT" and in_own_schema
@@ -243,14 +244,6 @@ def _sequences_set(words: Words) -> Iterator[str]:
         if token.text == "SETVAL" and words[place + 1] == "(":
             inside = words.tokens[place + 2 : place + 5]
             yield from [other.text for other in inside if other.kind == TokenKind.STRING][:1]
-
-
-def _calls(words: Words) -> frozenset[str]:
-    return frozenset(
-        token.text.lower() if token.kind == TokenKind.WORD else token.text
-        for place, token in enumerate(words.tokens)
-        if token.kind in (TokenKind.WORD, TokenKind.NAME) and words[place + 1] == "(" and token.text not in _NO_CODE
-    )
 
 
 def _by_column(sql: str, words: Words) -> tuple[str, str] | None:

@@ -39,6 +39,16 @@ _BEGIN: Final = (
 )
 ATTEMPTS: Final = 10  # to read the row of raftlog_positions
 _BEGIN_APPLYING: Final = f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SELECT {START}"
+_AGAIN: Final = "nothing was changed. Run the transaction again"
+
+
+def _conflict_of(error: psycopg.Error) -> TransactionConflict | None:
+    """The conflict that an error means, if another transaction has caused it."""
+    if error.sqlstate in ("40001", "40P01"):
+        return TransactionConflict(f"another transaction was in its way ({error.diag.message_primary}); {_AGAIN}")
+    if error.sqlstate == "57P01" or (error.sqlstate == "57014" and "timeout" not in str(error)):
+        return TransactionConflict(f"it held up the log, whose entries go first, and was cancelled; {_AGAIN}")
+    return None
 
 
 class Transaction(BaseTransaction):
@@ -171,7 +181,7 @@ class Transaction(BaseTransaction):
     def commit(self) -> None:
         """End the transaction: through the log if it changed anything. Raises what the log says against it."""
         try:
-            with self.conflicts_named():
+            with self.request():
                 if self.state is State.DEAD:
                     self._end_dead()
                 elif self.state is State.OPEN:
@@ -196,45 +206,37 @@ class Transaction(BaseTransaction):
         try:
             return super()._make_entry()
         except psycopg.Error as error:
-            raise self.met_another(error) or error from error
+            raise _conflict_of(error) or error from error
 
     def _send_again(self, statements: Iterable[tuple[str, Any]]) -> None:
-        with self.internal():
-            for sql, parameters in statements:
-                psycopg.ClientCursor(self.connection).execute(sql, parameters)
+        for sql, parameters in statements:
+            psycopg.ClientCursor(self.connection).execute(sql, parameters)
 
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> Verdict:
-        with self.internal(), self._host_write_lock():
-            return self.log.commit(write_set, body, self.applier)
-
-    @contextmanager
-    def _host_write_lock(self) -> Iterator[None]:
-        """A connection that applies its own entries must be alone in the database."""
         if not self.log.holds_write_lock:
-            yield
-            return
+            return self.log.commit(write_set, body, self.applier)
+        # A connection that applies its own entries must be alone in the database.
         self.execute_internally(f"SELECT pg_advisory_lock({ADVISORY_KEY})")
         try:
-            yield
+            return self.log.commit(write_set, body, self.applier)
         finally:
             self.execute_internally(f"SELECT pg_advisory_unlock({ADVISORY_KEY})")
 
     def _gather(self) -> WriteSet | None:
         if not self.capture.has_changes:
             return None
-        with self.internal():
-            cursor = self._cursor.execute(f"{LOCKS}; SET CONSTRAINTS ALL IMMEDIATE; {ROWS}".encode())
-            locks = [Lock(*row) for row in cursor.fetchall()]
-            if any(lock.kind == ADVISORY for lock in locks):
-                raise NotReplicable(f"a function or trigger took {ADVISORY_REFUSAL}")
-            cursor.nextset()
-            cursor.nextset()
-            changes, shapes = self.capture.parse(*cursor.fetchall()[0])
-            builder = StepBuilder(shapes)
-            builder.add_all(changes)
-            if not builder.changes_anything:
-                return None
-            return self.write_set(builder, self.observed.settle(locks, targets_only=self.snapshot_isolation))
+        cursor = self._cursor.execute(f"{LOCKS}; SET CONSTRAINTS ALL IMMEDIATE; {ROWS}".encode())
+        locks = [Lock(*row) for row in cursor.fetchall()]
+        if any(lock.kind == ADVISORY for lock in locks):
+            raise NotReplicable(f"a function or trigger took {ADVISORY_REFUSAL}")
+        cursor.nextset()
+        cursor.nextset()
+        changes, shapes = self.capture.parse(*cursor.fetchall()[0])
+        builder = StepBuilder(shapes)
+        builder.add_all(changes)
+        if not builder.changes_anything:
+            return None
+        return self.write_set(builder, self.observed.settle(locks, targets_only=self.snapshot_isolation))
 
     def _roll_back_locally(self) -> None:
         if self.state is State.OPEN:
@@ -281,10 +283,8 @@ class Transaction(BaseTransaction):
         if newest <= self.base or self.named_cursors or self.context.is_opaque:
             return
         base = self.base
-        with self.internal():
-            found = [Lock(*row) for row in self._cursor.execute(LOCKS.encode()).fetchall()]
-            locks = [lock for lock in found if lock.kind != ADVISORY]
-            reads = self.observed.settle(locks, targets_only=False)
+        locks = [lock for lock in map(Lock._make, self.execute_internally(LOCKS)) if lock.kind != ADVISORY]
+        reads = self.observed.settle(locks, targets_only=False)
         self.execute_internally("ROLLBACK")
         self.begin()
         self._send_again(self.context.statements())
@@ -293,40 +293,24 @@ class Transaction(BaseTransaction):
                 self.applier.marks.begin()
                 check_unchanged_since(self.applier.marks, base, sorted(reads.tables), list(reads.rows), ())
         except Refused as refused:
-            self.die(
-                TransactionConflict(
-                    f"{refused}, and now it wants to write; nothing was changed. Run the transaction again"
-                )
-            )
+            self.die(TransactionConflict(f"{refused}, and now it wants to write; {_AGAIN}"))
             self.raise_if_dead()
         self.observed.keep(reads)
 
     # Errors
 
-    def met_another(self, error: psycopg.Error) -> TransactionConflict | None:
-        """The conflict that an error means, if another transaction has caused it."""
-        state = error.sqlstate
-        if state in ("40001", "40P01"):
-            return TransactionConflict(f"another transaction was in its way ({error.diag.message_primary}); "
-                                       "nothing was changed. Run the transaction again")  # fmt: skip
-        if state == "57P01" or (state == "57014" and "timeout" not in str(error)):
-            return TransactionConflict(
-                "it held up the log, whose entries go first, and was cancelled; nothing was changed. Run the "
-                "transaction again"
-            )
-        return None
-
     @contextmanager
-    def conflicts_named(self) -> Iterator[None]:
+    def request(self) -> Iterator[None]:
         """Stands around every request of the application. An error that another transaction has caused is a conflict.
 
-        That holds for raftlog's own statements, too. Nests.
+        That holds for raftlog's own statements, too. Inside, every statement passes, as in internal(). Nests.
         """
         try:
-            yield
+            with self.internal():
+                yield
         except psycopg.Error as error:
             is_open = self.state is not State.IDLE or self.manual or self._attempt
-            met = self.met_another(error) if is_open and not self.applies else None
+            met = _conflict_of(error) if is_open and not self.applies else None
             if met is None:
                 raise
             self.die(met)
@@ -345,8 +329,7 @@ class Transaction(BaseTransaction):
             self._has_collided = False
             ((newest,),) = self.execute_internally("SELECT last_value FROM raftlog.newest")
             if newest > self.base:
-                self.die(UniqueConflict("a concurrent transaction was first with a key or unique value; "
-                                        "nothing was changed. Run the transaction again"))  # fmt: skip
+                self.die(UniqueConflict(f"a concurrent transaction was first with a key or unique value; {_AGAIN}"))
 
     def collided(self) -> None:
         self._has_collided = True

@@ -12,7 +12,7 @@ from raftlog.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.apply")
 
-# Seconds for which apply waits for the locks of a local transaction before that is cancelled.
+# Seconds for which apply waits at least for the locks of a local transaction. At most it waits twice as long.
 PATIENCE: Final = 0.1
 RECONNECT_AFTER: Final = 1.0  # seconds
 # The first time, a running statement is cancelled. The next time, or where a transaction waits for its client, the
@@ -36,65 +36,39 @@ class Unblocker(threading.Thread):
         super().__init__(name="raftlog-unblocker", daemon=True)
         self._pid = connection.info.backend_pid
         self._parameters: dict[str, Any] = connection.info.get_parameters() | {"password": connection.info.password}
-        # Guards the fields below.
-        self._condition = threading.Condition()
-        # Transactions that the state machine has begun, and whether the last one is open. Changes: begun(), ended().
-        self._transactions = 0
-        self._is_open = False
-        self._is_stopping = False  # Changes: stop()
+        self._stopping = threading.Event()
+        # A new object for each open transaction; None: none is open. The connection's thread assigns it, with no lock.
+        self._open: object = None
 
     def begun(self) -> None:
-        with self._condition:
-            self._transactions += 1
-            self._is_open = True
-            self._condition.notify()
+        self._open = object()
 
     def ended(self) -> None:
-        with self._condition:
-            self._is_open = False
+        self._open = None
 
     def stop(self) -> None:
-        with self._condition:
-            self._is_stopping = True
-            self._condition.notify()
+        self._stopping.set()
 
     def run(self) -> None:
-        while not self._is_stopping:
+        while not self._stopping.is_set():
             try:
-                self._watch()
+                with psycopg.Connection.connect(**self._parameters, autocommit=True) as connection:
+                    self._watch(connection)
             except psycopg.Error as error:  # also where this role may not end a transaction of another one
-                logger.warning(
-                    "cannot end what holds up the log, trying again: %s",
-                    str(error).strip(),
-                    extra=log_fields("database_unusable", reason=str(error).strip()),
-                )
-                with self._condition:
-                    self._condition.wait_for(lambda: self._is_stopping, RECONNECT_AFTER)
+                fields = log_fields("database_unusable", reason=str(error).strip())
+                logger.warning("cannot end what holds up the log, trying again: %s", str(error).strip(), extra=fields)
+                self._stopping.wait(RECONNECT_AFTER)
 
-    def _watch(self) -> None:
-        with psycopg.Connection.connect(**self._parameters, autocommit=True) as connection:
-            blocked: list[int] = []
-            while self._wait():
-                blocked = self._unblock(connection, blocked)
-
-    def _wait(self) -> bool:
-        """Wait until one transaction has been open for PATIENCE. False: stop() was called."""
-        with self._condition:
-            while not self._is_stopping:
-                if not self._is_open:
-                    self._condition.wait()
-                    continue
-                before = self._transactions
-                self._condition.wait_for(lambda: self._is_stopping, PATIENCE)
-                if self._is_open and self._transactions == before:
-                    return not self._is_stopping
-            return False
-
-    def _unblock(self, connection: psycopg.Connection[Any], before: list[int]) -> list[int]:
-        rows = connection.execute(_UNBLOCK, (before, self._pid)).fetchall()
-        for pid, name, state, query, _ in rows:
-            logger.warning("process %d of the database (%s, %s) held up the log, and was cancelled. Run it again; "
-                           "if this happens often, make it shorter: %s",
-                           pid, name or "no name", state, query,
-                           extra=log_fields("apply_held_up", about=f"process {pid}", reason=state))  # fmt: skip
-        return [row[0] for row in rows]
+    def _watch(self, connection: psycopg.Connection[Any]) -> None:
+        seen, blockers = self._open, list[Any]()
+        while not self._stopping.wait(PATIENCE):
+            if seen is not None and seen is self._open:
+                blockers = connection.execute(_UNBLOCK, ([pid for pid, *_ in blockers], self._pid)).fetchall()
+                for pid, name, state, query, _ in blockers:
+                    logger.warning(
+                        "process %d of the database (%s, %s) held up the log, and was cancelled. Run it again; "
+                        "if this happens often, make it shorter: %s",
+                        *(pid, name or "no name", state, query),
+                        extra=log_fields("apply_held_up", about=f"process {pid}", reason=state),
+                    )
+            seen = self._open
