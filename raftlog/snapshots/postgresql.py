@@ -219,7 +219,7 @@ def _rows(output: IO[bytes]) -> Iterator[bytearray]:
 @contextlib.contextmanager
 def connected(alias: str) -> Iterator[psycopg.Connection[Any]]:
     """A connection of its own, in autocommit, past Django and raftlog."""
-    parameters = plain_parameters(connections[alias])
+    parameters = _parameters(alias)
     with psycopg.Connection.connect(**parameters, autocommit=True, row_factory=tuple_row) as connection:
         connection.execute("SET statement_timeout = 0; SET lock_timeout = 0")
         yield connection
@@ -236,13 +236,12 @@ def _value(connection: psycopg.Connection[Any], selected: str) -> Any:
 def _from_to(alias: str, target: Path) -> tuple[str, str]:
     """Arguments of pg_dump, without the password. The programs get the password in their environment."""
     known = {option.keyword.decode() for option in Conninfo.get_defaults()} - {"password"}
-    source = {name: value for name, value in plain_parameters(connections[alias]).items() if name in known}
+    source = {name: value for name, value in _parameters(alias).items() if name in known}
     return f"--dbname={make_conninfo(**source)}", f"--file={target}"
 
 
-def plain_parameters(wrapper: Any) -> dict[str, Any]:
-    """For a connection to the same database as one of Django's, past Django and raftlog."""
-    parameters = stock.DatabaseWrapper.get_connection_params(wrapper) | {"cursor_factory": psycopg.Cursor}
+def _parameters(alias: str) -> dict[str, Any]:
+    parameters = stock.DatabaseWrapper.get_connection_params(connections[alias]) | {"cursor_factory": psycopg.Cursor}
     return {name: value for name, value in parameters.items() if name not in ("isolation", "pool")}
 
 

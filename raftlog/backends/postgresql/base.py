@@ -27,7 +27,6 @@ from raftlog.backends.postgresql.reading import TableReader
 from raftlog.backends.postgresql.setup import start_session
 from raftlog.backends.postgresql.unblocker import Unblocker
 from raftlog.client.node_log import log_for
-from raftlog.snapshots.postgresql import plain_parameters
 
 
 class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
@@ -108,4 +107,4 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             unblocker.join()
 
     def table_reader(self) -> TableReader:
-        return TableReader(plain_parameters(self))
+        return TableReader({**self.get_connection_params(), "cursor_factory": psycopg.Cursor})
