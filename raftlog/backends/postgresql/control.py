@@ -57,7 +57,8 @@ class Control(Transaction):
             info = describe(self._merged(sql, parameters))
         if info.refusal and not self.applies:
             raise NotReplicable(info.refusal)
-        self._setting_names |= own_names(sql, parameters)
+        if info.sets_context or info.word not in ("UPDATE", "INSERT"):  # these set others only in _run_code()
+            self._setting_names |= own_names(sql, parameters)
         with self.request():
             if self.applies and self.applier.is_entered is not False and self.state is State.OPEN:
                 self.applier.leave(self._own_settings)
@@ -138,6 +139,7 @@ class Control(Transaction):
 
     def _run_code(self, call: Call) -> None:
         """The rows that the code writes are captured. If it changes the schema, the statement runs on every host."""
+        self._setting_names |= own_names(call.sql, call.parameters)
         ((before, _),) = self.execute_internally(f"SAVEPOINT raftlog_code; {EFFECTS_OF_CODE}")
         with self.schema.apart():
             self._run(call)

@@ -42,7 +42,7 @@ class Observed:
 
     def __init__(self, schema: Schema) -> None:
         self._schema = schema
-        self._lookups: list[tuple[StatementInfo, Sequence[Any]]] = []  # statements by one column, with its values
+        self._lookups: list[tuple[StatementInfo, Sequence[Any]]] = []  # statements by one column, with its values.
         # Words of the statements that are no lookups, and of those among them that read the rows that they write.
         self._words: set[str] = set()
         self._target_words: set[str] = set()
@@ -51,6 +51,7 @@ class Observed:
         # Words of statements whose locks a savepoint's rollback has released, and of those with FOR UPDATE.
         self._lost_words: set[str] = set()
         self._locking_words: set[str] = set()
+        self._lost_lookups = 0  # how many of the lookups came before the last such rollback
         # Reads from before renew_snapshot().
         self._kept = Reads()
 
@@ -79,6 +80,7 @@ class Observed:
 
     def rolled_back_to_savepoint(self) -> None:
         self._lost_words |= self._words | self._inserting_words
+        self._lost_lookups = len(self._lookups)
 
     def failed(self, info: StatementInfo) -> None:
         """A statement met a row that was there already, and so the transaction has read it."""
@@ -117,10 +119,12 @@ class Observed:
 
     def _settle_lookups(self, reads: Reads, targets_only: bool) -> set[str]:
         keyed = set()
-        for info, values in self._lookups:
+        for number, (info, values) in enumerate(self._lookups):
             shape = self._lookup_table(info, values)
             if shape is None:
                 self._add_words(info)
+                if number < self._lost_lookups:
+                    self._lost_words |= info.words
                 continue
             keyed.add(shape.name)
             if info.has_targets or not targets_only:
@@ -130,7 +134,10 @@ class Observed:
         return keyed
 
     def _lookup_table(self, info: StatementInfo, values: Sequence[Any]) -> Table | None:
+        """None: the statement may have read other rows than those with these keys."""
         assert info.by_column is not None
+        if not info.calls.isdisjoint(self._schema.functions()):
+            return None
         table, column = info.by_column
         shape = self._schema.find(table)  # None: a view, a partitioned table
         if shape is None or shape.is_opaque or len(shape.key) != 1 or shape.columns[shape.key[0]] != column:

@@ -172,11 +172,31 @@ def test_lookups_by_key_do_not_conflict_with_other_rows(cluster):
     cluster.assert_equal()
 
 
-def test_what_a_rolled_back_savepoint_has_read_counts(cluster):
+def test_what_a_function_reads_inside_a_lookup_by_key_counts(cluster):
+    one, two = cluster.hosts
+    one.run("INSERT INTO worded VALUES ('a', 1), ('b', 1)")
+    one.run("CREATE FUNCTION total() RETURNS bigint STABLE LANGUAGE sql AS 'SELECT sum(n) FROM worded'")
+    two.catch_up()
+    with pytest.raises(TransactionConflict), transaction.atomic(two.name):  # noqa: PT012 (one block)
+        two.run('UPDATE "worded" SET "n" = total() WHERE "worded"."word" = %s', "b")
+        one.run(UPDATE_BY_KEY, 2, "a")
+    cluster.assert_equal()
+
+
+def test_a_connection_does_not_keep_the_values_of_its_updates(cluster):
+    host = cluster.hosts[0]
+    things(host).update(name="somebody@example.org")
+    assert "example.org" not in host.control._setting_names
+
+
+@pytest.mark.parametrize(
+    "read", [("SELECT count(*) FROM worded",), ('SELECT "worded"."word" FROM "worded" WHERE "worded"."n" = %s', 1)]
+)
+def test_what_a_rolled_back_savepoint_has_read_counts(cluster, read):
     one, two = cluster.hosts
     with pytest.raises(TransactionConflict), transaction.atomic(two.name):  # noqa: PT012 (one block)
         with transaction.atomic(two.name):
-            two.run("SELECT count(*) FROM worded")
+            two.run(*read)
             transaction.set_rollback(True, using=two.name)
         two.run("INSERT INTO plain VALUES ('1')")
         one.run("INSERT INTO worded VALUES ('new', 1)")
