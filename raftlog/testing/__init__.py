@@ -1,0 +1,1 @@
+"""Tools for the tests of a project: see docs/howto/testing.md."""

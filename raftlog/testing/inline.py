@@ -250,8 +250,8 @@ class CommitWatch:
 
     def __init__(self, alias: str) -> None:
         self.alias = alias
-        self.failures: list[Exception] = []
-        self._has_written = False
+        self.failures: list[Exception] = []  # of the next commits, in order
+        self._has_written = False  # since the last commit
         # The savepoint whose release has failed. "": none. Django rolls back to it and releases it again, which must
         # succeed.
         self._failed = ""
@@ -272,7 +272,7 @@ class CommitWatch:
             engine = connections[self.alias].settings_dict["ENGINE"]
             raise TypeError(
                 f"DATABASES[{self.alias!r}] has the ENGINE {engine}, whose transactions meet no "
-                f"{type(failure).__name__}"
+                f"{type(failure).__name__}: use an ENGINE of raftlog's"
             )
         self.failures.append(failure)
 

@@ -102,7 +102,7 @@ class NodeProcess:
             "PYTHONUNBUFFERED": "1",
         }
         self.process: subprocess.Popen[bytes] | None = None  # None: it was never started
-        self.is_paused = False
+        self.is_paused = False  # between pause() and resume()
         # Whether the node was started, and not stopped or killed since. If its process ends then, it has failed.
         self._should_run = False
         self._client: NodeClient | None = None
@@ -144,7 +144,7 @@ class NodeProcess:
     def start(self) -> None:
         """Start the process. Its output is appended to `log_file`."""
         if self.is_running:
-            raise RaftlogError(f"{self.node_id} is running already (pid {self.pid})")
+            raise RaftlogError(f"{self.node_id} is running already (pid {self.pid}): stop() or kill() it first")
         self.directory.mkdir(parents=True, exist_ok=True)
         launch = [sys.executable, "-I", "-S", "-c", LAUNCHER, str(os.getpid())]
         with self.log_file.open("ab") as output:
@@ -231,7 +231,7 @@ class NodeProcess:
 
 
 class ProcessCluster:
-    """Nodes a, b, c … (or n1 … beyond 26), each with a folder under `directory` and a free port."""
+    """Nodes a, b, c … (or n1 … beyond 26), each with a folder under `directory` and a free port. Not thread-safe."""
 
     def __init__(
         self,
@@ -262,9 +262,7 @@ class ProcessCluster:
         self.nodes: dict[str, NodeProcess] = {}
         for name in names:
             folder = directory / name
-            raw = {**shared, "NODE_ID": name, "DATA_DIR": str(folder / "raft")} | dict(
-                (node_options or {}).get(name, {})
-            )
+            raw = {**shared, "NODE_ID": name, "DATA_DIR": str(folder / "raft"), **(node_options or {}).get(name, {})}
             self.nodes[name] = NodeProcess(raw, folder, command, variables)
         atexit.register(self.kill_all)
 

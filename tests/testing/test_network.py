@@ -52,7 +52,7 @@ def network() -> Iterator[MemoryNetwork]:
     network = MemoryNetwork()
     yield network
     network.close()
-    assert not [thread for thread in threading.enumerate() if thread.name.startswith("raftlog-memory")]
+    wait_until(lambda: not any(thread.name.startswith("service-") for thread in threading.enumerate()))
 
 
 @pytest.fixture

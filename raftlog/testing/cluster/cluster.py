@@ -65,7 +65,6 @@ class Cluster:
         self._databases = NodeDatabases(self.alias, self.names, engine)
         self._nodes: dict[str, ClusterNode] = {}  # filled by __enter__
         self._cut: list[tuple[str, str]] = []  # pairs of nodes that partition() has separated
-        self._paused: set[str] = set()
         self._entered = ExitStack()  # what __exit__ undoes
 
     def __enter__(self) -> Cluster:
@@ -113,6 +112,10 @@ class Cluster:
     def running(self) -> list[str]:
         return [name for name, node in self._nodes.items() if node.is_running]
 
+    @property
+    def _paused(self) -> list[str]:
+        return [name for name in self.running if not self._nodes[name].gate.is_set()]
+
     def leader(self, *among: str, timeout: float = 10.0) -> str:
         """Wait for a leader (one of `among`, if given), and return its name. Raises TimeoutError."""
         found: str = self._wait(
@@ -136,7 +139,6 @@ class Cluster:
     def kill(self, name: str) -> None:
         """End a node at once. It keeps its folder and its database."""
         self._node(name).kill()
-        self._paused.discard(name)
         if self.running:
             self._databases.leave(name, self.running[0])
 
@@ -168,12 +170,10 @@ class Cluster:
     def pause(self, name: str) -> None:
         """Until resume(), the node receives, sends and applies nothing. Its election timer runs on."""
         self._node(name).gate.clear()
-        self._paused.add(name)
         self._connect()
 
     def resume(self, name: str) -> None:
         self._node(name).gate.set()
-        self._paused.discard(name)
         self._connect()
 
     def _connect(self) -> None:

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable
+from contextlib import closing
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from raftlog.state_machine.answers import answers
-from raftlog.state_machine.derived import Derived
 from raftlog.state_machine.shapes import Schema, quoted
 
 MAX_SHOWN = 20  # differences that a message names
@@ -41,18 +40,13 @@ class Difference(NamedTuple):
 
 def read_contents(path: Path | str) -> dict[str, Table]:
     """All tables except those of SQLite and raftlog. Raises sqlite3.Error."""
-    connection = sqlite3.connect(f"{Path(path).absolute().as_uri()}?mode=ro", uri=True, isolation_level=None)
-    try:
+    with closing(sqlite3.connect(f"{Path(path).absolute().as_uri()}?mode=ro", uri=True)) as connection:
         connection.execute("BEGIN")
         schema = Schema(connection)
         found = {name: _read(connection, name) for name in schema.table_names()}
-        return found | {name: _ask(connection, schema.derived, name) for name in schema.derived.modules}
-    finally:
-        connection.close()
-
-
-def _ask(connection: sqlite3.Connection, derived: Derived, name: str) -> Table:
-    return Table((), {row: row for row in answers(connection.execute, derived, name)})
+        for name in schema.derived.modules:
+            found[name] = Table((), {row: row for row in answers(connection.execute, schema.derived, name)})
+        return found
 
 
 def _read(connection: sqlite3.Connection, name: str) -> Table:
@@ -75,22 +69,13 @@ def differences(left: dict[str, Table], right: dict[str, Table]) -> list[Differe
     empty = Table((), {})
     for name in sorted(left.keys() | right.keys()):
         one, other = left.get(name, empty), right.get(name, empty)
-        for key in sorted(one.rows.keys() & other.rows.keys(), key=repr):
-            found += _in_row(name, key, one.columns, one.rows[key], other.rows[key])
+        both = sorted(one.rows.keys() & other.rows.keys(), key=repr)
         alone = sorted(one.rows.keys() - other.rows.keys(), key=repr)
         others = sorted(other.rows.keys() - one.rows.keys(), key=repr)
-        for key, another in zip(alone, others, strict=False):
-            found += _in_row(name, key, one.columns, one.rows[key], other.rows[another])
+        for key, another in zip(both + alone, both + others, strict=False):
+            for column, before, after in zip(one.columns, one.rows[key], other.rows[another], strict=False):
+                if before != after or type(before) is not type(after):
+                    found.append(Difference(name, key, column, before, after))
         found += [Difference(name, key, "", one.rows[key], None) for key in alone[len(others) :]]
         found += [Difference(name, key, "", None, other.rows[key]) for key in others[len(alone) :]]
     return found
-
-
-def _in_row(
-    table: str, key: tuple[Any, ...], columns: Iterable[str], left: tuple[Any, ...], right: tuple[Any, ...]
-) -> list[Difference]:
-    return [
-        Difference(table, key, column, before, after)
-        for column, before, after in zip(columns, left, right, strict=False)
-        if before != after or type(before) is not type(after)
-    ]

@@ -11,6 +11,7 @@ import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
@@ -25,8 +26,6 @@ REPLICATED: Final = "raftlog.backends.sqlite3"
 MEMORY: Final = Path("/dev/shm")  # a folder in memory, on Linux: tests do not wait for a disk
 
 _NODE_THREAD = re.compile(r"raftlog-(\w+)-")
-_templates_lock = threading.Lock()  # protects _templates, and is held while one is migrated
-_templates: dict[str, bytes] = {}  # alias -> the content of its migrated file
 
 
 @contextmanager
@@ -56,7 +55,7 @@ class NodeDatabases:
         self.engine = engine or (STOCK if own == STOCK else REPLICATED)
         if self.engine not in (STOCK, REPLICATED):
             raise ValueError(f"engine is {engine!r}; a cluster in one process has {REPLICATED!r} or {STOCK!r}")
-        # Threads that have not chosen a host with on() work on this one.
+        # Threads that have not chosen a host with on() work on this one. Changes: leave().
         self.default = nodes[0]
         self._here = _OfThread()
         # Connections of threads that belong to no node. close() closes them.
@@ -65,7 +64,7 @@ class NodeDatabases:
     def open(self, folder: Path) -> None:
         self.paths = {node: folder / f"{node}.sqlite3" for node in self._nodes}
         for path in self.paths.values():
-            write_migrated(self.alias, path)
+            path.write_bytes(migrated(self.alias))
         # close() puts these two back.
         self._before = connections[self.alias]
         del connections[self.alias]
@@ -119,9 +118,7 @@ class NodeDatabases:
         if alias != self.alias:
             return self._create(alias)
         found = _NODE_THREAD.match(threading.current_thread().name)
-        if found and found[1] in self.paths:
-            return self._wrapper(found[1])
-        return self._connect(self.default)
+        return self._wrapper(found[1]) if found and found[1] in self.paths else self._connect(self.default)
 
     def _connect(self, node: str) -> BaseDatabaseWrapper:
         wrapper = self._wrapper(node)
@@ -167,12 +164,10 @@ def redirected(alias: str, path: Path) -> Iterator[Any]:
         forget_content_types()
 
 
-def write_migrated(alias: str, path: Path) -> None:
-    """Write a SQLite file with the project's migrated tables. The migrations run once in each process."""
-    with _templates_lock:
-        if alias not in _templates:
-            with temporary_folder() as folder:
-                with redirected(alias, folder / "template"):
-                    call_command("migrate", database=alias, run_syncdb=True, interactive=False, verbosity=0)
-                _templates[alias] = (folder / "template").read_bytes()
-        path.write_bytes(_templates[alias])
+@cache
+def migrated(alias: str) -> bytes:
+    """The content of a SQLite file with the project's migrated tables."""
+    with temporary_folder() as folder:
+        with redirected(alias, folder / "template"):
+            call_command("migrate", database=alias, run_syncdb=True, interactive=False, verbosity=0)
+        return (folder / "template").read_bytes()

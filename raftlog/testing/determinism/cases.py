@@ -23,8 +23,8 @@ from raftlog.client.propose import limits
 from raftlog.state_machine import codec
 from raftlog.state_machine.context import CommandContext
 from raftlog.state_machine.registry import CommandFunction, registry
-from raftlog.testing.cluster.databases import redirected, write_migrated
-from raftlog.testing.determinism import Example, examples
+from raftlog.testing.cluster.databases import migrated, redirected
+from raftlog.testing.determinism import examples
 from raftlog.testing.inline import Inline
 
 LOG_TIME: Final = 1_700_000_000_000_000  # microseconds
@@ -57,19 +57,10 @@ class Case(NamedTuple):
         }
 
 
-def make_case(
-    command: CommandFunction,
-    arguments: dict[str, Any],
-    path: Path,
-    context: CommandContext | None = None,
-    alias: str = "",
-) -> Case:
+def make_case(command: CommandFunction, arguments: dict[str, Any], path: Path, alias: str = "") -> Case:
     """A case on a copy of the database, written to `path`. Rows of this thread's open transaction are part of it."""
     copy_database(alias or limits().alias, path)
-    complete = command.arguments.check(command.name, arguments)
-    if context is None:
-        return Case(command, complete, path)
-    return Case(command, complete, path, context.index, context.term, context.log_time)
+    return Case(command, command.arguments.check(command.name, arguments), path)
 
 
 def copy_database(alias: str, path: Path) -> None:
@@ -90,7 +81,7 @@ def copy_database(alias: str, path: Path) -> None:
     ]
     rows = [row for model in models for row in model._base_manager.using(alias).order_by(model._meta.pk.name)]
     text = serializers.serialize("json", rows)
-    write_migrated(alias, path)
+    path.write_bytes(migrated(alias))
     with redirected(alias, path) as here, here.constraint_checks_disabled(), transaction.atomic(using=alias):
         for model in models:  # rows of migrations, which the project may have changed or deleted
             model._base_manager.using(alias).all()._raw_delete(alias)
@@ -107,7 +98,8 @@ def record(inline: Inline, folder: Path) -> None:
 
     def keep(command: CommandFunction, arguments: dict[str, Any], context: CommandContext) -> None:
         path = folder / f"{os.getpid()}-{next(_numbers):06}.sqlite3"
-        save(make_case(command, arguments, path, context, inline.alias))
+        case = make_case(command, arguments, path, inline.alias)
+        save(case._replace(entry_index=context.index, term=context.term, log_time=context.log_time))
 
     inline.observers.append(keep)
 
@@ -142,14 +134,10 @@ def commands(labels: Sequence[str] = ()) -> list[CommandFunction]:
     if not labels:
         return [command for command in known if not command.__module__.startswith("raftlog.")]
     for label in labels:
-        if not any(_has_label(command, label) for command in known):
+        if not any(label in (command.name, _app_of(command)) for command in known):
             have = ", ".join(sorted({_app_of(command) for command in known})) or "none"
             raise LookupError(f"{label!r} is neither a command nor an app with commands; these apps have some: {have}")
-    return [command for command in known if any(_has_label(command, label) for label in labels)]
-
-
-def _has_label(command: CommandFunction, label: str) -> bool:
-    return label in (command.name, _app_of(command))
+    return [command for command in known if command.name in labels or _app_of(command) in labels]
 
 
 def _app_of(command: CommandFunction) -> str:
@@ -166,23 +154,19 @@ def cases_of(
     """
     known = set(wanted)
     found = [case for case in load(recorded) if case.command in known] if recorded else []
-    if chosen := [one for one in examples if one.command in known]:
-        found += _from_examples(chosen, fixtures, folder)
-    return found
-
-
-def _from_examples(chosen: Sequence[Example], fixtures: Sequence[str], folder: Path) -> list[Case]:
+    chosen = [one for one in examples if one.command in known]
+    if not chosen:
+        return found
     alias = limits().alias
     base, given_to = folder / "base.sqlite3", folder / "given.sqlite3"
-    write_migrated(alias, base)
+    base.write_bytes(migrated(alias))
     if fixtures:
         with redirected(alias, base):
             call_command("loaddata", *fixtures, database=alias, verbosity=0)
-    cases = []
     for number, one in enumerate(chosen):
         shutil.copyfile(base, given_to)
         with redirected(alias, given_to):
             if one.given is not None:
                 one.given()
-            cases.append(make_case(one.command, one.arguments, folder / f"example-{number}.sqlite3", alias=alias))
-    return cases
+            found.append(make_case(one.command, one.arguments, folder / f"example-{number}.sqlite3"))
+    return found

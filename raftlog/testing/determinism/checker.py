@@ -10,6 +10,7 @@ import json
 import os
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -24,11 +25,12 @@ from raftlog.exceptions import RaftlogError
 from raftlog.testing.cluster.contents import Difference, differences, read_contents
 from raftlog.testing.cluster.databases import temporary_folder
 from raftlog.testing.determinism.cases import Case
-from raftlog.testing.determinism.conditions import BY_NAME, NOISE, Condition, environment, run_of
+from raftlog.testing.determinism.conditions import BASE_ENVIRONMENT, BY_NAME, NOISE, Condition
 
 WORKERS: Final = 2
 TIMEOUT: Final = 600.0  # seconds for one process
 MAX_SITES: Final = 12  # lines that are tried one by one
+Variables = tuple[tuple[str, str], ...]  # of the environment
 
 
 class DeterminismError(RaftlogError):
@@ -45,6 +47,14 @@ class Finding(NamedTuple):
     rows: list[Difference]
     # How the command ended in the first run, and under the condition. Both are alike if only rows differ.
     ended: tuple[str, str]
+
+
+class Run(NamedTuple):
+    """One run of the case with this number. With a `site` (file:line) the conditions hold for that line only."""
+
+    case: int
+    conditions: tuple[str, ...] = ()
+    site: str = ""
 
 
 class Answer(NamedTuple):
@@ -72,7 +82,7 @@ class Checked(NamedTuple):
     raised: list[tuple[Case, str]]
 
 
-def check(cases: Sequence[Case], *, keys: bool | None = None, alias: str = "") -> Checked:
+def check(cases: Sequence[Case], *, keys: bool | None = None) -> Checked:
     """Run all cases under all conditions.
 
     Args:
@@ -81,14 +91,11 @@ def check(cases: Sequence[Case], *, keys: bool | None = None, alias: str = "") -
 
     Raises DeterminismError if a process could not run the cases.
     """
-    if not cases:
-        return Checked([], [])
-    alias = alias or limits().alias
     if keys is None:
-        keys = connections[alias].vendor == "postgresql"
+        keys = connections[limits().alias].vendor == "postgresql"
     with temporary_folder() as folder:
-        checker = _Checker(cases, alias, [name for name in BY_NAME if keys or name != "keys"], folder)
-        return Checked(checker.findings(), checker.raised())
+        checker = _Checker(cases, folder)
+        return Checked(checker.findings([name for name in BY_NAME if keys or name != "keys"]), checker.raised())
 
 
 @dataclass
@@ -96,126 +103,85 @@ class _Checker:
     """One call of check(). `findings()` comes first, because `raised()` reads the answers of the first run."""
 
     _cases: Sequence[Case]
-    _alias: str
-    _conditions: list[str]
     _folder: Path
-    _first: dict[int, Answer] = field(default_factory=dict)  # number of a case -> its answer without any condition
+    _answers: dict[Run, Answer] = field(default_factory=dict)  # Changes: _differing(), in the caller's thread
 
-    def findings(self) -> list[Finding]:
-        everything = range(len(self._cases))
-        with ThreadPoolExecutor(WORKERS) as pool:
-            first = pool.submit(self._run, "first", [], [run_of(case, []) for case in everything])
-            others = [name for name in self._conditions if name != "again"]
-            other = pool.submit(self._run, "all", others, [run_of(case, others) for case in everything])
-            self._first = dict(enumerate(first.result()))
-            suspects = [case for case, answer in enumerate(other.result()) if self._differs(case, answer)]
-            found = self._one_by_one(suspects, pool) if suspects else {}
-        lines = self._guilty_sites(found)
-        places = sorted(found, key=lambda place: (place[0], self._conditions.index(place[1])))
-        return [self._finding(case, name, found[case, name], lines) for case, name in places]
+    def findings(self, conditions: list[str]) -> list[Finding]:
+        """Three rounds: all conditions at once, one at a time, and one line at a time."""
+        suspects = self._differing(Run(case, of) for case in range(len(self._cases)) for of in ((), tuple(conditions)))
+        found = self._differing(Run(run.case, (name,)) for run in suspects for name in conditions)
+        # A run tells nothing if it differs in the same places as one in which nothing but the process was different.
+        for noise in (Run(run.case, (name,)) for run in suspects for name in NOISE):
+            if noise in found:
+                where = self._where(noise)
+                found = [run for run in found if run == noise or run.case != noise.case or self._where(run) - where]
+        guilty = self._differing(
+            run._replace(site=site)
+            for run in found
+            for site in self._answers[run].sites.get(run.conditions[0], [])[:MAX_SITES]
+        )
+        return [self._finding(run, [one.site for one in guilty if one._replace(site="") == run]) for run in found]
 
     def raised(self) -> list[tuple[Case, str]]:
         undeclared = []
-        for number, answer in self._first.items():
-            case, (kind, words) = self._cases[number], answer.words.split(" ", 1)
+        for number, case in enumerate(self._cases):
+            kind, words = self._answers[Run(number)].words.split(" ", 1)
             declared = {one.__name__ for one in (*case.command.raises, IntegrityError)}
             if kind == "raised" and words.partition(":")[0] not in declared:
                 undeclared.append((case, words))
         return undeclared
 
-    def _one_by_one(self, suspects: list[int], pool: ThreadPoolExecutor) -> dict[tuple[int, str], Answer]:
-        """Run the suspects under one condition at a time. Returns the answers that differ, by case and condition."""
-        inside = [name for name in self._conditions if not BY_NAME[name].environment]
-        tasks = [(name, [name], [(case, name) for case in suspects]) for name in self._conditions if name not in inside]
-        tasks.append(("one", [], [(case, name) for name in inside for case in suspects]))
-        running = [
-            (of, pool.submit(self._run, name, around, [run_of(case, [under]) for case, under in of]))
-            for name, around, of in tasks
-        ]
-        answers = {place: answer for of, task in running for place, answer in zip(of, task.result(), strict=True)}
-        found = {place: answer for place, answer in answers.items() if self._differs(place[0], answer)}
-        for noise in NOISE:
-            for case in [case for case in suspects if (case, noise) in found]:
-                self._drop_noise(found, case, noise)
-        return found
+    def _rows(self, run: Run) -> list[Difference]:
+        first, answer = self._answers[Run(run.case)], self._answers[run]
+        return differences(read_contents(first.database), read_contents(answer.database))
 
-    def _drop_noise(self, found: dict[tuple[int, str], Answer], case: int, noise: str) -> None:
-        """Drop answers that differ in the same places as the runs where nothing but the process was different."""
-        where = self._where(case, found[case, noise])
-        for name in self._conditions:
-            if name != noise and (case, name) in found and self._where(case, found[case, name]) <= where:
-                del found[case, name]
+    def _where(self, run: Run) -> set[tuple[str, str]]:
+        """Each table and column in which a run differs from the first one. ("", "") stands for the result."""
+        result = {("", "")} if self._answers[Run(run.case)].ended != self._answers[run].ended else set()
+        return result | {(row.table, row.column) for row in self._rows(run)}
 
-    def _differs(self, case: int, answer: Answer) -> bool:
-        return bool(self._where(case, answer))
+    def _finding(self, run: Run, sites: list[str]) -> Finding:
+        first, answer, rows = self._answers[Run(run.case)], self._answers[run], self._rows(run)
+        lines = sites or _lines_of_writing(first, answer, rows)
+        return Finding(self._cases[run.case], BY_NAME[run.conditions[0]], lines, rows, (first.words, answer.words))
 
-    def _rows(self, case: int, answer: Answer) -> list[Difference]:
-        return differences(read_contents(self._first[case].database), read_contents(answer.database))
+    def _differing(self, runs: Iterable[Run]) -> list[Run]:
+        """Do the runs, in a new process for each environment. Returns those that differ from their case's first."""
+        runs = list(runs)
+        groups: dict[Variables, list[Run]] = {}
+        for run in runs:
+            variables = tuple(pair for name in run.conditions for pair in BY_NAME[name].environment.items())
+            groups.setdefault(variables, []).append(run)
+        with ThreadPoolExecutor(WORKERS) as pool:
+            for answers in pool.map(self._in_process, groups, groups.values()):
+                self._answers |= answers
+        return [run for run in runs if run.conditions and self._where(run)]
 
-    def _where(self, case: int, answer: Answer) -> set[tuple[str, str]]:
-        result = {("", "")} if self._first[case].ended != answer.ended else set()
-        return result | {(row.table, row.column) for row in self._rows(case, answer)}
-
-    # The guilty lines
-
-    def _guilty_sites(self, found: dict[tuple[int, str], Answer]) -> dict[tuple[int, str], list[str]]:
-        """The lines for which a condition makes a difference when it holds for that line only."""
-        tried = [
-            (case, name, site)
-            for (case, name), answer in found.items()
-            if BY_NAME[name].has_sites
-            for site in answer.sites.get(name, [])[:MAX_SITES]
-        ]
-        lines: dict[tuple[int, str], list[str]] = {}
-        if tried:
-            answers = self._run("sites", [], [run_of(case, [name], site) for case, name, site in tried])
-            for (case, name, site), answer in zip(tried, answers, strict=True):
-                if self._differs(case, answer):
-                    lines.setdefault((case, name), []).append(site)
-        return lines
-
-    def _finding(self, case: int, name: str, answer: Answer, sites: dict[tuple[int, str], list[str]]) -> Finding:
-        first, rows = self._first[case], self._rows(case, answer)
-        ended = (first.words, answer.words)
-        lines = sites.get((case, name)) or _lines_of_writing(first, answer, rows)
-        return Finding(self._cases[case], BY_NAME[name], lines, rows, ended)
-
-    # Processes
-
-    def _run(self, name: str, around: list[str], runs: list[dict[str, Any]]) -> list[Answer]:
-        """Do all `runs` in one process, whose environment has the conditions `around`. Raises DeterminismError."""
-        surroundings = environment(around)
+    def _in_process(self, variables: Variables, runs: list[Run]) -> dict[Run, Answer]:
+        """A thread of the pool calls this. Raises DeterminismError."""
+        surroundings, folder = BASE_ENVIRONMENT | dict(variables), Path(tempfile.mkdtemp(dir=self._folder))
         sys_path = [entry or os.getcwd() for entry in sys.path]
         task = {
-            "name": name,
-            "folder": str(self._folder),
-            "alias": self._alias,
+            "alias": limits().alias,
             "sys_path": sys_path,
             "zone": surroundings["TZ"],
             "cases": [{"database": str(case.database), **case.as_data()} for case in self._cases],
             "runs": runs,
         }
-        task_path, answer_path = self._folder / f"{name}.task.json", self._folder / f"{name}.answer.json"
-        task_path.write_text(json.dumps(task))
+        (folder / "task.json").write_text(json.dumps(task))
         module = os.environ.get("DJANGO_SETTINGS_MODULE") or getattr(django_settings, "SETTINGS_MODULE", "")
         if not module:
             raise DeterminismError("set DJANGO_SETTINGS_MODULE: commands are run in processes of their own")
-        arguments = [sys.executable, "-m", "raftlog.testing.determinism.worker", str(task_path), str(answer_path)]
-        surroundings |= {"DJANGO_SETTINGS_MODULE": module, "PYTHONPATH": os.pathsep.join(sys_path)}
+        arguments = [sys.executable, "-m", "raftlog.testing.determinism.worker", str(folder)]
+        env = os.environ | surroundings | {"DJANGO_SETTINGS_MODULE": module, "PYTHONPATH": os.pathsep.join(sys_path)}
         try:
-            ran = subprocess.run(
-                arguments,
-                env={**os.environ, **surroundings},
-                capture_output=True,
-                text=True,
-                timeout=TIMEOUT,
-                check=False,
-            )
+            ran = subprocess.run(arguments, env=env, capture_output=True, text=True, timeout=TIMEOUT, check=False)
         except subprocess.TimeoutExpired as error:
-            raise DeterminismError(f"{len(runs)} runs of commands did not end within {TIMEOUT:g} s") from error
+            raise DeterminismError(f"{len(runs)} runs did not end within {TIMEOUT:g} s: name fewer commands") from error
         if ran.returncode:
             raise DeterminismError(f"the process that runs the commands failed:\n{ran.stderr.strip()}")
-        return [Answer(**run) for run in json.loads(answer_path.read_text())]
+        answers = json.loads((folder / "answers.json").read_text())
+        return {run: Answer(**answer) for run, answer in zip(runs, answers, strict=True)}
 
 
 def _lines_of_writing(first: Answer, answer: Answer, rows: list[Difference]) -> list[str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 
 class Condition(NamedTuple):
@@ -16,8 +16,6 @@ class Condition(NamedTuple):
     advice: str
     # Variables of the process that make the difference. Without any, worker.py and sources.py make it.
     environment: dict[str, str] = {}
-    # Whether the condition can hold for one line of code at a time. That finds the guilty line.
-    has_sites: bool = False
 
 
 BASE_ENVIRONMENT: Final = {"PYTHONHASHSEED": "1", "TZ": "UTC", "LANG": "C.UTF-8", "LC_ALL": "C.UTF-8"}
@@ -38,16 +36,10 @@ CONDITIONS: Final = (
         "where it had been run before",
         "keep nothing in memory from one command to the next",
     ),
-    Condition("clock", "the clock", "at another time", "take ctx.now", has_sites=True),
-    Condition("random", "chance", "by other chance", "take ctx.random, or ctx.uuid()", has_sites=True),
-    Condition("host", "its host's name or process id", "on another host", "give it as an argument", has_sites=True),
-    Condition(
-        "rows",
-        "the order of rows that no order_by() asks for",
-        "with rows in another order",
-        "add order_by()",
-        has_sites=True,
-    ),
+    Condition("clock", "the clock", "at another time", "take ctx.now"),
+    Condition("random", "chance", "by other chance", "take ctx.random, or ctx.uuid()"),
+    Condition("host", "its host's name or process id", "on another host", "give it as an argument"),
+    Condition("rows", "the order of rows that no order_by() asks for", "with rows in another order", "add order_by()"),
     Condition("keys", "the counter of automatic keys", "with a counter further on", "take ctx.index for the key"),
     Condition("hash", "the order of a set, or hash()", "with another hash seed", "sort it", {"PYTHONHASHSEED": "2"}),
     Condition("zone", "its process's time zone", "in another time zone", "use ctx.now", {"TZ": "Pacific/Kiritimati"}),
@@ -56,16 +48,3 @@ CONDITIONS: Final = (
     ),
 )
 BY_NAME: Final = {condition.name: condition for condition in CONDITIONS}
-
-
-def environment(names_of: list[str]) -> dict[str, str]:
-    """Variables of a process in which these conditions hold."""
-    changed: dict[str, str] = dict(BASE_ENVIRONMENT)
-    for name in names_of:
-        changed |= BY_NAME[name].environment
-    return changed
-
-
-def run_of(case: int, conditions: list[str], site: str = "") -> dict[str, Any]:
-    """One run of one case, as worker.py reads it. With a `site` (file:line) the conditions hold for that line only."""
-    return {"case": case, "conditions": conditions, "site": site}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftlog.client.propose import limits
 from raftlog.state_machine.registry import CommandFunction
 from raftlog.testing.cluster.databases import temporary_folder
 from raftlog.testing.determinism.cases import make_case
@@ -13,16 +12,7 @@ from raftlog.testing.determinism.report import text
 
 
 class Determinism:
-    """Checks commands.
-
-    Args:
-        keys: whether automatic keys may differ from node to node. By default they may on PostgreSQL.
-        alias: of the replicated database. The default is RAFTLOG["DATABASE"].
-    """
-
-    def __init__(self, *, keys: bool | None = None, alias: str = "") -> None:
-        self.keys = keys
-        self.alias = alias or limits().alias
+    """Checks commands on RAFTLOG["DATABASE"]."""
 
     def check(self, command: CommandFunction, /, **arguments: Any) -> None:
         """Run the command in other processes, on copies of the test's database, which does not change.
@@ -35,7 +25,7 @@ class Determinism:
             InvalidArguments: the arguments do not fit the command.
         """
         with temporary_folder() as folder:
-            case = make_case(command, arguments, folder / "case.sqlite3", alias=self.alias)
-            findings = check([case], keys=self.keys, alias=self.alias).findings
+            case = make_case(command, arguments, folder / "case.sqlite3")
+            findings = check([case]).findings
         if findings:
             raise AssertionError(text(findings))

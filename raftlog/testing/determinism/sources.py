@@ -35,7 +35,7 @@ _STDLIB: Final = tuple(
 )
 _RAFTLOG: Final = str(Path(__file__).resolve().parents[2]) + os.sep
 _CONTRIB: Final = os.path.join(_RAFTLOG, "contrib") + os.sep
-_local = threading.local()
+_local = threading.local()  # `run`: the Run that this thread has entered
 
 
 @functools.cache
@@ -68,7 +68,7 @@ class Run:
         self.site = site
         # Condition -> lines that have called one of its functions.
         self.sites: dict[str, set[str]] = {}
-        self._calls = 0
+        self._calls = 0  # readings of the clock so far
         self._generators = {kind: (random.Random(1), random.Random(2)) for kind in ("random", "urandom")}
 
     def __enter__(self) -> Run:

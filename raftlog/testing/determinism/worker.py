@@ -1,6 +1,6 @@
 """A process that runs recorded commands with another clock, chance or host, to see whether their results change.
 
-checker.py starts it with two JSON files, TASK and ANSWER. Each run has a fresh copy of its case's database.
+checker.py starts it with a folder for task.json and answers.json. Each run has a fresh copy of its case's database.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ KEYS_AHEAD: Final = 1_000  # added to the counters of automatic keys under the c
 _READS: Final = ("SELECT", "WITH")
 
 
-def main(task_path: str, answer_path: str) -> None:
-    task = json.loads(Path(task_path).read_text())
+def main(folder: Path) -> None:
+    task = json.loads((folder / "task.json").read_text())
     sources.install()
     sys.path[:] = task["sys_path"]
     import django
@@ -38,22 +38,17 @@ def main(task_path: str, answer_path: str) -> None:
     time.tzset()
     for case in task["cases"]:
         importlib.import_module(case["module"])
-    answers = [run(task, number, **of_run) for number, of_run in enumerate(task["runs"])]
-    Path(answer_path).write_text(json.dumps(answers))
+    answers = []
+    for number, (case, conditions, site) in enumerate(task["runs"]):
+        of_case, path = task["cases"][case], folder / f"{number}.sqlite3"
+        if "memory" in conditions:
+            run(task["alias"], of_case, path, [], "")
+        answers.append(run(task["alias"], of_case, path, conditions, site))
+    (folder / "answers.json").write_text(json.dumps(answers))
 
 
-def run(task: dict[str, Any], number: int, case: int, conditions: list[str], site: str) -> dict[str, Any]:
-    """Do one run of one case. Returns its end, its statements, and the lines that read the clock, chance and so on."""
-    of_case = task["cases"][case]
-    path = Path(task["folder"]) / f"{task['name']}-{number}.sqlite3"
-    if "memory" in conditions:
-        shutil.copyfile(of_case["database"], path)
-        attempt(task["alias"], of_case, path, [], "")
-    shutil.copyfile(of_case["database"], path)
-    return {"database": str(path), **attempt(task["alias"], of_case, path, conditions, site)}
-
-
-def attempt(alias: str, of_case: dict[str, Any], path: Path, conditions: list[str], site: str) -> dict[str, Any]:
+def run(alias: str, of_case: dict[str, Any], path: Path, conditions: list[str], site: str) -> dict[str, Any]:
+    """Do one run of one case. Returns a checker.Answer as plain data."""
     from django.db import transaction
 
     from raftlog.state_machine import call as calling
@@ -74,6 +69,7 @@ def attempt(alias: str, of_case: dict[str, Any], path: Path, conditions: list[st
     context = CommandContext(index=of_case["index"], term=of_case["term"], log_time=of_case["log_time"], command=name)
     statements: list[list[Any]] = []
     returned = Returned(command.function)
+    shutil.copyfile(of_case["database"], path)
     with redirected(alias, path) as wrapper:
         wrapper.ensure_connection()
         if "keys" in conditions:
@@ -94,7 +90,7 @@ def attempt(alias: str, of_case: dict[str, Any], path: Path, conditions: list[st
         finally:
             applying.command = None
     sites = {condition: sorted(filter(None, found)) for condition, found in under.sites.items()}
-    return {**end, "sites": sites, "statements": statements}
+    return {**end, "sites": sites, "statements": statements, "database": str(path)}
 
 
 class Returned:
@@ -171,4 +167,4 @@ def install_functions(connection: sqlite3.Connection, under: sources.Run) -> Non
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], sys.argv[2])
+    main(Path(sys.argv[1]))
