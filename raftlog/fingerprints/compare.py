@@ -23,16 +23,23 @@ from typing import Any, Final
 import msgspec
 from django.db import connections
 
-from raftlog.consensus.entries import SCHEMA
 from raftlog.exceptions import RaftlogError
-from raftlog.fingerprints.differences import ANSWERS, BY_HAND, Divergence, Namer, TableReader, differing_tables
+from raftlog.fingerprints.differences import (
+    ANSWERS,
+    BY_HAND,
+    Divergence,
+    Namer,
+    ScanEnded,
+    TableReader,
+    differing_tables,
+    pausing,
+)
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.runtime.part import Part, Request, request
 from raftlog.runtime.server import RaftServer
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.port import port_of
-from raftlog.state_machine.running_hash import first_difference
 
 logger = logging.getLogger("raftlog.divergence")
 
@@ -55,10 +62,6 @@ WAY_OUT: Final = (
 AskPeer = Callable[[str, str, dict[str, Any]], Any]
 
 
-class _Stopping(Exception):
-    """The node stops in the middle of a scan."""
-
-
 class Comparison(Part):
     """The two threads of one node."""
 
@@ -78,7 +81,7 @@ class Comparison(Part):
         # Peer -> the last index at which it had the same running hash. Changes: the compare thread.
         self.alike: dict[str, int] = {}
         # Why no majority is known to agree, although nodes differ; "": none differ, or a majority is known.
-        self.undecided = ""
+        self.undecided = ""  # Changes: the compare thread
         self._service = service
         self._machine = machine
         self._watch = machine.watch
@@ -217,11 +220,8 @@ class Comparison(Part):
     def _note(self, peer: str, text: str) -> None:
         """Note how a peer differs from the majority; "": it does not."""
         if text and peer not in self.differing:
-            logger.error(
-                "%s: the database of %s has diverged: %s",
-                *(self._node_id, peer, text),
-                extra=log_fields("divergence_found", node=self._node_id, peer=peer, reason=text),
-            )
+            fields = log_fields("divergence_found", node=self._node_id, peer=peer, reason=text)
+            logger.error("%s: the database of %s has diverged: %s", self._node_id, peer, text, extra=fields)
         if text:
             self.differing[peer] = text
         else:
@@ -261,9 +261,9 @@ class Comparison(Part):
         try:
             if (reader := self.open_reader()) is not None:
                 with closing(reader):
-                    for table, index in differing_tables(reader, self._pause(rest)):
+                    for table, index in differing_tables(reader, pausing(self.stopping, rest, MAX_REST)):
                         self._found(table, changed_at or index)
-        except _Stopping:
+        except ScanEnded:
             return False
         except self._driver_error as error:
             self._log_unreadable("the tables could not be scanned, which is tried again", error)
@@ -275,17 +275,6 @@ class Comparison(Part):
         self.scan(rest=0.0)
         found = self.divergence
         return f"rows that no log holds would be lost: {found}" if found and found.cause == BY_HAND else ""
-
-    def _pause(self, rest: float) -> Callable[[], None]:
-        began = clock.monotonic()
-
-        def pause() -> None:
-            nonlocal began
-            if self.stopping.wait(min(MAX_REST, (clock.monotonic() - began) * rest)):
-                raise _Stopping
-            began = clock.monotonic()
-
-        return pause
 
     def _is_alone(self) -> bool:
         voters: frozenset[str] = self._service.state.raft.configuration.all_voters
@@ -302,23 +291,11 @@ class Comparison(Part):
         held = self._watch.held
         if held is not None and held.index == index:
             self._declare(lambda namer: namer.refused(held, peer), withdraw=True)
-        elif schema_entry := self._schema_difference(index, peer):
+        elif schema_entry := self._namer(None).schema_entry(index, peer):
             reason = f"this host did not do what the majority did at schema entry {schema_entry}"
             self._watch.want_snapshot(schema_entry, f"{reason}: it takes a snapshot of a peer")
         else:
             self._declare(lambda namer: namer.since(index, peer), withdraw=True)
-
-    def _schema_difference(self, index: int, peer: str) -> int:
-        """The schema entry since which this database differs from that of `peer`. 0: it was no schema entry."""
-
-        def theirs(at: int) -> bytes | None:
-            answer = self._ask(peer, at)
-            return answer["at"] if answer is not None else None
-
-        history = self._watch.history
-        first, is_exact = first_difference(history.value_at, theirs, index, history.first_index)
-        payload = self._service.read_entry(first) if is_exact else None
-        return first if payload is not None and payload[0] == SCHEMA else 0
 
     def _declare(self, name: Callable[[Namer], Divergence], *, withdraw: bool) -> None:
         with self._declaring:
@@ -335,34 +312,31 @@ class Comparison(Part):
                 self._service.state.withdraw(text)
                 self._watch.diverge(text)
             self.divergence = divergence
-            logger.critical(
-                "%s: %s",
-                *(self._node_id, text),
-                extra=log_fields("divergence_found", node=self._node_id, index=divergence.index, reason=text),
-            )
+            fields = log_fields("divergence_found", node=self._node_id, index=divergence.index, reason=text)
+            logger.critical("%s: %s", self._node_id, text, extra=fields)
         self._on_divergence(divergence)
 
-    def _named(self, name: Callable[[Namer], Divergence]) -> Divergence:
+    def _namer(self, reader: TableReader | None) -> Namer:
         deadline = clock.monotonic() + NAMING_TIME
         history, read_entry = self._watch.history, self._service.read_entry
 
         def is_late() -> bool:
             return self.stopping.is_set() or clock.monotonic() > deadline
 
+        return Namer(self._node_id, history, reader, self._ask_peer, self._peers(), read_entry, is_late)
+
+    def _named(self, name: Callable[[Namer], Divergence]) -> Divergence:
         try:
             reader = self.open_reader()
             with closing(reader) if reader is not None else nullcontext():
-                return name(Namer(self._node_id, history, reader, self._ask_peer, self._peers(), read_entry, is_late))
+                return name(self._namer(reader))
         except self._driver_error as error:
             self._log_unreadable("the rows that differ cannot be read", error)
-            return Divergence(self._node_id, history.last_index, False, "unknown", "", 0, [], [], "")
+            return Divergence(self._node_id, self._watch.history.last_index, False, "unknown", "", 0, [], [], "")
 
     def _log_unreadable(self, text: str, error: Exception) -> None:
-        logger.warning(
-            "%s: %s: %s",
-            *(self._node_id, text, error),
-            extra=log_fields("scan_failed", node=self._node_id, reason=str(error)),
-        )
+        fields = log_fields("scan_failed", node=self._node_id, reason=str(error))
+        logger.warning("%s: %s: %s", self._node_id, text, error, extra=fields)
 
     @property
     def _driver_error(self) -> type[Exception]:

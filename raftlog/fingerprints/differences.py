@@ -9,8 +9,9 @@ Vendors implement TableReader. Rows are hashed alike for all. Rule: fingerprints
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
@@ -20,6 +21,7 @@ import msgspec
 from raftlog.consensus.entries import COMMAND, HEADER_BYTES, SCHEMA, TRANSACTION
 from raftlog.exceptions import RaftlogError
 from raftlog.fingerprints.secrets import without_secrets
+from raftlog.runtime import clock
 from raftlog.state_machine import codec
 from raftlog.state_machine.fingerprint import EMPTY, as_sum, row_number, sum_of
 from raftlog.state_machine.held import Held
@@ -64,7 +66,6 @@ class Snapshot(Protocol):
 
     def answers(self) -> Iterator[tuple[str, Iterator[Sequence[Any]], bool]]:
         """Each table that hosts keep by themselves, what it holds, and whether it is whole."""
-        ...
 
     def last_written(self, table: str, key: list[Any]) -> int:
         """An index after which no entry has written this row. 0: no entry ever has."""
@@ -101,6 +102,23 @@ class RowDifference(msgspec.Struct, frozen=True):
 
 
 # The sum of a table
+
+
+class ScanEnded(Exception):
+    """A scan is broken off: the node stops, or its time is over."""
+
+
+def pausing(ended: threading.Event, rest: float, max_rest: float) -> Callable[[], None]:
+    """A function that rests for `rest` times as long as the work since its last call took. It raises ScanEnded."""
+    began = clock.monotonic()
+
+    def pause() -> None:
+        nonlocal began
+        if ended.wait(min(max_rest, (clock.monotonic() - began) * rest)):
+            raise ScanEnded
+        began = clock.monotonic()
+
+    return pause
 
 
 def sum_rows(
@@ -210,12 +228,8 @@ def row_difference(ask_here: Ask, ask_there: Ask, table: str, key: list[Any]) ->
     at_one_index = here["applied"] == there["applied"]
     if not at_one_index and max(here["written"], there["written"]) > min(here["applied"], there["applied"]):
         return None
-    return RowDifference(table, shown_key(table, key), here["row"], there["row"])
-
-
-def shown_key(table: str, key: list[Any]) -> list[Any]:
-    """The key of a row, for people: that of a session is hidden."""
-    return list(without_secrets(table, {str(number): value for number, value in enumerate(key)}).values())
+    shown = without_secrets(table, {str(number): value for number, value in enumerate(key)})  # as a session's key
+    return RowDifference(table, list(shown.values()), here["row"], there["row"])
 
 
 def row_differences(
@@ -283,10 +297,6 @@ class Divergence(msgspec.Struct, frozen=True):
         return f"{at}: {by}, {where}{with_peer}{': ' + rows if rows else ''}"
 
 
-class _TooLate(Exception):
-    """The time for naming is over."""
-
-
 @dataclass(slots=True)
 class Namer:
     """Finds out since which entry this database differs, by which command, and in which rows.
@@ -303,14 +313,18 @@ class Namer:
     _read_entry: Callable[[int], bytes | None]  # the payload of an entry of this node's log; None: it is gone
     _is_late: Callable[[], bool]
 
+    def _first_difference(self, index: int, peer: str) -> tuple[int, bool]:
+        own = self._history
+        return first_difference(own.value_at, lambda at: self._fingerprint(peer, at).get("at"), index, own.first_index)
+
+    def schema_entry(self, differing: int, peer: str) -> int:
+        """The schema entry since which this database differs from that of `peer`. 0: it was no schema entry."""
+        index, is_exact = self._first_difference(differing, peer)
+        return index if is_exact and self._entry(index)[0] == "schema" else 0
+
     def since(self, differing: int, peer: str) -> Divergence:
         """At index `differing` this node's running hash is not that of `peer` and the majority."""
-        index, is_exact = first_difference(
-            self._history.value_at,
-            lambda at: self._fingerprint(peer, at).get("at"),
-            differing,
-            self._history.first_index,
-        )
+        index, is_exact = self._first_difference(differing, peer)
         if is_exact:
             theirs, mine = self._fingerprint(peer, index).get("differences", {}), self._history.differences_at(index)
             tables = sorted(table for table in mine.keys() | theirs.keys() if mine.get(table) != theirs.get(table))
@@ -362,31 +376,26 @@ class Namer:
     def _entry(self, index: int) -> tuple[str, str, int]:
         """(kind, command, version) of an entry."""
         payload = self._read_entry(index)
-        kind = _KINDS.get(payload[0], "unknown") if payload is not None else "unknown"
-        if payload is None or kind != "command":
-            return kind, "", 0
-        try:
-            command = codec.decode_command(memoryview(payload)[HEADER_BYTES:])
-        except msgspec.DecodeError:
-            return kind, "", 0
-        return kind, command.name, command.version
+        if payload is not None and payload[0] == COMMAND:
+            with suppress(msgspec.DecodeError):
+                command = codec.decode_command(memoryview(payload)[HEADER_BYTES:])
+                return "command", command.name, command.version
+        return _KINDS.get(payload[0], "unknown") if payload is not None else "unknown", "", 0
 
     def _is_changed_by_hand(self, tables: list[str]) -> bool:
         """Whether the rows of one of the tables do not fit its own sum."""
         if self._reader is None:
             return False
-        try:
+        with suppress(ScanEnded):
             for table in tables:
                 with self._reader.snapshot() as snapshot:
                     if table in snapshot.kept() and differs_from_sum(snapshot, table, self._check_time):
                         return True
-        except _TooLate:
-            return False
         return False
 
     def _check_time(self) -> None:
         if self._is_late():
-            raise _TooLate
+            raise ScanEnded
 
     def _rows(self, tables: list[str], peer: str) -> list[RowDifference]:
         found: list[RowDifference] = []

@@ -17,11 +17,11 @@ from itertools import islice
 from typing import Any, Final
 
 from raftlog.exceptions import RaftlogError
-from raftlog.fingerprints.differences import ANSWERS, CHUNK, Snapshot, TableReader, sum_rows
+from raftlog.fingerprints.differences import ANSWERS, CHUNK, ScanEnded, Snapshot, TableReader, pausing, sum_rows
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.runtime.part import Part, Request, request
-from raftlog.state_machine.fingerprint import as_sum, row_number
+from raftlog.state_machine.fingerprint import sum_of
 
 logger = logging.getLogger("raftlog.digest")
 
@@ -34,7 +34,6 @@ ENDED: Final = "ended"
 DAMAGED: Final = b"damaged"  # takes the place of the sum that a derived table should have
 
 KEPT: Final = 60.0  # seconds that a snapshot is kept after the last question
-POLL: Final = 0.2
 REST: Final = 0.5  # times as long as a chunk took
 MAX_REST: Final = 0.1  # seconds
 
@@ -58,7 +57,7 @@ class PinnedReader:
     def snapshot(self) -> Iterator[Snapshot]:
         with self.lock:
             if self.pinned is None:
-                raise RaftlogError("this digest has ended, or has not reached its entry yet")
+                raise RaftlogError("this digest has ended, or has not reached its entry yet: run `raft digest` again")
             yield self.pinned
 
     def close(self) -> None:
@@ -66,10 +65,6 @@ class PinnedReader:
             self.pinned = None
             self._stack.close()
             self._reader.close()
-
-
-class _Ended(Exception):
-    """The digest was ended while it was made."""
 
 
 class Digest(threading.Thread):
@@ -81,7 +76,8 @@ class Digest(threading.Thread):
         self._tables = tables
         self.standing = standing  # why this node applies nothing more; "": it does
         self.ended = threading.Event()
-        self._asked_at = self._rested_at = clock.monotonic()
+        self._pause = pausing(self.ended, REST, MAX_REST)
+        self._asked_at = clock.monotonic()  # each request sets it, from its own thread
         # The thread changes the fields below. Any thread may read them.
         self.state = HASHING
         self.error = ""  # why the digest failed; "": it did not
@@ -110,10 +106,10 @@ class Digest(threading.Thread):
         try:
             self._hash()
             self.state = DONE
-            while clock.monotonic() < self._asked_at + KEPT and not self.ended.wait(POLL):
+            while clock.monotonic() < self._asked_at + KEPT and not self.ended.wait(1.0):
                 pass
             self.state = ENDED
-        except _Ended:
+        except ScanEnded:
             self.state = ENDED
         except Exception as error:  # noqa: BLE001  (of any driver; status() reports it)
             self.state, self.error = FAILED, f"{type(error).__name__}: {error}"
@@ -130,23 +126,18 @@ class Digest(threading.Thread):
         with self._reader.snapshot() as snapshot:
             for table, answers, is_whole in snapshot.answers():
                 if not self._tables or table in self._tables:
-                    total = self._sum(answers)
+                    total = sum_of(self._with_rests(answers))
                     self.found[table] = {"rows": 0, "sum": total, "kept": total if is_whole else DAMAGED}
 
-    def _sum(self, answers: Iterator[Sequence[Any]]) -> bytes:
-        total = 0
+    def _with_rests(self, answers: Iterator[Sequence[Any]]) -> Iterator[Sequence[Any]]:
         while chunk := list(islice(answers, CHUNK)):
-            total += sum(map(row_number, chunk))
+            yield from chunk
             self._count(0)
-        return as_sum(total)
 
     def _count(self, rows: int) -> None:
         """After each chunk: rest in proportion, so that the other threads of the node get the interpreter too."""
         self.rows += rows
-        if self.ended.is_set():
-            raise _Ended
-        self.ended.wait(min(MAX_REST, (clock.monotonic() - self._rested_at) * REST))
-        self._rested_at = clock.monotonic()
+        self._pause()
 
 
 class Digests(Part):
@@ -190,7 +181,9 @@ class Digests(Part):
         """{"digest": a random name, "tables": [] for all}."""
         reader = self._open_reader()
         if reader is None:
-            raise RaftlogError("this node's ENGINE is none of raftlog's, so it does not know which rows are replicated")
+            raise RaftlogError(
+                "this node's ENGINE is none of raftlog's, so its rows cannot be hashed: use one of those"
+            )
         with self._lock:
             if self._digest is not None:
                 self._digest.ended.set()
