@@ -16,6 +16,7 @@ import uuid
 from django.db import connections
 
 from raftlog.backup.empty import move_folder
+from raftlog.backup.new_cluster import open_folder
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.consensus.entries import EntryBatch, Run
@@ -25,7 +26,7 @@ from raftlog.exceptions import RaftlogError, StorageError
 from raftlog.runtime import clock
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.shapes import OWN_TABLES
-from raftlog.storage import Storage, open_for_reading, open_storage
+from raftlog.storage import Storage, open_for_reading
 
 
 class AdoptError(RaftlogError):
@@ -54,14 +55,7 @@ def adopt(settings: Settings) -> Configuration:
     Call it again after an interruption. Raises AdoptError, DirectoryInUse, StorageError, ApplyStopped, and what the
     database raises.
     """
-    storage = open_storage(
-        settings.data_dir,
-        node_id=settings.node_id,
-        cluster=settings.cluster,
-        new_incarnation=uuid.uuid4().hex,
-        segment_bytes=settings.segment_bytes,
-    )
-    with contextlib.closing(storage):
+    with open_folder(settings, new_incarnation=uuid.uuid4().hex) as storage:
         if storage.log.last_index > 1 or (storage.log.last_index == 1 and storage.log.base.index == 0):
             raise AdoptError(
                 f"{settings.data_dir} has a log already, up to entry {storage.log.last_index}: run `raft init --adopt` "
@@ -108,25 +102,13 @@ def leave(settings: Settings, stamp: str) -> list[str]:
     done = move_folder(settings, stamp)
     connection = connections[settings.database]
     connection.close()
+    drops = "; ".join(f"DROP TABLE IF EXISTS {table}" for table in OWN_TABLES)
     if connection.vendor == "sqlite":
-        _drop_sqlite_tables(str(connection.settings_dict["NAME"]))
+        with contextlib.closing(sqlite3.connect(connection.settings_dict["NAME"])) as file:
+            file.executescript(f"BEGIN IMMEDIATE; {drops}; COMMIT")
     else:
-        _drop_postgresql_tables(settings.database)
+        from raftlog.snapshots.postgresql import connected
+
+        with connection.wrap_database_errors, connected(settings.database) as raw, raw.transaction():
+            raw.execute(f"DROP SCHEMA IF EXISTS raftlog CASCADE; {drops}".encode())  # the triggers go with the schema
     return [*done, f"raftlog's tables are gone from DATABASES[{settings.database!r}]"]
-
-
-def _drop_sqlite_tables(name: str) -> None:
-    with contextlib.closing(sqlite3.connect(name, isolation_level=None)) as raw:
-        raw.execute("BEGIN IMMEDIATE")
-        for table in OWN_TABLES:
-            raw.execute(f"DROP TABLE IF EXISTS {table}")
-        raw.execute("COMMIT")
-
-
-def _drop_postgresql_tables(alias: str) -> None:
-    from raftlog.snapshots.postgresql import connected
-
-    with connections[alias].wrap_database_errors, connected(alias) as raw, raw.transaction():
-        raw.execute("DROP SCHEMA IF EXISTS raftlog CASCADE")  # and with its functions the triggers that call them
-        for table in OWN_TABLES:
-            raw.execute(f"DROP TABLE IF EXISTS {table}".encode())

@@ -18,7 +18,7 @@ from raftlog.cluster.ask import ask, fetch_status
 from raftlog.conf import Settings
 from raftlog.consensus.log_base import LogBase
 from raftlog.exceptions import RaftlogError
-from raftlog.fingerprints.differences import CHUNK, Row, TableReader, differing_tables
+from raftlog.fingerprints.differences import CHUNK, TableReader, differing_tables
 from raftlog.snapshots.unreplicated import Found
 from raftlog.state_machine.write_set import row_hash
 
@@ -90,18 +90,18 @@ def _count_missing(member: Member, reader: TableReader, table: str) -> int:
         with reader.snapshot() as snapshot:
             rows = snapshot.rows(table, after, None, CHUNK)
         if rows:
-            there = _hashes(member, table, after, rows[-1])
+            there = _hashes(member, table, after, rows[-1].key)
             count += sum(row_hash(row.image) not in there for row in rows)
         if len(rows) < CHUNK:
             return count
         after = rows[-1].key
 
 
-def _hashes(member: Member, table: str, after: list[Any] | None, last: Row) -> set[bytes]:
-    """The hashes of the member's rows after one key, up to the row `last`."""
+def _hashes(member: Member, table: str, after: list[Any] | None, upto: list[Any]) -> set[bytes]:
+    """The hashes of the member's rows after one key, up to another."""
     hashes: set[bytes] = set()
     while True:
-        found = member.ask("fingerprint_hashes", {"table": table, "after": after, "upto": last.key})
+        found = member.ask("fingerprint_hashes", {"table": table, "after": after, "upto": upto})
         hashes.update(hashed for _, hashed in found)
         if len(found) < 2 * CHUNK:
             return hashes

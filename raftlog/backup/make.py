@@ -112,7 +112,7 @@ def back_up_to_storage(
             raise BackupError("the database belongs to no cluster yet: start the node first")
         name = snapshot_name(header)
         store = BackupStore(storage, settings.cluster, header.cluster_id)
-        store.save(name, path)
+        store.save(name, stack.enter_context(path.open("rb")))
     return header, name, store.prune(keep) if keep else []
 
 

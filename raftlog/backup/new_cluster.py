@@ -11,12 +11,21 @@ another id than `metadata` does not start. It asks for the same command again, w
 from __future__ import annotations
 
 import uuid
+from contextlib import closing
+from typing import Any
 
+from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.consensus.entries import EntryBatch, Run
 from raftlog.consensus.state import HardState
 from raftlog.runtime import clock
-from raftlog.storage import Storage
+from raftlog.storage import Storage, open_storage
+
+
+def open_folder(settings: Settings, **if_new: Any) -> closing[Storage]:
+    """Take the folder of this host, whose node does not run. See open_storage()."""
+    node_id, cluster, size = settings.node_id, settings.cluster, settings.segment_bytes
+    return closing(open_storage(settings.data_dir, node_id=node_id, cluster=cluster, segment_bytes=size, **if_new))
 
 
 def begin_new_cluster(

@@ -7,15 +7,13 @@ voters would first have to agree on the end of their logs, and for that the lost
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import closing
 from dataclasses import dataclass
 
-from raftlog.backup.new_cluster import begin_new_cluster
+from raftlog.backup.new_cluster import begin_new_cluster, open_folder
 from raftlog.cluster.survivors import Survivor, SurvivorError
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration
 from raftlog.consensus.quorum import majority_of
-from raftlog.storage import open_storage
 from raftlog.storage.raft_log import load_raft_log
 
 
@@ -108,10 +106,7 @@ def carry_out(plan: Plan, settings: Settings) -> Configuration:
 
     Raises DirectoryInUse, StorageError, and SurvivorError if the folder has changed since the plan was made.
     """
-    storage = open_storage(
-        settings.data_dir, node_id=settings.node_id, cluster=settings.cluster, segment_bytes=settings.segment_bytes
-    )
-    with closing(storage):
+    with open_folder(settings) as storage:
         log = load_raft_log(storage.log)
         survivor = plan.survivor
         if (log.last_term, log.last_index) != survivor.rank or storage.metadata.incarnation != survivor.incarnation:

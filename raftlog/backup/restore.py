@@ -12,13 +12,12 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
 from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
 
 from raftlog.backup.archive import PieceDamaged, read_piece
-from raftlog.backup.new_cluster import begin_new_cluster
+from raftlog.backup.new_cluster import begin_new_cluster, open_folder
 from raftlog.backup.store import BackupError, BackupStore, StoredPiece, StoredSnapshot
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration
@@ -26,7 +25,6 @@ from raftlog.consensus.entries import EntryBatch
 from raftlog.snapshots.file import Progress, SnapshotHeader, read_header
 from raftlog.snapshots.make import install_snapshot
 from raftlog.snapshots.unreplicated import look
-from raftlog.storage import open_storage
 from raftlog.storage.folder import METADATA
 
 Keys = Sequence[bytes] | None  # one of these keys must have signed the files; None: any may have
@@ -177,15 +175,7 @@ def restore(
             f"{path.name} is of the cluster {header.cluster!r}, RAFTLOG['CLUSTER'] is {settings.cluster!r}: "
             "set it to the backup's name"
         )
-    storage = open_storage(
-        settings.data_dir,
-        node_id=settings.node_id,
-        cluster=settings.cluster,
-        cluster_id=uuid.uuid4().hex,
-        new_incarnation=uuid.uuid4().hex,
-        segment_bytes=settings.segment_bytes,
-    )
-    with closing(storage):
+    with open_folder(settings, cluster_id=uuid.uuid4().hex, new_incarnation=uuid.uuid4().hex) as storage:
         storage.log.reset_to(header.base)
         last_term, last_log_time = header.base.term, header.base.log_time
         for batch in entries(header):

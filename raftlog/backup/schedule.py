@@ -9,13 +9,14 @@ A new leader may write some entries a second time. That is harmless, because com
 
 from __future__ import annotations
 
+import io
 import logging
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
 from raftlog.backup.archive import Piece, write_piece
-from raftlog.backup.make import OUTGOING, back_up_to_storage
+from raftlog.backup.make import back_up_to_storage
 from raftlog.backup.store import BackupError, BackupStore, open_storage_named, piece_name
 from raftlog.conf import Settings
 from raftlog.consensus.entries import EntryBatch
@@ -136,18 +137,10 @@ class BackupSchedule(Part):
             return
         first_index = self.archived_index + 1
         batches = self._read(first_index, commit_index)
-        previous_term = self._term_before(first_index)
-        folder = self._settings.data_dir / OUTGOING
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        path = folder / "entries-new"
-        with path.open("wb") as file:
-            key = signing_keys(self._settings.secret_keys)[0]
-            write_piece(file, Piece(store.cluster_id, previous_term, batches), key)
-        last_index = batches[-1].last_index
-        try:
-            store.save(piece_name(first_index, last_index), path)
-        finally:
-            path.unlink(missing_ok=True)
+        last_index, file = batches[-1].last_index, io.BytesIO()
+        piece = Piece(store.cluster_id, self._term_before(first_index), batches)
+        write_piece(file, piece, signing_keys(self._settings.secret_keys)[0])
+        store.save(piece_name(first_index, last_index), file)
         self.archived_index, self._archived_at = last_index, clock.wall_microseconds()
         logger.debug("archived entries %d-%d", first_index, last_index)
 
@@ -189,11 +182,8 @@ class BackupSchedule(Part):
             settings.backup_keep,
         )
         self._newest_backup = {"name": name, "index": header.index, "made_at": header.created_at}
-        logger.info(
-            "backup %s of entry %d; %d older files deleted",
-            *(name, header.index, len(deleted)),
-            extra=log_fields("backup_made", index=header.index, about=name),
-        )
+        fields = log_fields("backup_made", index=header.index, about=name)
+        logger.info("backup %s of entry %d; %d older files deleted", name, header.index, len(deleted), extra=fields)
 
     def _stop_if_asked(self, done: int, total: int) -> None:
         if self.stopping.is_set():

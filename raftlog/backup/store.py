@@ -10,6 +10,7 @@ restored has another id, and so a folder of its own.
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -63,14 +64,15 @@ class BackupStore:
         """The numbers in names have a fixed width. So the order of the names is that of the indices."""
         return [match for name in _listing(self.storage, self.folder)[1] if (match := pattern.fullmatch(name))]
 
-    def save(self, name: str, path: Path) -> None:
-        """Store the file at `path` under `name`. This replaces a file of that name, which may be incomplete."""
-        target = f"{self.folder}/{name}"
-        with _errors(self.folder), path.open("rb") as source:
+    def save(self, name: str, source: BinaryIO) -> None:
+        """Store all of `source` under `name`. This replaces a file of that name, which may be incomplete."""
+        target, size = f"{self.folder}/{name}", source.seek(0, os.SEEK_END)
+        source.seek(0)
+        with _errors(self.folder):
             if self.storage.exists(target):  # else Django would store it under another name
                 self.storage.delete(target)
             saved = self.storage.save(target, File(source, name=target))
-            if saved != target or self.storage.size(target) != path.stat().st_size:
+            if saved != target or self.storage.size(target) != size:
                 raise BackupError(
                     f"the storage kept {target} incomplete, or under another name ({saved}). Look whether it is full, "
                     "and try again"

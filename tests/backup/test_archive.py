@@ -51,11 +51,9 @@ def store():
 
 
 @pytest.fixture
-def save(store, tmp_path):
+def save(store):
     def save(name, data=b"snapshot"):
-        path = tmp_path / "file"
-        path.write_bytes(data)
-        store.save(name, path)
+        store.save(name, io.BytesIO(data))
 
     return save
 
