@@ -46,6 +46,10 @@ _DUMP: Final = (
     *("--no-tablespaces", "--no-publications", "--no-subscriptions", "--no-unlogged-table-data", "--no-sync"),
 )
 _SIZE: Final = "pg_database_size(current_database())"
+_OWN_RELATIONS: Final = (
+    "string_agg(oid::regclass::text, ', ') FROM pg_class WHERE relkind IN ('r', 'p', 'm') "
+    f"AND relnamespace::regnamespace::text !~ '^(pg_|information_schema$|{OLD})'"
+)
 _TABLES: Final = (
     "SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind = 'r' "
     "AND c.relpersistence = 'p' AND n.nspname NOT IN ('raftlog', 'information_schema') AND n.nspname NOT LIKE 'pg\\_%' "
@@ -108,7 +112,8 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
                 raise SnapshotError(
                     f"{path} holds entry {position.index}, its header says {header.index}: take another snapshot"
                 )
-            connection.execute("ANALYZE")
+            # A bare ANALYZE would lock the catalogs that all databases of the server share, until the commit.
+            connection.execute(f"ANALYZE {_value(connection, _OWN_RELATIONS)}".encode())
             if connection.execute("SELECT to_regclass('raftlog.newest')").fetchone() != (None,):
                 connection.execute("SELECT setval('raftlog.newest', %s)", (position.index,))
             for name in renamed:

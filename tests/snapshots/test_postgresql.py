@@ -186,3 +186,12 @@ def test_a_missing_program_is_named_with_the_package_that_has_it(database, tmp_p
         snapshot_of(tmp_path / "snapshot")
     assert list(tmp_path.iterdir()) == []
     assert snapshots.make_durable(ALIAS) == 7
+
+
+def test_an_installation_leaves_the_other_databases_of_the_server_alone(database, tmp_path):
+    """Another database holds a lock on a catalog that all share, as it does while it is analyzed."""
+    snapshot_of(tmp_path / "snapshot")
+    with postgresql.connect(database.connection.settings_dict | {"NAME": "postgres"}) as other:
+        other.execute("BEGIN; ANALYZE pg_shdescription")
+        snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+        assert other.execute("SELECT 1").fetchone() == (1,)
