@@ -24,6 +24,7 @@ from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.state import HardState
 from raftlog.exceptions import RaftlogError, StorageError
 from raftlog.runtime import clock
+from raftlog.snapshots.unreplicated import look
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.shapes import OWN_TABLES
 from raftlog.storage import Storage, open_for_reading
@@ -72,6 +73,8 @@ def adopt(settings: Settings) -> Configuration:
 
 
 def _apply_first_entry(alias: str, configuration: Configuration, log_time: int) -> None:
+    if not look(alias).applied_index:
+        _drop_own_tables(alias)  # marks of entries that were applied inline would lie in the new log's future
     machine = DatabaseStateMachine(alias)
     try:
         cluster_id, index, term = machine.position()
@@ -100,7 +103,12 @@ def leave(settings: Settings, stamp: str) -> list[str]:
     The node does not run. Raises DirectoryInUse, OSError, and what the database raises.
     """
     done = move_folder(settings, stamp)
-    connection = connections[settings.database]
+    _drop_own_tables(settings.database)
+    return [*done, f"raftlog's tables are gone from DATABASES[{settings.database!r}]"]
+
+
+def _drop_own_tables(alias: str) -> None:
+    connection = connections[alias]
     connection.close()
     drops = "; ".join(f"DROP TABLE IF EXISTS {table}" for table in OWN_TABLES)
     if connection.vendor == "sqlite":
@@ -109,6 +117,5 @@ def leave(settings: Settings, stamp: str) -> list[str]:
     else:
         from raftlog.snapshots.postgresql import connected
 
-        with connection.wrap_database_errors, connected(settings.database) as raw, raw.transaction():
+        with connection.wrap_database_errors, connected(alias) as raw, raw.transaction():
             raw.execute(f"DROP SCHEMA IF EXISTS raftlog CASCADE; {drops}".encode())  # the triggers go with the schema
-    return [*done, f"raftlog's tables are gone from DATABASES[{settings.database!r}]"]

@@ -1,6 +1,7 @@
 """A stock database becomes the first state of a cluster, and a stock database again."""
 
 import sqlite3
+from contextlib import closing
 
 import pytest
 from django.db import connection
@@ -8,6 +9,8 @@ from django.db import connection
 from raftlog import conf
 from raftlog.backup import adopt as adopting
 from raftlog.backup.adopt import AdoptError, adopt, earlier_log, leave
+from raftlog.client.node_log import log_replaced
+from raftlog.client.transaction_log import InlineLog
 from raftlog.consensus.entries import EntryBatch, Run
 from raftlog.consensus.state import HardState
 from raftlog.exceptions import DatabaseNotAdopted, IdentityMismatch
@@ -159,3 +162,14 @@ def test_a_node_does_not_replace_a_database_that_its_log_never_held(databases, s
             Node(settings).start()
         assert Item.objects.count() == 2
         assert look("default").applied_index == 0
+
+
+def test_a_database_that_had_our_engine_without_a_node_begins_without_marks(databases, settings):
+    """Else each transaction that reads the table would conflict, until the log has passed the old marks."""
+    with default_database(databases[1]), log_replaced("default", InlineLog()):
+        for stock in range(1, 5):
+            Item.objects.update(stock=stock)
+        adopt(settings)
+        with closing(connection.table_reader()) as reader, reader.snapshot() as snapshot:
+            key = snapshot.rows("warehouse_item", None, None, 1)[0].key
+            assert snapshot.last_written("warehouse_item", key) == 0
