@@ -12,7 +12,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar, Token
+from contextvars import ContextVar
 from typing import Self
 
 from raftlog.exceptions import NotProposed, ProposalError
@@ -23,19 +23,15 @@ class _Scope:
 
     def __init__(self, variable: ContextVar[Self | None]) -> None:
         self._variable = variable
-        # The scope around this one. None: there is none.
-        self._outer: Self | None = None
-        # Resets the variable. None: this scope was never entered.
-        self._token: Token[Self | None] | None = None
+        self.outer: Self | None = None  # the scope around this one, if any
 
     def __enter__(self) -> Self:
-        self._outer = self._variable.get()
+        self.outer = self._variable.get()
         self._token = self._variable.set(self)
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self._token is not None:
-            self._variable.reset(self._token)
+        self._variable.reset(self._token)
 
 
 class Effects(_Scope):
@@ -55,13 +51,8 @@ class Effects(_Scope):
 
     def note_final_effect(self) -> None:
         self.count += 1
-        if self._outer is not None:
-            self._outer.note_final_effect()
-
-    def failed(self, error: ProposalError) -> None:
-        self.failure = error
-        if self._outer is not None:
-            self._outer.failed(error)
+        if self.outer is not None:
+            self.outer.note_final_effect()
 
 
 _effects: ContextVar[Effects | None] = ContextVar("raftlog_effects", default=None)
@@ -86,30 +77,25 @@ def note_conflict() -> None:
         effects.has_conflicted = True
 
 
-@contextmanager
-def failures_noted() -> Iterator[None]:
-    """Entered around a proposal: the current work then knows its failure, even if other code hides the exception."""
-    try:
-        yield
-    except ProposalError as error:
-        effects = _effects.get()
-        if effects is not None:
-            effects.failed(error)
-        raise
+def note_failure(error: BaseException) -> None:
+    """Note how a proposal has failed. The current work then knows it, even if other code hides the exception."""
+    effects = _effects.get()
+    while effects is not None and isinstance(error, ProposalError):
+        effects.failure = error
+        effects = effects.outer
 
 
 @contextmanager
 def proposing() -> Iterator[None]:
     """Entered around the proposal of a command. It is a final effect, unless it did not enter the log."""
-    with failures_noted():
-        try:
-            yield
-        except NotProposed:
-            raise
-        except BaseException:
+    try:
+        yield
+    except BaseException as error:
+        if not isinstance(error, NotProposed):
             note_final_effect()
-            raise
-        note_final_effect()
+        note_failure(error)
+        raise
+    note_final_effect()
 
 
 class Written(_Scope):
@@ -124,8 +110,8 @@ class Written(_Scope):
     def note(self, index: int) -> None:
         with self._lock:  # else a thread could put a lower index back
             self.index = max(self.index, index)
-        if self._outer is not None:
-            self._outer.note(index)
+        if self.outer is not None:
+            self.outer.note(index)
 
 
 _written: ContextVar[Written | None] = ContextVar("raftlog_written", default=None)

@@ -47,6 +47,19 @@ class DatabaseMissing(exceptions.RaftlogError, OperationalError):
     """This host's node has not made the database file yet. The message says what to do."""
 
 
+def too_large(rows: int, size: int, max_bytes: int, table: str = "") -> TransactionTooLarge:
+    fits = max(1, rows * max_bytes // size // 2)
+    where = f" so far, the last in {table}" if table else ""
+    return TransactionTooLarge(
+        f"the transaction changes {rows} rows{where}, {size} bytes, over RAFTLOG['MAX_TRANSACTION_BYTES'] = "
+        f"{max_bytes}. Split it into transactions of about {fits} rows (batch_size={fits})."
+    )
+
+
+def run_again(reason: str) -> TransactionConflict:
+    return TransactionConflict(f"{reason}; nothing was changed. Run the transaction again")
+
+
 def conflict(verdict: Verdict) -> Exception:
     """The exception that a verdict against a transaction becomes at its commit."""
     if verdict.kind is VerdictKind.UNIQUE_CONFLICT:
@@ -57,4 +70,4 @@ def conflict(verdict: Verdict) -> Exception:
         name, _, text = verdict.reason.partition(": ")
         kind: type[Exception] = getattr(utils, name)
         return kind(text)
-    return TransactionConflict(f"{verdict.reason}; nothing was changed. Run the transaction again")
+    return run_again(verdict.reason)

@@ -76,7 +76,6 @@ class NodeLog:
             self.key_blocks.drop_all()
         self._cluster_id = cluster_id or self._cluster_id
 
-    @effects.failures_noted()
     def _propose(self, kind: int, body: bytes, write_lock: HeldWriteLock | None = None) -> Verdict:
         """Raises TransactionNotProposed: nothing was done; TransactionOutcomeUnknown."""
         reserved = write_lock.use if write_lock is not None else None
@@ -84,11 +83,16 @@ class NodeLog:
             # The session has its own time limit, so that a transaction does not fail only because it opens slowly.
             propose.current_session().open(self.timeout)
             outcome = propose.EntryProposal(body, self.timeout, kind, reserved).propose()
+            if outcome.status == APPLIED and kind != RESERVE:
+                effects.note_written(outcome.index)
+            return verdict_of(outcome)
+        except (TransactionNotProposed, TransactionOutcomeUnknown) as failure:
+            effects.note_failure(failure)
+            raise
         except NotProposed as error:
-            raise TransactionNotProposed(f"nothing was done: {error}") from error
-        if outcome.status == APPLIED and kind != RESERVE:
-            effects.note_written(outcome.index)
-        return verdict_of(outcome)
+            refusal = TransactionNotProposed(f"nothing was done: {error}")
+            effects.note_failure(refusal)
+            raise refusal from error
 
 
 def verdict_of(outcome: Outcome) -> Verdict:

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 from asgiref.sync import sync_to_async
 from django.core.signals import setting_changed
 from django.db import connections
+from django.dispatch import receiver
 
 from raftlog.client import effects
 from raftlog.client.answer import Answer
@@ -59,12 +60,10 @@ def limits() -> Limits:
     return Limits(settings.database, settings.proposal_timeout, settings.max_command_bytes)
 
 
+@receiver(setting_changed)
 def _forget_limits(*, setting: str, **kwargs: Any) -> None:
     if setting == "RAFTLOG":
         limits.cache_clear()
-
-
-setting_changed.connect(_forget_limits)
 
 
 # The way to the node, and the session of this process
@@ -84,7 +83,7 @@ class _Process:
         self.inline: InlineProposer | None = None
 
     def current(self) -> ClientSession:
-        """Raises NodeUnavailable, and what the factory raises."""
+        """The session of this process. Raises NodeUnavailable, and what the factory raises."""
         with self.lock:
             if self.session is None:
                 if self.factory is None:
@@ -99,6 +98,7 @@ class _Process:
 
 
 _process = _Process()
+current_session = _process.current
 os.register_at_fork(after_in_child=_process.forked)
 
 
@@ -126,11 +126,6 @@ def proposing_to(proposer: Proposer, inline: InlineProposer | None = None) -> It
     finally:
         with _process.lock:
             _process.factory, _process.session, _process.inline = before
-
-
-def current_session() -> ClientSession:
-    """The session of this process. Raises NodeUnavailable."""
-    return _process.current()
 
 
 def inline_proposer() -> InlineProposer | None:
@@ -162,8 +157,6 @@ class EntryProposal:
         timeout: seconds, over all attempts.
         reserved: a function that returns the sequence reserved for this entry in the session; 0: none.
     """
-
-    __slots__ = ("_body", "_deadline", "_kind", "_reserved")
 
     def __init__(
         self, body: bytes, timeout: float, kind: int = COMMAND, reserved: Callable[[ClientSession], int] | None = None
@@ -212,8 +205,9 @@ class EntryProposal:
 
     def _submit(self) -> Pending:
         """Propose the entry, without waiting for its outcome. Opens the session first, if it is not open."""
-        session = _process.current()
-        session.open(self._remaining())
+        session = _process.session or _process.current()
+        if not session.is_open:
+            session.open(self._remaining())
         reserved = self._reserved(session) if self._reserved is not None else 0
         return session.submit(self._body, self._remaining(), self._kind, reserved=reserved)
 
@@ -259,34 +253,18 @@ class EntryProposal:
 async def _without_blocking(function: Callable[..., Result], *arguments: Any) -> Result:
     """Call a function that proposes. It runs in a thread if it has to open the session or to connect first."""
     session = _process.session
-    if session is not None and session.is_open and not may_block(session.proposer):
+    if session is not None and session.is_open and not getattr(session.proposer, "may_block", lambda: False)():
         return function(*arguments)
     return await asyncio.to_thread(function, *arguments)
-
-
-def may_block(proposer: Proposer) -> bool:
-    """Whether the proposer would have to connect first."""
-    asked = getattr(proposer, "may_block", None)
-    return asked is not None and asked()
 
 
 # Commands
 
 
-def propose(
-    command: CommandFunction,
-    arguments: dict[str, Any],
-    *,
-    timeout: float | None = None,
-    proposal_id: str = "",
-    key: IdempotencyName | None = None,
-) -> Any:
-    """Propose a command and wait for its result, at most `timeout` seconds (default RAFTLOG["PROPOSAL_TIMEOUT"]).
+def propose(command: CommandFunction, arguments: dict[str, Any], proposal_id: str = "", **options: Any) -> Any:
+    """Propose a command and wait for its result. Command.with_options() explains the options.
 
-    Args:
-        proposal_id: of an OutcomeUnknown, to make the same attempt again. If it was applied, its result is returned.
-            If it cannot be proposed now, that is OutcomeUnknown again, never NotProposed.
-        key: an idempotency key. If something was done under it before, the recorded result is returned.
+    If an attempt with a `proposal_id` cannot be proposed now, that is OutcomeUnknown again, never NotProposed.
 
     Raises:
         IdempotencyKeyReused: the key stands for something else.
@@ -295,38 +273,31 @@ def propose(
         OutcomeUnknown: the command may have been applied, or may be applied later.
         CommandFailed, IntegrityError, DataError, what the command declares: it failed, alike on every node.
     """
-    entry = EntryProposal(*_encoded(command, arguments, timeout, key))
+    entry = _entry(command, arguments, **options)
     with effects.proposing():
         return value_of(entry.propose_again(proposal_id) if proposal_id else entry.propose())
 
 
-async def apropose(
-    command: CommandFunction,
-    arguments: dict[str, Any],
-    *,
-    timeout: float | None = None,
-    proposal_id: str = "",
-    key: IdempotencyName | None = None,
-) -> Any:
+async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal_id: str = "", **options: Any) -> Any:
     """As propose(), without blocking the event loop. Cancelling it leaves the outcome unknown."""
     if _process.inline is not None:  # it uses the connection, which belongs to the thread of synchronous code
-        return await sync_to_async(propose)(command, arguments, timeout=timeout, proposal_id=proposal_id, key=key)
-    entry = EntryProposal(*_encoded(command, arguments, timeout, key))
+        return await sync_to_async(propose)(command, arguments, proposal_id, **options)
+    entry = _entry(command, arguments, **options)
     with effects.proposing():
         return value_of(await (entry.propose_again_async(proposal_id) if proposal_id else entry.propose_async()))
 
 
-def _encoded(
-    command: CommandFunction, arguments: dict[str, Any], timeout: float | None, key: IdempotencyName | None = None
-) -> tuple[bytes, float]:
-    """The body of the command's entry, and the seconds that it may take. Raises before anything is proposed."""
+def _entry(
+    command: CommandFunction, given: dict[str, Any], timeout: float | None = None, key: IdempotencyName | None = None
+) -> EntryProposal:
+    """Raises before anything is proposed."""
     alias, default_timeout, max_bytes = limits()
     refuse_inside_transaction(alias, command.name)
-    body = command.encode(arguments, max_bytes, key or (next_key() if command.is_numbered else None))
+    body = command.encode(given, max_bytes, key or (next_key() if command.is_numbered else None))
     seconds = default_timeout if timeout is None else timeout
     if not 0 < seconds <= MAX_TIMEOUT:
         raise ValueError(f"timeout is {seconds!r}; it must be above 0 and at most {MAX_TIMEOUT} seconds")
-    return body, seconds
+    return EntryProposal(body, seconds)
 
 
 def refuse_inside_transaction(alias: str, name: str) -> None:

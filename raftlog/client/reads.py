@@ -120,7 +120,7 @@ class Barrier:
         self._timeout = timeout
         self._seconds = seconds
 
-    def _pass(self) -> int:
+    def __enter__(self) -> int:
         """Returns the index that is visible now."""
         alias = propose.limits().alias
         refuse_inside_transaction(alias, self._name)
@@ -137,8 +137,8 @@ class Barrier:
             raise self._too_stale(rounds, error) from error
         return self._checked(rounds, confirmed)
 
-    async def _pass_async(self) -> int:
-        """As _pass(), without blocking the event loop."""
+    async def __aenter__(self) -> int:
+        """As __enter__(), without blocking the event loop."""
         alias = propose.limits().alias
         if applies_inline(alias):
             await _refuse_async(alias, self._name)
@@ -181,20 +181,14 @@ class Barrier:
             behind,
         )
 
-    def __enter__(self) -> int:
-        return self._pass()
-
     def __exit__(self, *_: object) -> None:
         """Nothing is held."""
-
-    async def __aenter__(self) -> int:
-        return await self._pass_async()
 
     async def __aexit__(self, *_: object) -> None:
         """Nothing is held."""
 
     def __await__(self) -> Generator[Any, None, int]:
-        return self._pass_async().__await__()
+        return self.__aenter__().__await__()
 
     def __call__(self, function: Function) -> Function:
         """Decorate a function or coroutine function: each call waits first."""
@@ -202,15 +196,15 @@ class Barrier:
 
             @functools.wraps(function)
             async def async_wrapper(*args: Any, **kwargs: Any) -> Any:
-                await self._pass_async()
+                await self
                 return await function(*args, **kwargs)
 
             return async_wrapper  # type: ignore[return-value]
 
         @functools.wraps(function)
         def wrapper(*args: Any, **kwargs: Any) -> Any:
-            self._pass()
-            return function(*args, **kwargs)
+            with self:
+                return function(*args, **kwargs)
 
         return wrapper  # type: ignore[return-value]
 

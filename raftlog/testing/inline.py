@@ -302,8 +302,8 @@ class CommitWatch:
             effects.note_conflict()
         elif isinstance(failure, OutcomeUnknown):
             effects.note_final_effect()
-        with effects.failures_noted():
-            raise failure
+        effects.note_failure(failure)
+        raise failure
 
     def _note(self, execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
         if sql.lstrip()[:7].upper().startswith(_WRITES):
