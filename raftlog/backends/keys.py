@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftlog.client.exceptions import TransactionConflict
+from raftlog.client.exceptions import run_again
 from raftlog.client.key_blocks import KeyBlocks
 
 
@@ -18,19 +18,14 @@ class TakenKeys:
     def _take_from(self, blocks: KeyBlocks, table: str, count: int, epoch: int) -> list[int]:
         keys = blocks.take(table, count, epoch)
         if keys is None:
-            raise TransactionConflict(
-                f"the reserved automatic keys of {table} are used up; nothing was changed. Run the transaction again"
-            )
+            raise run_again(f"the reserved automatic keys of {table} are used up")
         self._taken.append((table, keys, epoch))
         return keys
 
     def unused(self) -> None:
         """The transaction changed nothing: other transactions may take these keys."""
-        blocks: KeyBlocks | None = self._transaction.log.key_blocks
-        if blocks is not None:
-            for table, keys, epoch in reversed(self._taken):
-                blocks.give_back(table, keys, epoch)
-        self._taken.clear()
+        while self._taken:
+            self._transaction.log.key_blocks.give_back(*self._taken.pop())
 
     def used(self) -> None:
         """The keys are in an entry that was applied, or may be."""
@@ -38,8 +33,5 @@ class TakenKeys:
 
     def collided(self) -> None:
         """A row with one of the transaction's keys or unique values exists, so these blocks are not trusted."""
-        blocks: KeyBlocks | None = self._transaction.log.key_blocks
-        if blocks is not None:
-            for table, _, _ in self._taken:
-                blocks.drop(table)
-        self._taken.clear()
+        while self._taken:
+            self._transaction.log.key_blocks.drop(self._taken.pop()[0])

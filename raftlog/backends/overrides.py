@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any
 
 from django.db.backends.base.creation import BaseDatabaseCreation
@@ -41,7 +40,7 @@ class FencedSchemaEditor(BaseDatabaseSchemaEditor):
     def __enter__(self) -> Any:
         if not self.collect_sql:
             self.connection.ensure_connection()
-            self._control().fence()
+            self.connection.connection.control.fence()
         try:
             return super().__enter__()
         except BaseException:
@@ -56,38 +55,29 @@ class FencedSchemaEditor(BaseDatabaseSchemaEditor):
 
     def _unfence(self) -> None:
         if not self.collect_sql and self.connection.connection is not None:
-            self._control().unfence()
-
-    def _control(self) -> Any:
-        return self.connection.connection.control
+            self.connection.connection.control.unfence()
 
 
 class InsertsWithKeys(SQLInsertCompiler):
     """An INSERT without a value for the automatic key gets keys from this process's block (rule: key blocks)."""
 
     connection: Any
-    took_keys = False
+    took_keys = False  # whether the last as_sql() did
     _keys: Iterator[int] | None = None
 
     def as_sql(self) -> Any:  # type: ignore[override]  # as Django's own
-        with self.with_keys():
-            return super().as_sql()
-
-    @contextmanager
-    def with_keys(self) -> Iterator[None]:
-        """Inside, the automatic key is one of the query's fields, and pre_save_val() gives it its values."""
+        """Meanwhile the automatic key is one of the query's fields, and pre_save_val() gives it its values."""
         query: Any = self.query
         field = query.get_meta().auto_field
         names_keys = field is None or field in query.fields or query.raw
         keys = None if names_keys else self.automatic_keys(len(query.objs))
         self.took_keys = keys is not None
         if keys is None:
-            yield
-            return
+            return super().as_sql()
         fields, self._keys = query.fields, iter(keys)
         query.fields = [field, *fields]
         try:
-            yield
+            return super().as_sql()
         finally:
             query.fields, self._keys = fields, None
 

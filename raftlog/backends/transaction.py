@@ -15,7 +15,7 @@ from typing import Any, Final
 from raftlog.backends.altering import BaseAltering
 from raftlog.backends.keys import TakenKeys
 from raftlog.client import effects, retry
-from raftlog.client.exceptions import TransactionConflict, TransactionTooLarge, conflict
+from raftlog.client.exceptions import TransactionConflict, TransactionTooLarge, conflict, too_large
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.write_lock import TransactionWriteLock
 from raftlog.exceptions import NotProposed
@@ -106,12 +106,11 @@ class BaseTransaction(ABC):
         for attempt in range(1, MAX_ATTEMPTS + 1):
             try:
                 self._run_alone(run, attempt + is_hot)
+                return
             except TransactionConflict:
                 retry.note_conflict(sql)
                 if attempt == MAX_ATTEMPTS or not self._may_try_again(attempt):
                     raise
-            else:
-                return
 
     @abstractmethod
     def _run_alone(self, run: Callable[[], None], attempt: int) -> None:
@@ -156,13 +155,9 @@ class BaseTransaction(ABC):
         """End the transaction through the log, if it changed anything. Raises what the log says against it."""
         try:
             write_set, body = self._make_entry()
-        except BaseException:
-            self._abandon()
-            raise
-        self._roll_back_locally()
-        try:
-            if write_set is not None:
-                self._propose(write_set, body)
+            self._roll_back_locally()
+            if write_set is not None and (verdict := self.verdict_of(write_set, body)).kind is not VerdictKind.APPLIED:
+                raise self._refused(verdict)
         finally:
             self._abandon()
 
@@ -189,11 +184,7 @@ class BaseTransaction(ABC):
         return write_set
 
     def too_large(self, rows: int, size: int) -> TransactionTooLarge:
-        fits = max(1, rows * self.max_bytes // size // 2)
-        return TransactionTooLarge(
-            f"the transaction changes {rows} rows, {size} bytes, over RAFTLOG['MAX_TRANSACTION_BYTES'] = "
-            f"{self.max_bytes}. Split it into transactions of about {fits} rows (batch_size={fits})."
-        )
+        return too_large(rows, size, self.max_bytes)
 
     def _rehearse(self, write_set: WriteSet) -> None:
         """Apply a schema entry as every host will, and take it back. Raises what the log would say against it."""
@@ -206,11 +197,6 @@ class BaseTransaction(ABC):
         finally:
             for table in kept:
                 table.close()
-        if verdict.kind is not VerdictKind.APPLIED:
-            raise self._refused(verdict)
-
-    def _propose(self, write_set: WriteSet, body: bytes) -> None:
-        verdict = self.verdict_of(write_set, body)
         if verdict.kind is not VerdictKind.APPLIED:
             raise self._refused(verdict)
 

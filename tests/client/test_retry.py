@@ -315,7 +315,9 @@ class WriteLockLog:
         self.events.append("commit")
         if self.verdicts:
             return Verdict(self.verdicts.pop(0), "a conflict that the test made")
-        return self.log.commit(write_set, body, applier)
+        control = applier.connection.control
+        with control.internal(), control.capture.sink.muting():  # a node would apply on its own connection
+            return self.log.commit(write_set, body, applier)
 
 
 @pytest.fixture

@@ -10,14 +10,12 @@ from __future__ import annotations
 import sqlite3
 from typing import Final
 
+from raftlog.backends.sqlite3.connection_lock import ConnectionLock
 from raftlog.backends.sqlite3.statements import StatementInfo
 from raftlog.backends.statements import Kind
 from raftlog.state_machine.derived import NONE, Derived
 from raftlog.state_machine.shapes import OWN_TABLES, OWN_TRIGGER_PREFIX
-from raftlog.state_machine.sqlite_settings import cannot_derive
-
-# Action codes that the sqlite3 module does not name in all versions.
-_RECURSIVE: Final = 33
+from raftlog.state_machine.sqlite_settings import can_switch_triggers_off, cannot_derive
 
 _REFUSED_ACTIONS: Final = {
     sqlite3.SQLITE_ATTACH: "ATTACH: what another file holds is not replicated; use a database alias of its own",
@@ -33,32 +31,25 @@ _REFUSED_TRIGGER: Final = (
 )
 _ROW_ACTIONS: Final = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
 # Pragmas that may be read, and not set.
-_FIXED_PRAGMAS: Final = frozenset(
-    {
-        "application_id",
-        "auto_vacuum",
-        "encoding",
-        "ignore_check_constraints",
-        "incremental_vacuum",
-        "journal_mode",
-        "locking_mode",
-        "page_size",
-        "recursive_triggers",
-        "schema_version",
-        "user_version",
-        "writable_schema",
-    }
-)
+_FIXED_PRAGMAS: Final = {
+    *("application_id", "schema_version", "user_version"),
+    *("auto_vacuum", "encoding", "incremental_vacuum", "journal_mode", "locking_mode", "page_size"),
+    *("ignore_check_constraints", "recursive_triggers", "writable_schema"),
+}
 
 
 class Authorizer:
-    """The callback of one connection. Thread-safety: its thread holds the connection's lock."""
+    """The callback of one connection. Control sets the fields for each statement, with the connection's lock held.
 
-    def __init__(self, *, allows_triggers: bool = False) -> None:
+    As a context manager it takes that lock, and allows every action: the statements inside are raftlog's own. Nests.
+    """
+
+    def __init__(self, lock: ConnectionLock) -> None:
+        # Not the lock itself, which refers to the connection: see RowSink.
+        self._acquire, self._release = lock.acquire, lock.release
         # Whether a schema may have triggers: the state machine must keep them from firing again.
-        self.allows_triggers = allows_triggers
-        # raftlog's own statements run: every action is allowed. Changes: Transaction.internal().
-        self.is_internal = False
+        self.allows_triggers = can_switch_triggers_off()
+        self._entered = 0  # how many `with` blocks are open
         # The application's statement runs in a transaction that is ready to capture its rows.
         self.may_write = False
         # This connection applies the log, and so it may write raftlog's own tables.
@@ -69,34 +60,37 @@ class Authorizer:
         # Modules of the virtual tables that the transaction has made. Changes: also Transaction._reset().
         self.modules: set[str] = set()
         # Tables that have triggers, and those that the statement needs and that have none.
-        self.captured: set[str] | dict[str, int] = {}
-        # Tables whose rows nothing captures. SQLite guards its `shadows`: only their modules write to them. Changes:
-        # Control, where it may have changed.
-        self.derived: Derived = NONE
+        self.captured: dict[str, int] = {}
         self.missing: set[str] = set()
+        # Tables whose rows nothing captures. SQLite guards its `shadows`: only their modules write to them.
+        self.derived: Derived = NONE
         # Why the last statement was refused; "": it was not.
         self.refusal = ""
+
+    def __enter__(self) -> None:
+        self._acquire()
+        self._entered += 1
+
+    def __exit__(self, *_: object) -> None:
+        self._entered -= 1
+        self._release()
 
     def __call__(
         self, action: int, first: str | None, second: str | None, database: str | None, inner: str | None
     ) -> int:
-        if self.is_internal:
+        if self._entered:
             return sqlite3.SQLITE_OK
         info = self.preparing
         if info is not None:
             info.prepared = True
         if action == sqlite3.SQLITE_READ:
-            if (
-                info is not None
-                and first
-                and database != "temp"
-                and not (inner and inner.startswith(OWN_TRIGGER_PREFIX))
-            ):
+            is_capture = inner and inner.startswith(OWN_TRIGGER_PREFIX)
+            if info is not None and first and database != "temp" and not is_capture:
                 info.reads.add(first)
                 if inner:
                     self._note_read_by(inner, first, info)
             return sqlite3.SQLITE_OK
-        if action in (sqlite3.SQLITE_SELECT, sqlite3.SQLITE_FUNCTION, _RECURSIVE):
+        if action in (sqlite3.SQLITE_SELECT, sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_RECURSIVE):
             return sqlite3.SQLITE_OK
         words = self._refusal_of(action, first or "", second, info)
         if inner and first and info is not None and action in _ROW_ACTIONS:

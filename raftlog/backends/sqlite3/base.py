@@ -17,25 +17,17 @@ from typing import Any, Final
 from django.db.backends.sqlite3 import base as stock
 
 from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
-from raftlog.backends.sqlite3 import kept
+from raftlog.backends.sqlite3 import kept, overrides
 from raftlog.backends.sqlite3.apply_port import ApplyPort
 from raftlog.backends.sqlite3.connection import Connection, Cursor
 from raftlog.backends.sqlite3.connection_lock import gate
 from raftlog.backends.sqlite3.control import Control
 from raftlog.backends.sqlite3.file import DatabaseFile, begin_filling, end_filling, is_complete, opened
 from raftlog.backends.sqlite3.forking import transactions
-from raftlog.backends.sqlite3.overrides import (
-    DatabaseCreation,
-    DatabaseFeatures,
-    DatabaseIntrospection,
-    DatabaseOperations,
-    DatabaseSchemaEditor,
-)
 from raftlog.backends.sqlite3.reading import TableReader
 from raftlog.backends.sqlite3.write_lock import WriteLock
 from raftlog.backends.transaction import State
 from raftlog.client.node_log import log_for
-from raftlog.client.transaction_log import TransactionLog
 from raftlog.storage.access import make_database
 
 DEFAULT_TURN_LIMIT: Final = 30.0  # seconds
@@ -44,18 +36,17 @@ DEFAULT_TURN_LIMIT: Final = 30.0  # seconds
 class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     """One thread's connection to the replicated database of this host."""
 
-    SchemaEditorClass = DatabaseSchemaEditor
-    creation_class = DatabaseCreation
-    features_class = DatabaseFeatures
-    introspection_class = DatabaseIntrospection
-    ops_class = DatabaseOperations
+    SchemaEditorClass = overrides.DatabaseSchemaEditor
+    creation_class = overrides.DatabaseCreation
+    features_class = overrides.DatabaseFeatures
+    introspection_class = overrides.DatabaseIntrospection
+    ops_class = overrides.DatabaseOperations
     apply_port_class = ApplyPort
     # Whether to make a missing database file: only the node does.
     _makes_file = False
 
     def get_connection_params(self) -> dict[str, Any]:
         params = super().get_connection_params()
-        params.pop("isolation_level", None)
         self._turn_limit = params.pop("turn_limit", DEFAULT_TURN_LIMIT)
         params["isolation_level"] = None
         params["factory"] = self._make_connection
@@ -71,34 +62,31 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         while not self._makes_file and (control := kept.take(self._opened_with)) is not None:
             if not control.has_lost_its_file():
                 return control.connection
-            control.close_resting()
+            control.close()
         new: Connection = super().get_new_connection(conn_params)
         return new
 
     def _close(self) -> None:
         """Called by Django's close(). The raw connection stays open if it can serve as a new one: see kept.py."""
-        if self.connection is None or not self._is_as_new():
+        control: Control | None = self.connection and self.connection.control
+        is_spoiled = self._makes_file or self.in_atomic_block or self.errors_occurred
+        # A test database, whose log holds the write lock, is removed after its close().
+        if control is None or is_spoiled or control.has_own_settings or control.log.holds_write_lock:
             super()._close()  # type: ignore[misc]
             return
-        control: Control = self.connection.control
         with self.wrap_database_errors:
             control.rest()
         kept.keep(self._opened_with, control)
 
-    def _is_as_new(self) -> bool:
-        if self._makes_file or self.in_atomic_block or self.errors_occurred:
-            return False
-        control: Control = self.connection.control
-        # A test database is removed after its close().
-        return not (control.has_own_settings or control.log.holds_write_lock)
-
     def _make_connection(self, *args: Any, **kwargs: Any) -> Connection:
-        name = str(self.settings_dict["NAME"])
         in_memory = self.is_in_memory_db()
         log = log_for(self.alias)
-        path = "" if in_memory or name.startswith("file:") else str(Path(name).absolute())
-        if path:
-            self._see_to_file(path, log)
+        path = "" if in_memory or str(self.settings_dict["NAME"]).startswith("file:") else self._path
+        # The stock backend makes a missing file. Here only the node may do that (rule: installed snapshots).
+        if path and (self._makes_file or log.holds_write_lock):
+            make_database(path)
+        elif path and not is_complete(path):
+            log.make_database(path)
         with gate:
             if path:
                 connection, file = opened(path, lambda uri: Connection(*args, **{**kwargs, "database": uri}))
@@ -106,19 +94,12 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
                 connection, file = Connection(*args, **kwargs), DatabaseFile("")
             if not in_memory:
                 connection.cursor(sqlite3.Cursor).execute("PRAGMA journal_mode = WAL")
-            control = Control(
-                connection,
-                self._make_write_lock(f":memory:{id(connection)}"),
-                log,
-                file,
-                max_bytes=max_transaction_bytes(),
-                turn_limit=None
-                if log.holds_write_lock and self._turn_limit == DEFAULT_TURN_LIMIT
-                else self._turn_limit,
-                snapshot_isolation=self._snapshot_isolation,
-            )
+            write_lock = self._make_write_lock(f":memory:{id(connection)}")
+            options = {"max_bytes": max_transaction_bytes(), "snapshot_isolation": self._snapshot_isolation}
+            connection.control = control = Control(connection, write_lock, log, file, **options)
+            if not log.holds_write_lock or self._turn_limit != DEFAULT_TURN_LIMIT:  # tests have no limit by default
+                control.turn_limit = self._turn_limit
             control.is_of_node = self._makes_file
-            connection.control = control
             transactions.add(control)
         control.notice_database()
         return connection
@@ -128,25 +109,15 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         name = str(self.settings_dict["NAME"])
         if self.is_in_memory_db():
             return WriteLock(unshared if name == ":memory:" else name, in_memory=True)
-        return WriteLock(str(Path(name).absolute()), in_memory=False)
+        return WriteLock(self._path, in_memory=False)
 
     @contextlib.contextmanager
     def host_write_lock(self) -> Iterator[None]:
         """See BackendPort. The node goes before writers that wait."""
-        write_lock = self._make_write_lock(":memory:")
-        write_lock.goes_first = True
-        try:
+        with contextlib.closing(self._make_write_lock(":memory:")) as write_lock:
+            write_lock.goes_first = True
             write_lock.take()
             yield
-        finally:
-            write_lock.close()
-
-    def _see_to_file(self, path: str, log: TransactionLog) -> None:
-        """The stock backend makes a missing file. Here only the node may do that (rule: installed snapshots)."""
-        if self._makes_file or log.holds_write_lock:
-            make_database(path)
-        elif not is_complete(path):
-            log.make_database(path)
 
     def _cursor(self, name: str | None = None) -> Any:
         if self.connection is not None and self.connection.control.has_lost_its_file():
@@ -187,13 +158,6 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def fetch_open_results(self) -> None:
         if self.connection is not None:
             self.connection.control.read_ahead()
-
-    @contextlib.contextmanager
-    def reading_to_write(self) -> Iterator[None]:
-        """Stands around a select_for_update() query."""
-        self.ensure_connection()
-        with self.connection.control.reading_to_write():
-            yield
 
     @contextlib.contextmanager
     def replaying(self) -> Iterator[None]:

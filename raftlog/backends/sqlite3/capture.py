@@ -12,65 +12,56 @@ they are stored.
 
 from __future__ import annotations
 
+import itertools
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 import msgspec
+from django.db.utils import IntegrityError
 
-from raftlog.backends.sqlite3.replaced import MAX_ARGUMENTS, replacing_triggers
-from raftlog.client.exceptions import NotReplicable, TransactionTooLarge
+from raftlog.backends.sqlite3.replaced import in_parts, replacing_triggers
+from raftlog.client.exceptions import NotReplicable, too_large
+from raftlog.state_machine.certify import ForeignKeyCheck
 from raftlog.state_machine.shapes import Schema, TableShape, UnsupportedTable, quoted
-from raftlog.state_machine.write_set import (
-    DELETE,
-    INSERT,
-    UPDATE,
-    Assigned,
-    Captured,
-    Derive,
-    SequenceSet,
-    Statement,
-    is_same,
-)
+from raftlog.state_machine.write_set import DELETE, INSERT, UPDATE, Assigned, Captured, is_same
 
 # So many changes are measured at a time against the limit on a transaction's size.
 _MEASURED: Final = 256
 _ON_INSERT, _ON_UPDATE, _ON_DELETE = "raftlog_i", "raftlog_u", "raftlog_d"
-_REPLACING: Final = ("raftlog_bi", "raftlog_bu")
 _TRIGGERS_LIKE: Final = "SELECT name FROM sqlite_temp_master WHERE type = 'trigger' AND name GLOB ?"
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def parts(expressions: Sequence[str], size: int) -> Iterator[Sequence[str]]:
-    for start in range(0, len(expressions), size):
-        yield expressions[start : start + size]
+def shape_of(schema: Schema, table: str) -> TableShape | None:
+    """None for a view, and for a table that is missing or cannot be written. Its statement will say what is wrong."""
+    try:
+        return schema.table(table)
+    except (KeyError, UnsupportedTable):
+        return None
 
 
-def trigger_statements(number: int, shape: TableShape) -> list[str]:
+def trigger_statements(number: int, shape: TableShape) -> Iterator[str]:
     """CREATE statements for the triggers of one table. The function knows the table by `number`."""
     table = quoted(shape.name)
     old = [f"OLD.{quoted(column)}" for column in shape.columns]
     new = [f"NEW.{quoted(column)}" for column in shape.columns]
-    made = []
     for name, event, operation, values in (
         (_ON_INSERT, "INSERT", INSERT, new),
         (_ON_UPDATE, "UPDATE", UPDATE, old + new),
         (_ON_DELETE, "DELETE", DELETE, old),
     ):
-        *before, last = parts(values, MAX_ARGUMENTS - 2)
-        calls = [f"SELECT raftlog_part({', '.join(part)});" for part in before]
-        calls.append(f"SELECT raftlog_capture({operation}, {number}, {', '.join(last)});")
-        made.append(
-            f'CREATE TEMP TRIGGER "{name}_{number}" AFTER {event} ON main.{table} FOR EACH ROW BEGIN '
-            f"{' '.join(calls)} END"
-        )
+        *before, last = in_parts(values)
+        calls = "".join(f"SELECT raftlog_part({part}); " for part in before)
+        calls += f"SELECT raftlog_capture({operation}, {number}, {last});"
+        yield f'CREATE TEMP TRIGGER "{name}_{number}" AFTER {event} ON main.{table} FOR EACH ROW BEGIN {calls} END'
     for position in shape.watched or ():
-        made.append(
+        yield (
             f'CREATE TEMP TRIGGER "raftlog_s{position}_{number}" BEFORE UPDATE OF {quoted(shape.columns[position])} '
             f"ON main.{table} FOR EACH ROW BEGIN SELECT raftlog_sets({number}, {position}); END"
         )
-    return made
 
 
 def changed_rows(
@@ -78,7 +69,7 @@ def changed_rows(
 ) -> Iterator[tuple[TableShape, Any, Any]]:
     """The shape, the old image and the new image of each changed row. An image is None where there is no such row."""
     for change in changes:
-        if isinstance(change, (Statement, SequenceSet, Derive)):
+        if not isinstance(change, tuple):
             continue
         operation, number, values = change
         width = len(shapes[number].columns)
@@ -86,12 +77,8 @@ def changed_rows(
         yield shapes[number], None if operation == INSERT else old, None if operation == DELETE else new
 
 
-def changed_columns(old: Sequence[Any], new: Sequence[Any]) -> list[int]:
-    return [position for position in range(len(old)) if not is_same(old[position], new[position])]
-
-
 class RowSink:
-    """Receives rows from the triggers.
+    """Receives rows from the triggers, with the connection's lock held.
 
     It must not refer to the connection. SQLite keeps the functions, and with them this object, as long as the
     connection lives. Python's garbage collector cannot see that reference, and would never free such a circle.
@@ -99,17 +86,19 @@ class RowSink:
 
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes
-        self.changes: list[Captured] = []
-        # Whether changed rows are recorded: a transaction writes. Changes: Capture.start(), clear(), and all that set
-        # `muted`.
-        self.enabled = False
         # Whether changed rows are ignored: raftlog itself changes them, or a statement that is replayed does. If
-        # neither field is set, a changed row is an error. Changes: Control and ApplyPort, for as long as that takes.
+        # neither this nor `enabled` is set, a changed row is an error. Changes: muting(), ApplyPort.
         self.muted = False
-        # Raised inside a trigger. SQLite hides it behind an error of its own; Control raises it again.
-        self.error: Exception | None = None
         # Number of a table's triggers -> the shape of its rows. Changes: Capture.
         self.shapes: dict[int, TableShape] = {}
+        self.clear()
+
+    def clear(self, *, enabled: bool = False) -> None:
+        self.changes: list[Captured] = []
+        # Whether changed rows are recorded: a transaction writes. Changes: also all that set `muted`.
+        self.enabled = enabled
+        # Raised inside a trigger. SQLite hides it behind an error of its own; Control raises it again.
+        self.error: Exception | None = None
         # The values of a wide row that have come so far: see on_part().
         self._parts: tuple[Any, ...] = ()
         # Number of a table's triggers -> the rows that the next written row would replace.
@@ -166,24 +155,17 @@ class RowSink:
         self._bytes += sum(len(_encode(change)) for change in self.changes[self._measured :])
         self._measured = len(self.changes)
         if self._bytes > self.max_bytes:
-            rows = len(self.changes)
-            fits = max(1, rows * self.max_bytes // self._bytes // 2)
-            self.error = TransactionTooLarge(
-                f"the transaction is too large: {rows} changed rows so far, the last in {self.shapes[table].name}, "
-                f"make {self._bytes} bytes, over RAFTLOG['MAX_TRANSACTION_BYTES'] = {self.max_bytes}. "
-                f"Split it: about {fits} such rows a transaction fit (bulk_create(…, batch_size={fits}) "
-                "in transactions of their own)."
-            )
+            self.error = too_large(len(self.changes), self._bytes, self.max_bytes, self.shapes[table].name)
             raise self.error
 
-    def clear(self) -> None:
-        self.changes = []
-        self.enabled = False
-        self.error = None
-        self._parts = ()
-        self._met.clear()
-        self._assigned.clear()
-        self._bytes = self._measured = 0
+    @contextmanager
+    def muting(self) -> Iterator[None]:
+        """Inside, changed rows are ignored. A caller whose transaction goes on sets `enabled` again."""
+        self.enabled, self.muted = False, True
+        try:
+            yield
+        finally:
+            self.muted = False
 
     def cut(self, length: int) -> None:
         """Forget all but the first `length` changes: SQLite has undone the others."""
@@ -197,7 +179,8 @@ class RowSink:
 class Capture:
     """The changes of one connection's transaction, in order, and the triggers that record them.
 
-    `sink.changes` holds (operation, table number, values) and, between them, statements that are replayed.
+    `sink.changes` holds (operation, table number, values) and, between them, statements that are replayed. Callers hold
+    the connection's lock.
     """
 
     def __init__(self, connection: sqlite3.Connection, max_bytes: int) -> None:
@@ -206,8 +189,8 @@ class Capture:
         self.schema = Schema(connection)
         self.sink = RowSink(max_bytes)
         self.installed: dict[str, int] = {}  # table -> number of its triggers
-        self._next_number = 1
-        self._untried: dict[str, int] = {}  # as `installed`, for add_row()
+        self._numbers = itertools.count(1)
+        self._untried: dict[str, int] = {}  # as `installed`, for add_rows()
         # Whether triggers were made or dropped since the last rolled_back().
         self._dirty = False
         self._version = -1  # the schema_version for which the triggers were made
@@ -222,17 +205,26 @@ class Capture:
         # Whether only the present transaction needs those: see_replaced() sets it, and the next renew() drops them.
         self._has_replaced = False
 
-    # Called by the transaction
-
-    def start(self) -> None:
-        self.sink.clear()
-        self.sink.enabled = True
-
-    def add_row(self, shape: TableShape, image: Sequence[Any]) -> None:
-        """Record a new row that SQLite has not seen yet. No trigger has the number of its table."""
+    def add_rows(self, shape: TableShape, images: Iterable[Sequence[Any]]) -> None:
+        """Record new rows that SQLite has not seen yet. No trigger has the number of their table."""
         number = self._untried.setdefault(shape.name, -1 - len(self._untried))
         self.sink.shapes[number] = shape
-        self.sink.changes.append((INSERT, number, tuple(image)))
+        for image in images:
+            self.sink.changes.append((INSERT, number, tuple(image)))
+
+    def check_foreign_keys(self) -> None:
+        """Raises IntegrityError. SQLite checks deferred foreign keys at COMMIT, which never comes (rule: verdicts)."""
+        check = ForeignKeyCheck(self._cursor, self.schema)
+        for shape, old, new in changed_rows(self.sink.changes, self.sink.shapes):
+            if not shape.foreign_keys and not check.referring_to(shape.name):
+                continue
+            changed = [at for at in range(len(old)) if not is_same(old[at], new[at])] if old and new else None
+            if old is not None:
+                check.removed(shape, old, changed)
+            if new is not None:
+                check.written(shape, new, changed)
+        if words := check.dangling():
+            raise IntegrityError(f"FOREIGN KEY constraint failed: {words}")
 
     def install(self, table: str) -> None:
         """Make the triggers of a table. Raises UnsupportedTable, KeyError."""
@@ -241,13 +233,10 @@ class Capture:
             return
         self._choose_recursion()
         shape = self.schema.table(table)
-        number = self._next_number
-        self._next_number += 1
-        for statement in trigger_statements(number, shape):
+        number = next(self._numbers)
+        replacing = replacing_triggers(self._cursor, number, shape) if self.sees_replaced else ()
+        for statement in [*trigger_statements(number, shape), *replacing]:
             self._cursor.execute(statement)
-        if self.sees_replaced:
-            for statement in replacing_triggers(self._cursor, _REPLACING, number, shape):
-                self._cursor.execute(statement)
         self.sink.shapes[number] = shape
         self.installed[table] = number
         self._dirty = True
@@ -299,14 +288,12 @@ class Capture:
         self.sync()
         self.renew()
         for table in sorted(wanted - set(self.installed)):
-            try:
+            with suppress(KeyError, UnsupportedTable):  # the transaction had made the table, or made it anew
                 self.install(table)
-            except (KeyError, UnsupportedTable):  # the transaction had made the table, or made it anew
-                continue
         self._forget_old_shapes()
-        self._dirty = False
 
     def _forget_old_shapes(self) -> None:
+        self._dirty = False
         used = set(self.installed.values())
         self.sink.shapes = {number: shape for number, shape in self.sink.shapes.items() if number in used}
 
@@ -316,7 +303,6 @@ class Capture:
             self.schema.refresh()
             self._version = self.schema.version
             self._forget_old_shapes()
-            self._dirty = False
 
     def renew(self) -> None:
         """Drop the triggers if the schema has changed since they were made. Outside a transaction, with the write lock.

@@ -7,34 +7,18 @@ import sqlite3
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from typing import Any, Literal, Protocol
+from operator import call
+from typing import Any, Literal
 
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
-from raftlog.backends.sqlite3.connection_lock import ConnectionLock
 from raftlog.client.exceptions import NotReplicable
-
-
-class StatementControl(Protocol):
-    """The part of Control that cursors call."""
-
-    lock: ConnectionLock
-
-    def execute(self, cursor: GuardedCursor, sql: str, parameters: Any) -> None: ...
-
-    def executemany(self, cursor: GuardedCursor, sql: str, rows: Iterable[Any]) -> None: ...
-
-    def commit(self) -> None: ...
-
-    def rollback(self) -> None: ...
-
-    def close(self) -> None: ...
 
 
 class GuardedCursor(sqlite3.Cursor):
     """A cursor whose statements go through Control, which resets both fields for each statement.
 
-    The callers of read_ahead() and lose() hold the connection's lock. The other methods take it.
+    The callers of run(), read_ahead() and lose() hold the connection's lock. The other methods take it.
     """
 
     connection: Connection
@@ -48,7 +32,7 @@ class GuardedCursor(sqlite3.Cursor):
         return self
 
     def executemany(self, sql: str, parameters: Iterable[Any]) -> GuardedCursor:
-        self.connection.control.executemany(self, sql, parameters)
+        self.connection.control.executemany(self, sql, list(parameters))
         return self
 
     def executescript(self, script: str) -> GuardedCursor:
@@ -65,13 +49,16 @@ class GuardedCursor(sqlite3.Cursor):
             self.connection.control.execute(self, statement.rstrip(";"), ())
         return self
 
+    def run(self, sql: str, parameters: Any) -> None:
+        """Give the statement to SQLite. On its way here, this cursor's last result may have been read ahead."""
+        self._rows = self._loss = None
+        super().execute(sql, parameters)
+
     def read_ahead(self) -> None:
         """Fetch the rest of the result, so that its statement pins no snapshot any more."""
-        if self._rows is None:
-            try:
+        if self._rows is None and self._loss is None:
+            with contextlib.suppress(sqlite3.ProgrammingError):  # the cursor is closed, and pins nothing
                 self._rows = iter(super().fetchall())
-            except sqlite3.ProgrammingError:
-                return  # the cursor is closed, and pins nothing
 
     def lose(self, loss: Exception) -> None:
         """An interrupt has ended the statement. The application must not take its first rows for all rows."""
@@ -95,13 +82,13 @@ class GuardedCursor(sqlite3.Cursor):
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
         size = self.arraysize if size is None else size
-        return list(self._fetch(super().fetchmany, size) if self._rows is None else islice(self._rows, size))
+        rows = list(self._fetch(super().fetchmany, size) if self._rows is None else islice(self._rows, size))
+        if len(rows) < size:  # the result has ended, so Django's next call needs no lock
+            self._rows = iter(())
+        return rows
 
     def fetchall(self) -> list[Any]:
         return list(self._fetch(super().fetchall) if self._rows is None else self._rows)
-
-    def __iter__(self) -> GuardedCursor:
-        return self
 
     def __next__(self) -> Any:
         return self._fetch(super().__next__) if self._rows is None else next(self._rows)
@@ -110,23 +97,31 @@ class GuardedCursor(sqlite3.Cursor):
 class Cursor(SQLiteCursorWrapper, GuardedCursor):  # type: ignore[misc]  # GuardedCursor returns itself
     """Django's cursor, which converts placeholders."""
 
+    def convert_query(self, query: str, *, param_names: list[str] | None = None) -> str:
+        if param_names is None and "%%" not in query:  # the same result, without a regular expression
+            return query.replace("%s", "?")
+        return str(super().convert_query(query, param_names=param_names))
+
 
 class Connection(sqlite3.Connection):
     """The raw connection. Its shortcuts make guarded cursors, too."""
 
-    control: StatementControl  # DatabaseWrapper sets it once, right after it has opened the connection
+    control: Any  # a Control; DatabaseWrapper sets it once, right after it has opened the connection
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
-        # raftlog's own cursors: close_files() closes them.
-        self._own: weakref.WeakSet[sqlite3.Cursor] = weakref.WeakSet()
-        # Those of the application: reset() closes them.
-        self._given: weakref.WeakSet[sqlite3.Cursor] = weakref.WeakSet()
+        # raftlog's own cursors, and the application's. Unlike a WeakSet, such a set can be copied by any thread.
+        self._own: set[weakref.ref[Any]] = set()
+        self._given: set[weakref.ref[Any]] = set()
         super().__init__(*arguments, **keywords)
 
     def cursor(self, factory: Any = GuardedCursor) -> Any:
         cursor = super().cursor(factory)
-        (self._given if issubclass(factory, GuardedCursor) else self._own).add(cursor)
+        cursors = self._given if isinstance(cursor, GuardedCursor) else self._own
+        cursors.add(weakref.ref(cursor, cursors.discard))
         return cursor
+
+    def given_cursors(self) -> Iterator[GuardedCursor]:
+        return filter(None, map(call, self._given.copy()))
 
     # The sqlite3 module's versions of these make their cursor in C, and do not call the cursor() above.
     def execute(self, sql: str, parameters: Any = ()) -> Any:
@@ -156,23 +151,20 @@ class Connection(sqlite3.Connection):
 
     def reset(self) -> None:
         """Take back what an application can do to this object: it has closed the connection, and may not use it."""
-        for cursor in list(self._given):
+        for cursor in self.given_cursors():
             cursor.close()
         self.row_factory, self.text_factory = None, str
         self.set_progress_handler(None, 0)
         self.set_trace_callback(None)
 
     def close(self) -> None:
-        if not hasattr(self, "control"):
-            self.close_files()
-            return
         with self.control.lock:
+            self.control.rollback()
             self.control.close()
-            self.close_files()
 
     def close_files(self) -> None:
         """SQLite keeps the files of a closed connection open until its last statement has ended."""
-        for cursor in list(self._own):
-            cursor.close()
-        self._own.clear()
+        for cursor in filter(None, map(call, self._own | self._given)):
+            sqlite3.Cursor.close(cursor)  # without the lock: in a forked child, its holder does not exist
+        self._own, self._given = set(), set()
         super().close()

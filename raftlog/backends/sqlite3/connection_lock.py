@@ -8,54 +8,45 @@ interrupt(). Rules: host's write lock, one lock.
 
 from __future__ import annotations
 
-import contextlib
-import sqlite3
 import threading
-from collections.abc import Callable, Iterator
-from types import TracebackType
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+Result = TypeVar("Result")
 
 # A forking thread holds the gate. Threads pass it to open a connection, and to go back into SQLite.
 gate = threading.Lock()
 
 
 class ConnectionLock:
-    """The lock of one connection. Nests. `on_interrupt` is called for an interrupted statement, and may raise."""
+    """The lock of one connection. Nests. `on_error` sees each error that leaves a `with`, and may raise another."""
 
-    __slots__ = ("_lock", "_on_interrupt", "is_outside")
+    # A query takes the lock four times, so `__enter__` is the RLock's own function.
+    __slots__ = ("__enter__", "_lock", "_on_error", "acquire", "is_outside", "release")
 
-    def __init__(self, on_interrupt: Callable[[sqlite3.Error], None]) -> None:
+    def __init__(self, on_error: Callable[[BaseException], None]) -> None:
         self._lock = threading.RLock()
-        self._on_interrupt = on_interrupt
+        self.__enter__ = self.acquire = self._lock.acquire
+        self.release = self._lock.release
+        self._on_error = on_error
         # The holder is not inside SQLite, so other threads may fork. Changes to False: with the gate held.
         self.is_outside = False
 
-    @contextlib.contextmanager
-    def outside(self) -> Iterator[None]:
-        """Inside, the holder does not call SQLite, and holds none of its locks."""
+    def outside(self, wait: Callable[..., Result], *arguments: Any, **keywords: Any) -> Result:
+        """Call a function that does not use SQLite. The caller holds this lock, and none of SQLite's own."""
         self.is_outside = True
         try:
-            yield
+            return wait(*arguments, **keywords)
         finally:
             with gate:
                 self.is_outside = False
 
-    def acquire(self, *, blocking: bool = True) -> bool:
-        return self._lock.acquire(blocking)
-
-    def release(self) -> None:
-        self._lock.release()
-
-    def __enter__(self) -> None:
-        self._lock.acquire()
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         try:
-            if isinstance(error, sqlite3.Error) and getattr(error, "sqlite_errorname", "") == "SQLITE_INTERRUPT":
-                self._on_interrupt(error)
+            if error is not None:
+                self._on_error(error)
         finally:
-            self._lock.release()
+            self.release()
 
 
 class Deadline:

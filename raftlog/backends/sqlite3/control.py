@@ -6,7 +6,7 @@ Rules: order of changes, key blocks, schema entries, host's write lock.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
@@ -25,95 +25,67 @@ from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.derived import read_derived
 from raftlog.state_machine.shapes import FILL_OTHERWISE, UnsupportedTable, quoted
 from raftlog.state_machine.sqlite_settings import read_pragmas
-from raftlog.state_machine.write_set import Derive, SequenceSet, Statement
+from raftlog.state_machine.write_set import SequenceSet, Statement
 
 MAX_STATEMENTS: Final = 4096  # whose descriptions are kept
 MAX_REDONE: Final = 64  # changes that a transaction makes again to get the cluster's write lock
 
-_execute = sqlite3.Cursor.execute
-_executemany = sqlite3.Cursor.executemany
-
 
 class Control(Transaction):
-    """Every statement of one raw connection passes through here."""
+    """Every statement of one raw connection passes through here. Each public method takes the connection's lock."""
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
         self.keys: TransactionKeys = TransactionKeys(self)
-        self.untried_rows = UntriedRows(self)
+        self.untried_rows = UntriedRows(self, self.keys)
         # A schema editor is copying a table: the next statement is replayed. Changes: DatabaseWrapper.replaying().
         self.replays_next = False
         self._statements: dict[str, StatementInfo] = {}
-        self._handlers: dict[Kind, Callable[[GuardedCursor, str, Any, StatementInfo], None]] = {
-            Kind.READ: self._read,
-            Kind.OTHER: self._read,
-            Kind.WRITE: self._write,
-            Kind.SCHEMA: self._schema,
-            Kind.BEGIN: self._begin,
-            Kind.COMMIT: self._end,
-            Kind.ROLLBACK: self._end,
-            Kind.SAVEPOINT: self._savepoint,
-            Kind.RELEASE: self._release,
-            Kind.ROLLBACK_TO: self._rollback_to,
-            Kind.EXPLAIN: self._explain,
-        }
+        # How many captured changes stay if the running statement fails. Changes: _captured(), _one_by_one().
+        self._undone_to = 0
 
     # Statements
 
     def execute(self, cursor: GuardedCursor, sql: str, parameters: Any) -> None:
         info = self._statements.get(sql) or self._describe(sql)
+        kind = info.kind
         cursor._rows = cursor._loss = None
         with self.lock:
             if self._deadline is not None:
                 self._deadline.expire_if_passed()
-            if info.kind not in (Kind.COMMIT, Kind.ROLLBACK):
+            if self.held and kind not in (Kind.COMMIT, Kind.ROLLBACK):
                 self.run_held()
-            if info.kind is Kind.OTHER:  # perhaps a PRAGMA
+            if kind is Kind.OTHER:  # perhaps a PRAGMA
                 self._enforced = None
                 self.has_own_settings = True
-                self._see_schema()
-            if self.replays_next:
+                # A SELECT lets SQLite notice a schema that the node has changed. A PRAGMA does not.
+                self.execute_internally("SELECT 1 FROM main.sqlite_master LIMIT 0")
+            if self.replays_next or kind is Kind.SCHEMA:
                 self._schema(cursor, sql, parameters, info)
-                return
-            if info.kind is Kind.READ and self.state is State.IDLE and not self.applies:
-                self._run_read(cursor, sql, parameters, info)
-                self._pending.add(cursor)
-                return
-            self._handlers[info.kind](cursor, sql, parameters, info)
+            elif kind is Kind.READ or kind is Kind.OTHER:
+                self._read(cursor, sql, parameters, info)
+            elif kind is Kind.WRITE:
+                self._write(cursor, sql, [parameters], info, is_many=False)
+            elif kind is Kind.EXPLAIN:
+                self.raise_if_dead()
+                with self.internal():
+                    cursor.run(sql, parameters)
+                    cursor.read_ahead()
+            elif kind in (Kind.BEGIN, Kind.COMMIT, Kind.ROLLBACK):
+                self._begin_or_end(kind)
+            else:
+                self._savepoint(kind, savepoint_name(sql))
 
-    def executemany(self, cursor: GuardedCursor, sql: str, rows: Iterable[Any]) -> None:
+    def executemany(self, cursor: GuardedCursor, sql: str, rows: list[Any]) -> None:
         info = self._statements.get(sql) or self._describe(sql)
         cursor._rows = cursor._loss = None
-        rows = list(rows)
         with self.lock:
             self.run_held()
-            if info.kind is not Kind.WRITE:
+            if info.kind is Kind.WRITE:
+                self._write(cursor, sql, rows, info, is_many=True)
+            else:
                 self.authorizer.preparing = info
-                _executemany(cursor, sql, rows)
-                return
-            call = partial(_executemany, cursor, sql)
-            self._write_with(cursor, info, lambda: call(self._one_by_one(info, sql, rows)), sql, rows)
-
-    def _one_by_one(self, info: StatementInfo, sql: str, rows: list[Any]) -> Iterator[Any]:
-        # SQLite undoes only the row that failed. The rows before it stay captured.
-        for row in rows:
-            self._undone_to = len(self.capture.sink.changes)
-            steps = self._derive_steps(info, sql, row)
-            yield row
-            self.capture.sink.changes += steps
-
-    def _execute_write(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
-        steps = self._derive_steps(info, sql, parameters)
-        _execute(cursor, sql, parameters)
-        self.capture.sink.changes += steps
-
-    def _derive_steps(self, info: StatementInfo, sql: str, parameters: Any) -> list[Derive]:
-        """The statement as a step of the entry, if it writes to a derived table. Raises NotReplicable."""
-        derived = self.capture.schema.derived
-        if not derived.named(info.target):
-            return []
-        with self.internal():
-            return [travelling(self._cursor, derived, info, sql, parameters)]
+                sqlite3.Cursor.executemany(cursor, sql, rows)
 
     def _describe(self, sql: str) -> StatementInfo:
         try:
@@ -126,25 +98,17 @@ class Control(Transaction):
         return info
 
     def _read(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
+        """Run a statement that should write nothing. Some do: SpatiaLite's functions change the schema."""
         if self.applies:
             with self.internal():
-                _execute(cursor, sql, parameters)
+                cursor.run(sql, parameters)
             return
-        self.raise_if_dead()
-        # A PRAGMA too: inside a transaction `foreign_keys = OFF` must do nothing, as Django expects.
-        self.open_snapshot()
-        try:
-            self._run_read(cursor, sql, parameters, info)
-        except sqlite3.Error as error:
-            self._fail(error, info)
-        self._pending.add(cursor)
-        if self.state is not State.IDLE and info.kind is Kind.READ:
-            self.observed.add(info, parameters)
-
-    def _run_read(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
-        """Run a statement that should write nothing. Some do: SpatiaLite's functions change the schema."""
+        if self.state is not State.IDLE:
+            self.raise_if_dead()
+            # A PRAGMA too: inside a transaction `foreign_keys = OFF` must do nothing, as Django expects.
+            self.open_snapshot()
         authorizer = self.authorizer
-        authorizer.preparing, authorizer.refusal = info, ""
+        authorizer.preparing = info
         failure = self._failure_of(cursor, sql, parameters)
         if authorizer.refusal and self._learn_derived():
             # A module that opens a derived table prepares to write, too. Here the table was new.
@@ -152,12 +116,14 @@ class Control(Transaction):
         if authorizer.refusal and info.kind is Kind.READ:
             self._schema(cursor, sql, parameters, info)
         elif failure is not None:
-            raise failure
+            self._fail(failure, info)
+        if self.state is not State.IDLE and info.kind is Kind.READ:
+            self.observed.add(info, parameters)
 
     def _failure_of(self, cursor: GuardedCursor, sql: str, parameters: Any) -> sqlite3.Error | None:
         self.authorizer.refusal = ""
         try:
-            _execute(cursor, sql, parameters)
+            cursor.run(sql, parameters)
         except sqlite3.Error as error:
             return error
         return None
@@ -169,37 +135,19 @@ class Control(Transaction):
             self.authorizer.derived = read_derived(lambda query: self._cursor.execute(query).fetchall())
         return self.authorizer.derived != known
 
-    def _see_schema(self) -> None:
-        """Let SQLite notice a schema that the node has changed. A SELECT does that, and a PRAGMA does not."""
-        with self.internal():
-            self._cursor.execute("SELECT 1 FROM main.sqlite_master LIMIT 0").fetchall()
-
-    def _explain(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
+    def _write(self, cursor: GuardedCursor, sql: str, runs: list[Any], info: StatementInfo, *, is_many: bool) -> None:
+        """Run the statement once for each item of `runs`, which are its parameters. `is_many`: by executemany()."""
         self.raise_if_dead()
-        with self.internal():
-            _execute(cursor, sql, parameters)
-            cursor.read_ahead()
-
-    def _write(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
-        call: Callable[[], Any] = partial(self._execute_write, cursor, sql, parameters, info)
-        if info.sets_sequence:
-            call = partial(self._with_sequence, call)
-        self._write_with(cursor, info, call, sql, [parameters])
-
-    def _write_with(
-        self, cursor: GuardedCursor, info: StatementInfo, call: Callable[[], Any], sql: str, runs: Sequence[Any]
-    ) -> None:
-        """`call` runs the statement once for each item of `runs`, which are its parameters."""
-        self.raise_if_dead()
+        run = partial(self._captured, cursor, sql, runs, info, is_many)
         if self.in_autocommit:
-            self.alone(partial(self._run_write, cursor, info, call, runs), sql)
+            self.alone(run, sql)
             return
         is_exposed = not info.adds_rows_only or self._draws_keys(info)
         if self.state is not State.WRITING:
             self._start_writing(is_exposed=is_exposed)
         elif is_exposed and self._wants_cluster_write_lock():
             self.pause(self.cluster.take)
-        self._run_write(cursor, info, call, runs)
+        run()
 
     def _wants_cluster_write_lock(self) -> bool:
         """The transaction has added rows, and now it changes others. Nobody would run it again after a conflict."""
@@ -217,19 +165,8 @@ class Control(Transaction):
         with self.internal():
             if self.capture.schema.has_triggers() or self.capture.schema.derived.named(table):
                 return True
-            try:
-                key = self.capture.schema.table(table).autoincrement
-            except (KeyError, UnsupportedTable):  # the statement itself will say what is wrong
-                return False
+        key = self.counted_column(table)
         return bool(key) and key.lower() not in columns
-
-    def _run_write(
-        self, cursor: GuardedCursor, info: StatementInfo, call: Callable[[], Any], runs: Sequence[Any]
-    ) -> None:
-        self._captured(cursor, info, call)
-        if not self.applies:
-            for parameters in runs:
-                self.observed.add(info, parameters)
 
     def _run_alone(self, run: Callable[[], None], attempt: int) -> None:
         self.state = State.BEGUN
@@ -241,7 +178,7 @@ class Control(Transaction):
             raise
         self.commit()
 
-    def _captured(self, cursor: GuardedCursor, info: StatementInfo, call: Callable[[], Any]) -> None:
+    def _captured(self, cursor: GuardedCursor, sql: str, runs: list[Any], info: StatementInfo, is_many: bool) -> None:
         """Run a writing statement. Changes that SQLite undoes are no longer captured.
 
         SQLite asks the authorizer when it prepares a statement. Where the authorizer finds tables without triggers, it
@@ -257,12 +194,9 @@ class Control(Transaction):
             authorizer.captured, authorizer.derived = self.capture.installed, self.capture.schema.derived
             authorizer.refusal = ""
             authorizer.missing = set()
-            cursor._rows = None  # of an earlier run that met a conflict
             try:
-                call()
-                if cursor.description is not None:  # RETURNING: its rows would go with the rollback
-                    cursor.read_ahead()
-                return
+                self._run_write(cursor, sql, self._one_by_one(info, sql, runs), info, is_many)
+                break
             except sqlite3.Error as error:
                 self.capture.sink.cut(self._undone_to)
                 if not authorizer.missing:
@@ -270,6 +204,9 @@ class Control(Transaction):
             finally:
                 authorizer.may_write = False
             self._install(authorizer.missing)
+        if not self.applies:
+            for parameters in runs:
+                self.observed.add(info, parameters)
 
     def _install(self, tables: set[str]) -> None:
         with self.internal():
@@ -279,13 +216,32 @@ class Control(Transaction):
                 except UnsupportedTable as error:
                     raise NotReplicable(str(error)) from None
 
-    def _with_sequence(self, call: Callable[[], Any]) -> None:
-        before = self._sequences()
-        call()
-        after = self._sequences()
+    def _run_write(self, cursor: GuardedCursor, sql: str, runs: Iterator[Any], info: StatementInfo, many: bool) -> None:
+        before = self._sequences() if info.sets_sequence else {}
+        if many:
+            sqlite3.Cursor.executemany(cursor, sql, runs)
+        else:
+            for parameters in runs:
+                cursor.run(sql, parameters)
+        if cursor.description is not None:  # RETURNING: its rows would go with the rollback
+            cursor.read_ahead()
+        after = self._sequences() if info.sets_sequence else {}
         for table in sorted(before.keys() | after.keys()):
             if before.get(table) != after.get(table):
                 self.capture.sink.changes.append(SequenceSet(table, after.get(table)))
+
+    def _one_by_one(self, info: StatementInfo, sql: str, runs: list[Any]) -> Iterator[Any]:
+        """Yield the parameters of each run. A run that has written to a derived table becomes a step of the entry."""
+        derived = self.capture.schema.derived
+        for parameters in runs:
+            # SQLite undoes only the run that failed. The runs before it stay captured.
+            self._undone_to = len(self.capture.sink.changes)
+            steps = []
+            if derived.named(info.target):
+                with self.internal():
+                    steps.append(travelling(self._cursor, derived, info, sql, parameters))
+            yield parameters
+            self.capture.sink.changes += steps
 
     def _sequences(self) -> dict[str, int]:
         with self.internal():
@@ -314,7 +270,7 @@ class Control(Transaction):
         authorizer.refusal = ""
         self.capture.sink.enabled, self.capture.sink.muted = False, True
         try:
-            _execute(cursor, sql, parameters)
+            cursor.run(sql, parameters)
         except sqlite3.Error as error:
             self._fail(error, info)
         finally:
@@ -322,15 +278,11 @@ class Control(Transaction):
             cursor.read_ahead()
             self.capture.sink.muted = False
             self.capture.sink.enabled = self.state is State.WRITING
-        self._check_triggers(info)
-        self.altering.after_statement(info.writes)
-        self.capture.sink.changes.append(Statement(sql, list(parameters), settings))
-
-    def _check_triggers(self, info: StatementInfo) -> None:
-        """Raises NotReplicable for a new trigger that other hosts cannot follow."""
         if info.makes_trigger and (refused := self.capture.schema.derived.refused):
             self.die(NotReplicable(f"{min(refused.values())}, so other hosts cannot follow it. {FILL_OTHERWISE}"))
             self.raise_if_dead()
+        self.altering.after_statement(info.writes)
+        self.capture.sink.changes.append(Statement(sql, list(parameters), settings))
 
     @contextmanager
     def reading_to_write(self) -> Iterator[None]:
@@ -363,49 +315,41 @@ class Control(Transaction):
 
     # Transaction control
 
-    def _begin(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
-        if self.state is not State.IDLE:
+    def _begin_or_end(self, kind: Kind) -> None:
+        if kind is not Kind.BEGIN:
+            if self.state is State.IDLE:
+                raise sqlite3.OperationalError(f"cannot {kind.value} - no transaction is active")
+            (self.commit if kind is Kind.COMMIT else self.rollback)()
+        elif self.state is not State.IDLE:
             raise sqlite3.OperationalError("cannot start a transaction within a transaction")
-        if not self.applies:
-            self.cluster.at_begin()
-        self.state = State.BEGUN
-        if self.applies:
+        elif self.applies:
             self._start_writing()
-
-    def _end(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
-        if self.state is State.IDLE:
-            raise sqlite3.OperationalError(f"cannot {info.kind.value} - no transaction is active")
-        if info.kind is Kind.COMMIT:
-            self.commit()
         else:
-            self.rollback()
-
-    def _savepoint(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
-        self.raise_if_dead()
-        if self.state is State.IDLE:
-            if not self.manual:
-                raise NotReplicable(
-                    "a savepoint outside of a transaction would commit on this host alone; use atomic()"
-                )
+            self.cluster.at_begin()
             self.state = State.BEGUN
-        name = savepoint_name(sql)
-        if self.state is not State.BEGUN:
-            self.execute_internally(f"SAVEPOINT {quoted(name)}")
-        self._savepoints.append((name, len(self.capture.sink.changes)))
 
-    def _release(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
+    def _savepoint(self, kind: Kind, name: str) -> None:
+        """SAVEPOINT, RELEASE or ROLLBACK TO. SQLite hears of savepoints only once it has a transaction."""
         self.raise_if_dead()
-        position, name, _ = self._find_savepoint(sql)
-        if self.state is not State.BEGUN:
-            self.execute_internally(f"RELEASE {quoted(name)}")
-        del self._savepoints[position:]
+        places = [place for place, (known, _) in enumerate(self._savepoints) if known == name]
+        if kind is not Kind.SAVEPOINT and not places:
+            raise sqlite3.OperationalError(f"no such savepoint: {name}")
+        if self.in_autocommit:
+            raise NotReplicable("a savepoint outside of a transaction would commit on this host alone; use atomic()")
+        if self.state in (State.IDLE, State.BEGUN):
+            self.state = State.BEGUN
+        else:
+            self.execute_internally(f"{kind.value.upper()} {quoted(name)}")
+        if kind is Kind.SAVEPOINT:
+            self._savepoints.append((name, len(self.capture.sink.changes)))
+        elif kind is Kind.RELEASE:
+            del self._savepoints[places[-1] :]
+        else:
+            self._rollback_to(places[-1])
 
-    def _rollback_to(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
-        self.raise_if_dead()
-        position, name, length = self._find_savepoint(sql)
-        if self.state is not State.BEGUN:
-            self.execute_internally(f"ROLLBACK TO {quoted(name)}")
-        del self._savepoints[position + 1 :]
+    def _rollback_to(self, place: int) -> None:
+        _, length = self._savepoints[place]
+        del self._savepoints[place + 1 :]
         if self.state is State.WRITING:
             if not self.applies:
                 self.observed.undone(self.capture.sink.changes[length:], self.capture.sink.shapes)
@@ -413,29 +357,21 @@ class Control(Transaction):
             with self.internal():
                 self.capture.sync()
 
-    def _find_savepoint(self, sql: str) -> tuple[int, str, int]:
-        name = savepoint_name(sql)
-        for position, (known, length) in reversed(list(enumerate(self._savepoints))):
-            if known == name:
-                return position, name, length
-        raise sqlite3.OperationalError(f"no such savepoint: {name}")
-
     # Failures
 
     def _fail(self, error: sqlite3.Error, info: StatementInfo) -> None:
         """Raise the right error for a failed statement."""
-        if error.sqlite_errorname == "SQLITE_INTERRUPT":
-            self._interrupted(error)
+        self._raise_if_expired(error)
         if self.state is State.WRITING and not self.connection.in_transaction:
             # SQLite rolls back by itself after an interrupt, a full disk, an I/O error.
-            self.die(OperationalError(f"the transaction was rolled back by SQLite: {error}"))
+            self.die(OperationalError(f"the transaction was rolled back by SQLite: {error}. Run it again"))
             raise error
         cause, self.capture.sink.error = self.capture.sink.error, None
         if cause is not None:
             raise cause from None
         if self.authorizer.refusal:
             raise NotReplicable(self.authorizer.refusal) from None
-        if isinstance(error, sqlite3.IntegrityError):
+        if isinstance(error, sqlite3.IntegrityError) and self.state is not State.IDLE:
             self.observed.failed(info)
             self.keys.collided()
         raise error

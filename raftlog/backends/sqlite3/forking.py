@@ -113,7 +113,7 @@ def _after_fork_in_child() -> None:
     _after_fork()
     _forking.release()
     for transaction in set(transactions) - _own_transactions():
-        transaction.close_copy()
+        transaction.connection.close_files()  # its thread does not exist here, and the node gets no message
     kept.forked()
     for wrapper in _own_wrappers():
         wrapper.forked()

@@ -26,10 +26,7 @@ def keep(settings: object, transaction: Transaction) -> None:
     """The caller has no use for the connection any more. If there are too many, the oldest one is closed."""
     with gate:
         _kept.append((settings, transaction))
-        surplus = _kept[:-MAX_KEPT]
-        del _kept[:-MAX_KEPT]
-    for _, oldest in surplus:
-        oldest.close_resting()
+    close_all(but=MAX_KEPT)
 
 
 def take(settings: object) -> Transaction | None:
@@ -41,17 +38,15 @@ def take(settings: object) -> Transaction | None:
     return None
 
 
-def close_all() -> None:
-    """At the end of the process. The last connection to a database empties its write-ahead log as it closes."""
+@atexit.register
+def close_all(but: int = 0) -> None:
+    """Close all but the newest ones. The last connection to a database empties its write-ahead log as it closes."""
     with gate:
-        found, _kept[:] = list(_kept), []
-    for _, transaction in found:
-        transaction.close_resting()
+        surplus = [_kept.pop(0) for _ in range(len(_kept) - but)]
+    for _, transaction in surplus:
+        transaction.close()
 
 
 def forked() -> None:
     """In a forked child, where all copies of connections are closed."""
     _kept.clear()
-
-
-atexit.register(close_all)

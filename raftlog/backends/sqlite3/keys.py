@@ -1,17 +1,15 @@
-"""Automatic keys of one connection's transaction: taken from the process's blocks, given back if unused.
-
-Rule: key blocks.
-"""
+"""Takes automatic keys from the process's blocks, and reserves more where they run out (rule: key blocks)."""
 
 from __future__ import annotations
 
 from raftlog.backends.keys import TakenKeys
 from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.client.key_blocks import KeyBlocks
 from raftlog.state_machine.certify import VerdictKind
 
 
 class TransactionKeys(TakenKeys):
-    """See TakenKeys."""
+    """take() and reserve() take the connection's lock. The other methods are called with it."""
 
     _transaction: Transaction
 
@@ -19,47 +17,50 @@ class TransactionKeys(TakenKeys):
         """None: SQLite gives the keys. Raises TransactionConflict, and the error that ended the transaction."""
         transaction = self._transaction
         with transaction.lock:
-            transaction.raise_if_dead()
-            blocks = transaction.log.key_blocks
-            # A command draws its keys from the counter, alike on every node.
-            if blocks is None or transaction.applies or not transaction.has_key_counter(table):
+            blocks = self._blocks_for(table)
+            if blocks is None:
                 return None
+            epoch = transaction.key_epoch(table)
             if not transaction.write_lock.held:
-                epoch = self._refill(table, count)
-            else:
+                return self.take_or_reserve(blocks, table, count, epoch)
+            if blocks.missing(table, count, epoch):
+                if not transaction.can_pause():
+                    return None  # a schema entry: nobody else's rows come between
+                transaction.pause(lambda: self.reserve(table, count))
                 epoch = transaction.key_epoch(table)
-                if blocks.missing(table, count, epoch):
-                    if not transaction.can_pause():
-                        return None  # a schema entry: nobody else's rows come between
-                    transaction.pause(lambda: self._refill(table, count))
-                    epoch = transaction.key_epoch(table)
             return self._take_from(blocks, table, count, epoch)
+
+    def take_or_reserve(self, blocks: KeyBlocks, table: str, count: int, epoch: int) -> list[int]:
+        """This may wait for the log, so the caller must not hold the host's write lock."""
+        keys = blocks.take(table, count, epoch)
+        if keys is None:
+            return self._take_from(blocks, table, count, self._refill(blocks, table, count, epoch))
+        self._taken.append((table, keys, epoch))
+        return keys
 
     def reserve(self, table: str, count: int) -> None:
         """Refill the block for so many keys, if the transaction may still wait for the log."""
         transaction = self._transaction
         with transaction.lock:
-            transaction.raise_if_dead()
-            if transaction.log.key_blocks is None or transaction.applies or transaction.write_lock.held:
-                return
-            if transaction.has_key_counter(table):
-                self._refill(table, count)
+            blocks = self._blocks_for(table)
+            if blocks is not None and not transaction.write_lock.held:
+                self._refill(blocks, table, count, transaction.key_epoch(table))
 
-    def _refill(self, table: str, count: int) -> int:
-        """Reserve the keys that the block lacks. Returns the epoch of the table's counter.
-
-        The caller holds the connection's lock (`transaction.lock`). It must not hold the host's write lock, since this
-        waits for the log.
-        """
+    def _blocks_for(self, table: str) -> KeyBlocks | None:
         transaction = self._transaction
-        blocks = transaction.log.key_blocks
-        assert blocks is not None
-        transaction.notice_database()
-        epoch = transaction.key_epoch(table)
-        missing = blocks.missing(table, count, epoch)
-        if missing:
-            verdict = transaction.log.reserve(table, missing)
+        transaction.raise_if_dead()
+        # A command draws its keys from the counter, alike on every node.
+        if transaction.log.key_blocks is None or transaction.applies or not transaction.counted_column(table):
+            return None
+        if not transaction.write_lock.held:
+            transaction.notice_database()
+        return transaction.log.key_blocks
+
+    def _refill(self, blocks: KeyBlocks, table: str, count: int, epoch: int) -> int:
+        """Wait for the log to reserve the keys that the block lacks. Returns the epoch of the table's counter."""
+        if missing := blocks.missing(table, count, epoch):
+            verdict = self._transaction.log.reserve(table, missing)
             if verdict.kind is VerdictKind.APPLIED:
                 blocks.add(table, verdict.first_key, missing, verdict.key_epoch)
-                epoch = max(epoch, verdict.key_epoch)
+                return max(epoch, verdict.key_epoch)
         return epoch

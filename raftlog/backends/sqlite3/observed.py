@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from raftlog.backends.sqlite3.capture import changed_rows
+from raftlog.backends.sqlite3.capture import changed_rows, shape_of
 from raftlog.backends.sqlite3.statements import EVERYTHING, Equality, StatementInfo
 from raftlog.backends.statements import Kind
 from raftlog.backends.transaction import Reads
-from raftlog.state_machine.shapes import MANY_VALUES, Schema, TableShape, UnsupportedTable, is_replicated
+from raftlog.state_machine.shapes import MANY_VALUES, Schema, TableShape, is_replicated
 from raftlog.state_machine.write_set import Captured
 
 # After so many runs of statements their reads are worked out, so that a long reader needs little memory.
@@ -22,7 +22,7 @@ Rows = dict[tuple[str, tuple[Any, ...]], Any]
 
 
 class Observed:
-    """Tables and rows that the statements of one transaction have read."""
+    """Tables and rows that the statements of one transaction have read. Callers hold the connection's lock."""
 
     def __init__(self, schema: Schema) -> None:
         self._schema = schema
@@ -97,11 +97,8 @@ class Observed:
         if info.by_column is None or isinstance(parameters, Mapping) or not isinstance(parameters, Sequence):
             return None
         table, equalities = info.by_column
-        if tables != {table}:
-            return None
-        try:
-            shape = self._schema.table(table)
-        except (KeyError, UnsupportedTable):  # a view; a table that nobody can write
+        shape = shape_of(self._schema, table) if tables == {table} else None
+        if shape is None:
             return None
         keys = _keys_of(shape, equalities, parameters)
         return None if keys is None else dict.fromkeys(((shape.name, key) for key in keys), shape)

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from django.db import IntegrityError
 from django.db.backends.sqlite3 import creation, features, introspection, operations, schema
-from django.db.models import BinaryField
+from django.db.models import AutoField, BigAutoField, BinaryField, SmallAutoField
 from django.db.models.constants import OnConflict
 from django.db.models.sql import compiler
 from django.db.models.sql.compiler import SQLAggregateCompiler, SQLDeleteCompiler, SQLUpdateCompiler
@@ -20,9 +20,9 @@ from raftlog.backends.overrides import FencedSchemaEditor, InlineTestDatabases, 
 
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
 
-_PLACEHOLDERS: Final = ("get_placeholder", "get_placeholder_sql")  # the second one since Django 6.0
+_PLAIN_KEYS: Final = (AutoField, BigAutoField, SmallAutoField)  # a subclass may convert its values
+_TAKEN: Final = "UNIQUE constraint failed: {}.{}"  # SQLite's error for a key that a row has
 MAX_ATTEMPTS: Final = 3  # of an INSERT that met a row with one of its automatic keys
-_COPY: Final = re.compile(r'INSERT INTO "new__')  # the stock schema editor remakes a table with this statement
 
 
 class DatabaseCreation(InlineTestDatabases, creation.DatabaseCreation):
@@ -67,7 +67,7 @@ class DatabaseSchemaEditor(FencedSchemaEditor, schema.DatabaseSchemaEditor):
     """Copies of whole tables travel as statements (rule: schema entries)."""
 
     connection: Any
-    replayed = _COPY
+    replayed = re.compile(r'INSERT INTO "new__')  # the stock schema editor remakes a table with this statement
 
     def __exit__(self, *exc_info: Any) -> None:
         try:
@@ -90,18 +90,15 @@ class SQLCompiler(compiler.SQLCompiler):
     def execute_sql(self, *arguments: Any, **keywords: Any) -> Any:  # as Django's own
         if not self.query.select_for_update:
             return super().execute_sql(*arguments, **keywords)
-        with self.connection.reading_to_write():
+        self.connection.ensure_connection()
+        with self.connection.connection.control.reading_to_write():
             return super().execute_sql(*arguments, **keywords)
 
 
-def _is_watched(connection: Any) -> bool:
-    """Whether somebody reads this connection's statements: DEBUG, assertNumQueries(), a wrapper of the project."""
-    return bool(connection.queries_logged or connection.execute_wrappers)
-
-
 def _has_placeholder(field: Any) -> bool:
-    """Whether the field writes SQL of its own around its value."""
-    return not isinstance(field, BinaryField) and any(hasattr(field, name) for name in _PLACEHOLDERS)
+    """Whether the field writes SQL of its own around its value. The second name is that of Django 6.0."""
+    has_one = hasattr(field, "get_placeholder") or hasattr(field, "get_placeholder_sql")
+    return has_one and not isinstance(field, BinaryField)
 
 
 class SQLInsertCompiler(InsertsWithKeys):
@@ -117,7 +114,8 @@ class SQLInsertCompiler(InsertsWithKeys):
             try:
                 return super().execute_sql(returning_fields)
             except IntegrityError as error:
-                if not self.took_keys or not self._is_about_key(error):
+                meta: Any = self.query.get_meta()
+                if not self.took_keys or str(error) != _TAKEN.format(meta.db_table, meta.auto_field.column):
                     raise
         return super().execute_sql(returning_fields)
 
@@ -125,10 +123,13 @@ class SQLInsertCompiler(InsertsWithKeys):
         """The result of execute_sql() for rows that were added so. None: nothing was done."""
         query: Any = self.query
         connection = self.connection
-        if query.raw or query.on_conflict is not None or _is_watched(connection):
+        # DEBUG, assertNumQueries() and wrappers of the project want to see a statement.
+        if query.raw or query.on_conflict is not None or connection.queries_logged or connection.execute_wrappers:
             return None
         meta = query.get_meta()
-        if any(field is not meta.auto_field for field in returning_fields) or any(map(_has_placeholder, query.fields)):
+        if type(meta.auto_field) not in _PLAIN_KEYS or meta.auto_field in query.fields:
+            return None
+        if list(returning_fields) not in ([], [meta.auto_field]) or any(map(_has_placeholder, query.fields)):
             return None
         connection.validate_thread_sharing()
         connection.validate_no_broken_transaction()
@@ -137,21 +138,14 @@ class SQLInsertCompiler(InsertsWithKeys):
             untried = connection.connection.control.untried_rows
             if not untried.takes(meta.db_table, len(query.objs)):
                 return None
-            with self.with_keys():
-                if not self.took_keys:
-                    return None
-                rows = [
-                    {field.column: self.prepare_value(field, self.pre_save_val(field, obj)) for field in query.fields}
-                    for obj in query.objs
-                ]
-            if not untried.add(meta.db_table, rows):
-                return None
-        return [tuple(row[field.column] for field in returning_fields) for row in rows] if returning_fields else []
-
-    def _is_about_key(self, error: IntegrityError) -> bool:
-        meta = self.query.get_meta()
-        field: Any = meta.auto_field
-        return str(error) == f"UNIQUE constraint failed: {meta.db_table}.{field.column}"
+            rows = [
+                {field.column: self.prepare_value(field, field.pre_save(obj, add=True)) for field in query.fields}
+                for obj in query.objs
+            ]
+            keys = untried.add(meta.db_table, rows)
+        if keys is None:
+            return None
+        return list(zip(keys)) if returning_fields else []
 
     def automatic_keys(self, count: int) -> list[int] | None:
         keys = super().automatic_keys(count)

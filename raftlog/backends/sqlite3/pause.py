@@ -2,7 +2,7 @@
 
 While a transaction holds the host's write lock, the node cannot apply entries. So such a transaction must not wait for
 the log: neither for a block of automatic keys, nor for the cluster's write lock. `Transaction.pause()` rolls it back,
-waits, and makes its captured changes again on the newer state.
+waits, and makes its captured changes again on the newer state. It holds the connection's lock all the while.
 """
 
 from __future__ import annotations
@@ -12,32 +12,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from raftlog.backends.sqlite3.capture import changed_rows
-from raftlog.backends.sqlite3.observed import Observed
-from raftlog.client.exceptions import TransactionConflict, UniqueConflict
-from raftlog.state_machine.certify import Refused, check_unchanged_since
+from raftlog.client.exceptions import UniqueConflict
 from raftlog.state_machine.derived import Copies
-from raftlog.state_machine.marks import LastChanged
 from raftlog.state_machine.shapes import Schema, TableShape, quoted
 from raftlog.state_machine.sqlite_settings import switch_triggers
 from raftlog.state_machine.write_set import Captured, Derive, SequenceSet, Statement, columns_to_set
-
-
-def check_since(
-    marks: LastChanged, base: int, observed: Observed, changes: Sequence[Captured], shapes: Mapping[int, TableShape]
-) -> None:
-    """Raise TransactionConflict if an entry after `base` changed something that the transaction read or wrote."""
-    reads = observed.settle()
-    rows, tables = list(reads.rows), set()
-    for shape, old, _ in changed_rows(changes, shapes):
-        tables.add(shape.name)
-        if old is not None:
-            rows.append((shape.name, shape.key_of(old)))
-    try:
-        check_unchanged_since(marks, base, sorted(reads.tables), rows, tables)
-    except Refused as refused:
-        raise TransactionConflict(
-            f"{refused}, while the write lock was given back; nothing was changed. Run the transaction again"
-        ) from None
 
 
 def redo(
@@ -66,7 +45,7 @@ def redo(
                 cursor.execute(f"SAVEPOINT {quoted(name)}")
             start = stop
     except sqlite3.IntegrityError as error:
-        raise UniqueConflict(f"{error}, by another, while the write lock was given back") from error
+        raise UniqueConflict(f"{error}, by another, while the write lock was given back. Run it again") from error
     finally:
         if has_triggers:
             copies.drop()

@@ -17,19 +17,24 @@ from raftlog.state_machine.shapes import TableShape, UnsupportedTable, quoted
 MAX_ARGUMENTS: Final = 127  # of an SQL function
 
 
-def replacing_triggers(cursor: sqlite3.Cursor, names: tuple[str, str], number: int, shape: TableShape) -> Iterator[str]:
+def in_parts(values: Sequence[str]) -> list[str]:
+    """Lists of arguments. Each leaves room for two more in a call of an SQL function."""
+    size = MAX_ARGUMENTS - 2
+    return [", ".join(values[start : start + size]) for start in range(0, len(values), size)]
+
+
+def replacing_triggers(cursor: sqlite3.Cursor, number: int, shape: TableShape) -> Iterator[str]:
     """CREATE statements for the two triggers of one table. The functions know the table by `number`."""
-    columns = [f"raftlog_old.{quoted(column)}" for column in shape.columns]
-    *before, last = (columns[start : start + MAX_ARGUMENTS - 1] for start in range(0, len(columns), MAX_ARGUMENTS - 1))
-    calls = "".join(f"raftlog_part({', '.join(part)}), " for part in before)
+    *before, last = in_parts([f"raftlog_old.{quoted(column)}" for column in shape.columns])
+    calls = "".join(f"raftlog_part({part}), " for part in before)
     found = " OR ".join(f"({condition})" for condition in _conflicts(cursor, shape))
     itself = " AND ".join(
         f"raftlog_old.{quoted(shape.columns[place])} IS OLD.{quoted(shape.columns[place])}" for place in shape.key
     )
-    for name, event, others in zip(names, ("INSERT", "UPDATE"), ("", f" AND NOT ({itself})"), strict=True):
+    for name, event, others in (("raftlog_bi", "INSERT", ""), ("raftlog_bu", "UPDATE", f" AND NOT ({itself})")):
         yield (
             f'CREATE TEMP TRIGGER "{name}_{number}" BEFORE {event} ON main.{quoted(shape.name)} FOR EACH ROW BEGIN '
-            f"SELECT raftlog_writing({number}); SELECT {calls}raftlog_met({number}, {', '.join(last)}) "
+            f"SELECT raftlog_writing({number}); SELECT {calls}raftlog_met({number}, {last}) "
             f"FROM main.{quoted(shape.name)} AS raftlog_old WHERE ({found}){others}; END"
         )
 
@@ -51,8 +56,4 @@ def _conflicts(cursor: sqlite3.Cursor, shape: TableShape) -> Iterator[str]:
                 f"table {shape.name!r} has the unique index {index!r} on an expression or on some rows. In a schema "
                 "with triggers, raftlog cannot see the rows that a REPLACE takes away. Use ON CONFLICT … DO UPDATE."
             )
-        yield _equal(keys)
-
-
-def _equal(keys: Sequence[tuple[str, str]]) -> str:
-    return " AND ".join(f'raftlog_old.{quoted(name)} = NEW.{quoted(name)} COLLATE "{way}"' for name, way in keys)
+        yield " AND ".join(f'raftlog_old.{quoted(name)} = NEW.{quoted(name)} COLLATE "{way}"' for name, way in keys)

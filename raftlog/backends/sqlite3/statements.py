@@ -55,12 +55,11 @@ class Equality(NamedTuple):
 
 @dataclass(slots=True)
 class StatementInfo:
-    """One text of a statement. Changes: the authorizer adds to the sets of tables."""
+    """One text of a statement. Changes: the authorizer adds to the sets of tables, with the connection's lock held."""
 
     kind: Kind
-    word: str
     has_select: bool
-    has_conflict_clause: bool
+    adds_rows_only: bool  # A plain INSERT: no change of an existing row can make it conflict.
     # A table, and conditions that each row that the statement looks at meets.
     by_column: tuple[str, list[Equality]] | None
     reads: set[str] = field(default_factory=set)
@@ -75,28 +74,18 @@ class StatementInfo:
     # The table of an INSERT, and the columns for which it has values.
     inserts_into: tuple[str, frozenset[str]] | None = None
 
-    @property
-    def adds_rows_only(self) -> bool:
-        """Whether it is a plain INSERT. No change of an existing row can make that conflict."""
-        return self.word == "INSERT" and not self.has_select and not self.has_conflict_clause
-
     def tables_read(self) -> set[str]:
         """The tables that a run of this statement reads."""
         if not self.prepared:
             return {EVERYTHING}
-        return self._own_reads() | self.trigger_reads
-
-    def _own_reads(self) -> set[str]:
         if self.kind is not Kind.WRITE:
-            return self.reads
-        if self.has_select:
-            # An INSERT … SELECT that inserts nothing has still seen that its table exists.
-            return self.reads | self.writes
-        if self.word == "INSERT" or self.word == "REPLACE":
-            # A plain INSERT reads only for its foreign keys, which are certified by key.
-            return set(self.writes) if self.has_conflict_clause else set()
+            return self.reads | self.trigger_reads
+        if self.has_select:  # an INSERT … SELECT that inserts nothing has still seen that its table exists
+            return self.reads | self.writes | self.trigger_reads
+        if self.adds_rows_only:  # it reads only for its foreign keys, which are certified by key
+            return set(self.trigger_reads)
         # SQLite reports no read for a DELETE without WHERE. Its other reads are for foreign keys.
-        return set(self.writes)
+        return self.writes | self.trigger_reads
 
 
 def describe(sql: str) -> StatementInfo:
@@ -120,14 +109,14 @@ def describe(sql: str) -> StatementInfo:
             "use OR ABORT, OR IGNORE or OR REPLACE"
         )
     has_second_table = _has_second_table(words, verb)
+    has_conflict_clause = clause in ("IGNORE", "REPLACE") or words.has(("ON",), ("CONFLICT",))
     return StatementInfo(
         kind,
-        word,
         has_select=has_second_table,
         replaces="REPLACE" in (word, clause),
         target=words.write_target() if kind is Kind.WRITE else "",
         inserts_into=words.insert_target() if word in ("INSERT", "REPLACE") else None,
-        has_conflict_clause=word == "REPLACE" or clause in ("IGNORE", "REPLACE") or words.has(("ON",), ("CONFLICT",)),
+        adds_rows_only=word == "INSERT" and not has_second_table and not has_conflict_clause,
         by_column=None if has_second_table else _by_column(word, without_comments(sql, tokens), tokens),
         sets_sequence=any(token.text.lower() == "sqlite_sequence" for token in tokens),
     )

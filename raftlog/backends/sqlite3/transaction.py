@@ -8,44 +8,37 @@ transaction. Rules: reads before writes, host's write lock.
 
 from __future__ import annotations
 
-import contextlib
 import sqlite3
-import weakref
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Iterable
+from typing import Any, Final
 
 from raftlog.backends.sqlite3 import modules
 from raftlog.backends.sqlite3.altering import Altering
 from raftlog.backends.sqlite3.authorizer import Authorizer
-from raftlog.backends.sqlite3.capture import Capture
-from raftlog.backends.sqlite3.connection import Connection, GuardedCursor
+from raftlog.backends.sqlite3.capture import Capture, changed_rows, shape_of
+from raftlog.backends.sqlite3.connection import Connection
 from raftlog.backends.sqlite3.connection_lock import ConnectionLock, Deadline
 from raftlog.backends.sqlite3.file import DatabaseFile, cluster_id_of
-from raftlog.backends.sqlite3.foreign_keys import check_foreign_keys
 from raftlog.backends.sqlite3.observed import Observed
-from raftlog.backends.sqlite3.pause import check_since, redo
+from raftlog.backends.sqlite3.pause import redo
 from raftlog.backends.sqlite3.write_lock import WriteLock, watchdog
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects
-from raftlog.client.exceptions import TransactionConflict, TurnExpired
+from raftlog.client.exceptions import TransactionConflict, TurnExpired, run_again
 from raftlog.client.node_log import NodeLog
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.conf import load_settings
 from raftlog.state_machine.certify import Refused, Verdict, check_unchanged_since
-from raftlog.state_machine.shapes import TableShape, UnsupportedTable, quoted
-from raftlog.state_machine.sqlite_settings import can_switch_triggers_off, guard_shadows
+from raftlog.state_machine.marks import Positions
+from raftlog.state_machine.shapes import TableShape, quoted
+from raftlog.state_machine.sqlite_settings import guard_shadows
 from raftlog.state_machine.transactions import TransactionApplier
 from raftlog.state_machine.write_set import FOREIGN_KEYS_OFF, Statement, StepBuilder, WriteSet
 
 MAX_HELD: Final = 64  # rows that wait
 
-
-class UniqueValues(NamedTuple):
-    """Values that only one row of a table may have in these columns."""
-
-    table: str
-    columns: tuple[str, ...]
-    values: tuple[Any, ...]
+# A table, some of its columns, and values that only one row may have in them.
+UniqueValues = tuple[str, tuple[str, ...], tuple[Any, ...]]
 
 
 class Transaction(BaseTransaction):
@@ -55,43 +48,35 @@ class Transaction(BaseTransaction):
     applier: TransactionApplier
 
     def __init__(
-        self,
-        connection: Connection,
-        write_lock: WriteLock,
-        log: TransactionLog,
-        file: DatabaseFile,
-        *,
-        max_bytes: int,
-        turn_limit: float | None = None,
-        snapshot_isolation: bool = False,
+        self, connection: Connection, write_lock: WriteLock, log: TransactionLog, file: DatabaseFile, **options: Any
     ) -> None:
-        super().__init__(log, max_bytes=max_bytes, snapshot_isolation=snapshot_isolation)
+        super().__init__(log, **options)
         self.connection = connection
         self.file = file
         self.write_lock = write_lock
-        self.turn_limit = turn_limit
-        self.authorizer = Authorizer(allows_triggers=can_switch_triggers_off())
-        self.capture = Capture(connection, max_bytes)
+        self.turn_limit: float | None = None  # the option of that name; the wrapper sets it
+        self.lock = ConnectionLock(self._raise_if_expired)
+        self.authorizer = Authorizer(self.lock)
+        self.capture = Capture(connection, self.max_bytes)
         self.applier = TransactionApplier(connection)
         self.observed = Observed(self.capture.schema)
         # raftlog's own, for use inside internal().
         self._cursor = connection.cursor(sqlite3.Cursor)
         self._cursor.row_factory = None
         self.altering = Altering(self._cursor, self.applier, self.capture)
-        # Cursors that may have rows left.
-        self._pending: weakref.WeakSet[GuardedCursor] = weakref.WeakSet()
         # Name of each open savepoint, and how many changes were captured before it.
         self._savepoints: list[tuple[str, int]] = []
-        # Keys and unique values of captured rows that SQLite has not seen yet (rule: untried rows). Changes: hold(),
-        # _roll_back_locally().
+        # Keys and unique values of captured rows that SQLite has not seen yet (rule: untried rows). Changes:
+        # UntriedRows.add(), _roll_back_locally().
         self.held: set[UniqueValues] = set()
         self._has_tables = False
         # schema_version and the cluster's id when notice_database() last looked.
         self._noticed_version = -1
         self._noticed_cluster = ""
+        # Table -> the state of the database in which key_epoch() read its epoch, and that epoch.
+        self._epochs: dict[str, tuple[object, int]] = {}
         # PRAGMA foreign_keys; None: SQLite must be asked. Changes: with every statement that may set it.
         self._enforced: bool | None = None
-        self.lock = ConnectionLock(self._interrupted)
         # Of the transaction that writes, or of the last one that did.
         self._deadline: Deadline | None = None
         # A schema editor is open: no deadline ends its transactions.
@@ -106,8 +91,8 @@ class Transaction(BaseTransaction):
 
     # raftlog's own statements
 
-    def internal(self) -> _Internal:
-        return _Internal(self.authorizer, self.lock)
+    def internal(self) -> Authorizer:
+        return self.authorizer
 
     def execute_internally(self, sql: str) -> None:
         with self.internal():
@@ -116,19 +101,14 @@ class Transaction(BaseTransaction):
     # Questions to the database
 
     def has_lost_its_file(self) -> bool:
-        """Whether to open the connection again, since its file was replaced and nothing is open on it.
-
-        Rule: installed snapshots.
-        """
+        """Whether its file was replaced, and the idle connection must be opened again (rule: installed snapshots)."""
         return self.state is State.IDLE and not (self.applies or self.manual or self.file.is_same())
 
-    def has_key_counter(self, table: str) -> bool:
-        """Whether keys of this table come from a counter (AUTOINCREMENT), as Django's automatic keys do."""
+    def counted_column(self, table: str) -> str:
+        """The column whose keys come from a counter (AUTOINCREMENT), as Django's automatic keys do; "": none."""
         with self.internal():
-            try:
-                return bool(self.capture.schema.table(table).autoincrement)
-            except (KeyError, UnsupportedTable):  # the statement itself will say what is wrong
-                return False
+            shape = shape_of(self.capture.schema, table)
+        return shape.autoincrement if shape else ""
 
     def notice_database(self) -> bool:
         """Whether an installed snapshot has made this another cluster's database since the last call.
@@ -140,10 +120,8 @@ class Transaction(BaseTransaction):
         """
         with self.internal():
             (version,) = self._cursor.execute("PRAGMA main.schema_version").fetchone()
-        return version != self._noticed_version and self._notice_version(version)
-
-    def _notice_version(self, version: int) -> bool:
-        with self.internal():
+            if version == self._noticed_version:
+                return False
             before, self._noticed_cluster = self._noticed_cluster, cluster_id_of(self._cursor)
         self._noticed_version = version
         self.log.connected(self._noticed_cluster)
@@ -156,10 +134,15 @@ class Transaction(BaseTransaction):
                 self._enforced = bool(self._cursor.execute("PRAGMA foreign_keys").fetchone()[0])
         return self._enforced
 
-    def key_epoch(self, table: str) -> int:
-        """Index of the last entry that set back the counter of the table's automatic keys, as this transaction sees."""
+    def key_epoch(self, table: str, positions: Positions | None = None) -> int:
+        """Index of the last entry that set back the table's counter of keys. `positions`: if just read."""
         with self.internal():
-            return self.applier.marks.table(table).key_epoch if self.tables_exist() else 0
+            if not self.tables_exist():
+                return 0
+            state = (self._noticed_version, (positions or self.applier.marks.positions()).applied)
+            if table not in self._epochs or self._epochs[table][0] != state:
+                self._epochs[table] = (state, self.applier.marks.table(table).key_epoch)
+            return self._epochs[table][1]
 
     def tables_exist(self) -> bool:
         """Whether the open snapshot has raftlog's tables. They never go away."""
@@ -183,30 +166,26 @@ class Transaction(BaseTransaction):
     def _start_writing(self, *, is_exposed: bool = True, attempt: int = 0) -> None:
         """The first write: take the write locks, and go on only from the state that the reads saw.
 
-        Args:
-            is_exposed: see TransactionWriteLock.before_write().
-            attempt: of a single statement in a transaction of its own; else 0.
-
-        Rules: reads before writes, host's write lock, cluster's write lock.
+        The arguments are those of TransactionWriteLock.before_write() (rule: cluster's write lock).
         """
         if self.state is State.IDLE:
             self.state = State.BEGUN
         self.read_ahead()
         self.file.check()
         is_exposed = is_exposed or bool(self.observed)
-        with self.lock.outside():
-            if not self.applies:
-                self.cluster.before_write(attempt=attempt, is_exposed=is_exposed)
-            self.write_lock.take(ahead=self.cluster.is_held)
+        if not self.applies:
+            self.lock.outside(self.cluster.before_write, attempt=attempt, is_exposed=is_exposed)
+        self.lock.outside(self.write_lock.take, ahead=self.cluster.is_held)
         try:
             self._begin_with_write_lock()
-        except BaseException as error:
-            if isinstance(error, TransactionConflict):
-                self.die(error)
-            else:
-                self._abandon()
+        except TransactionConflict as conflict:
+            effects.note_conflict()
+            self.die(conflict)
             raise
-        self.capture.start()
+        except BaseException:
+            self._abandon()
+            raise
+        self.capture.sink.clear(enabled=True)
         self.state = State.WRITING
         self._deadline = None
         if self.turn_limit is not None and not self.applies and not self.changes_schema:
@@ -220,9 +199,8 @@ class Transaction(BaseTransaction):
     def read_ahead(self) -> None:
         """Fetch the rest of every open result: a statement that has not ended pins an old snapshot."""
         with self.lock:
-            for cursor in list(self._pending):
+            for cursor in self.connection.given_cursors():
                 cursor.read_ahead()
-            self._pending.clear()
 
     def _begin_with_write_lock(self) -> None:
         with self.internal():
@@ -233,31 +211,29 @@ class Transaction(BaseTransaction):
             if not self.tables_exist():
                 self.applier.make_tables()
             self.capture.renew()
-            version = self.capture.schema.version
-            is_another = version != self._noticed_version and self._notice_version(version)
+            is_another = self.capture.schema.version != self._noticed_version and self.notice_database()
             self._cursor.execute("BEGIN IMMEDIATE")
             self.applier.marks.begin()
             for name, _ in self._savepoints:
                 self._cursor.execute(f"SAVEPOINT {quoted(name)}")
             self.base = self.applier.applied_index
             if has_read and (self.base < seen or is_another):
-                effects.note_conflict()
-                raise TransactionConflict(
-                    "another snapshot of the database was installed meanwhile; nothing was changed. Run the "
-                    "transaction again"
-                )
+                raise run_again("another snapshot of the database was installed meanwhile")
             if has_read and self.base != seen:
-                self._check_reads_since(seen)
+                self._check_since(seen, (), "and now it wants to write")
 
-    def _check_reads_since(self, seen: int) -> None:
+    def _check_since(self, base: int, changed: Iterable[tuple[TableShape, Any, Any]], when: str) -> None:
+        """Raise TransactionConflict if an entry after `base` changed something that the transaction read or wrote."""
         reads = self.observed.settle()
+        rows, tables = list(reads.rows), set()
+        for shape, old, _ in changed:
+            tables.add(shape.name)
+            if old is not None:
+                rows.append((shape.name, shape.key_of(old)))
         try:
-            check_unchanged_since(self.applier.marks, seen, sorted(reads.tables), list(reads.rows), ())
+            check_unchanged_since(self.applier.marks, base, sorted(reads.tables), rows, tables)
         except Refused as refused:
-            effects.note_conflict()
-            raise TransactionConflict(
-                f"{refused}, and now it wants to write; nothing was changed. Run the transaction again"
-            ) from None
+            raise run_again(f"{refused}, {when}") from None
 
     # Untried rows
 
@@ -266,14 +242,6 @@ class Transaction(BaseTransaction):
         if self.manual or self._savepoints or self.state not in (State.BEGUN, State.OPEN):
             return False
         return len(self.capture.sink.changes) + count <= MAX_HELD
-
-    def hold(self, base: int, shape: TableShape, images: Iterable[Sequence[Any]], unique: set[UniqueValues]) -> None:
-        """Add rows without running them. `base`: the applied index that the open snapshot shows."""
-        self.base = base
-        self.capture.schema.refresh()  # pause() notices later changes
-        for image in images:
-            self.capture.add_row(shape, image)
-        self.held |= unique
 
     def run_held(self) -> None:
         """Another statement follows: run the rows that wait. Raises TransactionConflict as the first write does."""
@@ -304,21 +272,15 @@ class Transaction(BaseTransaction):
             work()
             self._savepoints = []
             self._start_writing(is_exposed=False)
-            with self.internal():
+            with self.internal(), sink.muting():
                 if self.base != base:
-                    check_since(self.applier.marks, base, self.observed, changes, shapes)
+                    self._check_since(base, changed_rows(changes, shapes), "while the write lock was given back")
                 if schema.version != version and version != -1:
-                    raise TransactionConflict(
-                        "the schema changed while the write lock was given back; nothing was changed. Run the "
-                        "transaction again"
-                    )
-                sink.enabled, sink.muted = False, True
+                    raise run_again("the schema changed while the write lock was given back")
                 redo(self._cursor, changes, shapes, savepoints, schema)
         except BaseException as error:
             self.die(error if isinstance(error, TransactionConflict) else TransactionConflict(str(error)))
             raise
-        finally:
-            sink.muted = False
         sink.shapes.update(shapes)
         sink.changes, sink.enabled = changes, True
         self._savepoints = savepoints
@@ -352,33 +314,25 @@ class Transaction(BaseTransaction):
                 return None
             enforced = self.foreign_keys_enforced()
             if enforced and not self.held:
-                check_foreign_keys(self._cursor, self.capture)
+                self.capture.check_foreign_keys()
             reads = self.observed.settle(targets_only=self.snapshot_isolation)
             return self.write_set(builder, reads, 0 if enforced else FOREIGN_KEYS_OFF)
 
     def _rehearse(self, write_set: WriteSet) -> None:
         if self.authorizer.modules and isinstance(self.log, NodeLog):
             modules.require(load_settings(), self.authorizer.modules)
-        self.capture.sink.muted = True
-        try:
+        with self.capture.sink.muting():
             super()._rehearse(write_set)
-        finally:
-            self.capture.sink.muted = False
 
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> Verdict:
-        is_inline = self.log.holds_write_lock
-        if not is_inline:
+        if not self.log.holds_write_lock:
             self.write_lock.give_back()
-        self.capture.sink.muted = True
-        try:
-            with self.internal():
-                if write_set.is_schema and is_inline:
-                    self.capture.drop()
-                    self.capture.rolled_back()
-                with contextlib.nullcontext() if is_inline else self.lock.outside():
-                    return self.log.commit(write_set, body, self.applier)
-        finally:
-            self.capture.sink.muted = False
+            return self.lock.outside(self.log.commit, write_set, body, self.applier)
+        with self.internal(), self.capture.sink.muting():
+            if write_set.is_schema:
+                self.capture.drop()
+                self.capture.rolled_back()
+            return self.log.commit(write_set, body, self.applier)
 
     def rollback(self) -> None:
         with self.lock:
@@ -389,17 +343,13 @@ class Transaction(BaseTransaction):
         self.held = set()
         with self.internal():
             if self._deadline is not None and self._deadline.has_interrupted:
-                self._lose_open_results()
+                # After an interrupt, SQLite interrupts each new statement, too, until every open one has ended.
+                for cursor in self.connection.given_cursors():
+                    cursor.lose(self._expiry())
             if self.connection.in_transaction:
                 self._cursor.execute("ROLLBACK")
             self.capture.sink.clear()
             self.capture.rolled_back()
-
-    def _lose_open_results(self) -> None:
-        """After an interrupt, SQLite interrupts each new statement, too, until every open one has ended."""
-        for cursor in list(self._pending):
-            cursor.lose(self._expiry())
-        self._pending.clear()
 
     def _abandon(self) -> None:
         try:
@@ -420,11 +370,6 @@ class Transaction(BaseTransaction):
         self.observed = Observed(self.capture.schema)
         self.cluster.release()
 
-    def close(self) -> None:
-        with self.lock:
-            self._abandon()
-            self.write_lock.close()
-
     def rest(self) -> None:
         """Django has closed the connection. Another thread may go on with it: see kept.py."""
         with self.lock:
@@ -432,21 +377,15 @@ class Transaction(BaseTransaction):
             self.manual = False
             self.connection.reset()
 
-    def close_resting(self) -> None:
-        """Close the files after rest(). Nothing is left to abandon, and a test's log may be gone by now."""
+    def close(self) -> None:
+        """Close the files, after rest() or rollback(). This does not use the log, which may be gone after a test."""
         self.write_lock.close()
         self.connection.close_files()
 
-    def close_copy(self) -> None:
-        """In a forked child, where this connection's thread does not exist. The node gets no message."""
-        for cursor in list(self._pending):
-            sqlite3.Cursor.close(cursor)
-        self.connection.close_files()
-
-    def _interrupted(self, error: sqlite3.Error) -> None:
-        """A statement was interrupted. Raises TurnExpired where the watchdog did it."""
-        deadline = self._deadline
-        if deadline is None or not deadline.has_interrupted:
+    def _raise_if_expired(self, error: BaseException) -> None:
+        """Raises TurnExpired if `error` is an interrupt that came from the watchdog."""
+        is_interrupt = getattr(error, "sqlite_errorname", "") == "SQLITE_INTERRUPT"
+        if not is_interrupt or self._deadline is None or not self._deadline.has_interrupted:
             return
         if self.state is not State.IDLE:
             self.die(self._expiry())
@@ -458,22 +397,3 @@ class Transaction(BaseTransaction):
             f"the transaction held the write lock for longer than {self.turn_limit} s and was rolled back; "
             "do slow work before the first write, or in smaller transactions"
         )
-
-
-class _Internal:
-    """While it is entered, the connection is this thread's, and the authorizer lets every statement pass. Nests."""
-
-    __slots__ = ("_authorizer", "_before", "_lock")
-
-    def __init__(self, authorizer: Authorizer, lock: ConnectionLock) -> None:
-        self._authorizer = authorizer
-        self._lock = lock
-
-    def __enter__(self) -> None:
-        self._lock.acquire()
-        self._before = self._authorizer.is_internal
-        self._authorizer.is_internal = True
-
-    def __exit__(self, *_: object) -> None:
-        self._authorizer.is_internal = self._before
-        self._lock.release()

@@ -13,13 +13,16 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
+from raftlog.backends.sqlite3.capture import shape_of
+from raftlog.backends.sqlite3.keys import TransactionKeys
 from raftlog.backends.sqlite3.transaction import Transaction, UniqueValues
 from raftlog.state_machine.certify import VerdictKind, has_row
-from raftlog.state_machine.shapes import TableShape, UnsupportedTable, affinity
+from raftlog.state_machine.marks import Positions
+from raftlog.state_machine.shapes import TableShape, affinity, quoted
 from raftlog.state_machine.write_set import FORMAT, UNTRIED, Inserts, Value, WriteSet, encode_write_set
 
 # A constraint that lets an INSERT pass without its row, or removes another row.
@@ -27,10 +30,11 @@ _ON_CONFLICT: Final = re.compile(r"\bON\s+CONFLICT\b", re.IGNORECASE)
 # These words refuse a row for its own values, as NOT NULL does.
 _REFUSES: Final = re.compile(r"\b(CHECK|STRICT)\b", re.IGNORECASE)
 _DIGITS: Final = 15  # of a decimal number that a float holds exactly
+_MAX_KEY: Final = 2**63 - 1
 
 
 class Uncertain(Exception):
-    """The column may store another value than the one that was given."""
+    """SQLite may refuse the row, or store another value than the one that was given."""
 
 
 def stored(value: Any, affinity: str) -> Value:
@@ -68,24 +72,28 @@ class KnownTable(NamedTuple):
 
     shape: TableShape
     affinities: list[str]
-    # Columns that no two rows may have alike, group by group. The first one is the key.
+    # Columns that no two rows may have alike, group by group, apart from the key.
     unique: list[tuple[str, ...]]
-    # Positions of the columns that must not be NULL.
-    required: list[int]
+    # Columns that must not be NULL.
+    required: set[str]
     # Whether a constraint that raftlog does not read may refuse a row.
     may_refuse: bool
 
 
 class UntriedRows:
-    """Takes new rows of one connection without running them first. Thread-safety: as the connection."""
+    """Takes new rows of one connection without running them first. takes() and add() take its lock."""
 
-    def __init__(self, transaction: Transaction) -> None:
+    # The positions of the log when _look_at() last looked at the schema.
+    _positions: Positions
+
+    def __init__(self, transaction: Transaction, keys: TransactionKeys) -> None:
         self._transaction = transaction
-        # Changes: takes(). The last entry that was applied when it looked at the schema, and the schema's version then.
-        self._base = 0
+        self._keys = keys
+        # The tables at this version of the schema. None: its rows go the ordinary way. Changes: _look_at().
         self._version = -1
-        # None: the rows of this table go the ordinary way.
         self._tables: dict[str, KnownTable | None] = {}
+        # Table -> keys that no row had, at some moment since `_positions` was read. Changes: _look_at(), _is_free().
+        self._free: dict[str, range] = {}
 
     def takes(self, table: str, count: int) -> bool:
         """Whether the next statement may add `count` untried rows, alone or in its transaction."""
@@ -95,131 +103,118 @@ class UntriedRows:
         is_alone = transaction.in_autocommit
         if not is_alone and (not transaction.may_hold(count) or self._tables.get(table, self) is None):
             return False
-        if transaction.cluster.is_wanted(is_exposed=bool(transaction.observed)) or transaction.has_lost_its_file():
+        if transaction.cluster.is_wanted(is_exposed=not is_alone and bool(transaction.observed)):
             return False
-        with transaction.lock:
-            transaction.raise_if_dead()
-            if not transaction.foreign_keys_enforced() or not self._look_at(table):
-                return False
-        known = self._tables[table]
+        if is_alone and not transaction.file.is_same():
+            return False
+        # Rows that wait have a snapshot, and so the schema stays as it is.
+        known = self._tables[table] if transaction.held and table in self._tables else self._look_at(table)
         return known is not None and (is_alone or not known.may_refuse)
 
-    def add(self, table: str, rows: Sequence[Mapping[str, Any]]) -> bool:
-        """Add rows, after takes(). False: nothing was done, and the INSERT must go the ordinary way.
+    def add(self, table: str, rows: Sequence[dict[str, Any]]) -> list[int] | None:
+        """Add rows, after takes(), and return their keys. None: nothing was done, so go the ordinary way.
 
-        Args:
-            rows: column -> the parameter that an INSERT would have. This process has reserved the rows' keys.
+        `rows`: column -> the parameter that an INSERT would have, for all columns but the automatic key.
 
         Raises TransactionNotProposed, TransactionOutcomeUnknown.
         """
         transaction = self._transaction
-        with transaction.lock:
-            transaction.raise_if_dead()
-            known = self._tables[table]
-            assert known is not None
-            found = self._images(known, rows)
-            if not transaction.in_autocommit:
-                if found is None or not transaction.may_hold(len(rows)):  # a field's pre_save() may have written
-                    return False
-                transaction.hold(self._base, known.shape, *found)
-                return True
-            try:
-                return found is not None and self._propose(known.shape, found[0])
-            finally:
-                transaction.keys.unused()  # unless the row has them, or may have them
-
-    def _images(
-        self, known: KnownTable, rows: Sequence[Mapping[str, Any]]
-    ) -> tuple[list[list[Value]], set[UniqueValues]] | None:
-        """The rows as they will be stored, and their unique values. None: SQLite may refuse or change one."""
-        shape = known.shape
-        images: list[list[Value]] = []
-        keys: set[UniqueValues] = set()
-        for values in rows:
-            if len(shape.columns) != len(values):
-                return None
-            try:
-                image = [stored(values[name], kind) for name, kind in zip(shape.columns, known.affinities, strict=True)]
-            except (KeyError, Uncertain):
-                return None
-            if any(image[position] is None for position in known.required):
-                return None
-            for columns in known.unique:
-                key = self._key(shape, image, shape.name, columns, columns)
-                if key in keys or self._is_there(key):
-                    return None
-                keys.add(key)
-            parents = (
-                self._key(shape, image, each.parent, each.columns, each.parent_columns) for each in shape.foreign_keys
-            )
-            if not all(None in parent.values or parent in keys or self._is_there(parent) for parent in parents):
-                return None
-            images.append(image)
-        return images, keys
-
-    @staticmethod
-    def _key(
-        shape: TableShape, image: list[Value], table: str, columns: Sequence[str], to: tuple[str, ...]
-    ) -> UniqueValues:
-        return UniqueValues(table, to, tuple(image[shape.positions[column]] for column in columns))
-
-    def _is_there(self, key: UniqueValues) -> bool:
-        transaction = self._transaction
-        if None in key.values:
-            return False
+        known, blocks, is_alone = self._tables.get(table), transaction.log.key_blocks, transaction.in_autocommit
+        # A field's pre_save() may have used the connection since takes().
+        if known is None or blocks is None or not (is_alone or transaction.may_hold(len(rows))):
+            return None
         with transaction.internal():
-            return key in transaction.held or has_row(transaction._cursor, *key)
+            keys = self._keys.take_or_reserve(blocks, table, len(rows), transaction.key_epoch(table, self._positions))
+            unique: set[UniqueValues] = set()
+            try:
+                images = [self._image(known, key, row, unique) for key, row in zip(keys, rows, strict=True)]
+                if is_alone:
+                    return keys if self._propose(known.shape, images) else None
+            except Uncertain:
+                return None
+            finally:
+                if is_alone:
+                    self._keys.unused()  # unless the rows have them, or may have them
+            transaction.base = self._positions.applied
+            transaction.capture.add_rows(known.shape, images)
+            transaction.held |= unique
+            return keys
+
+    def _image(self, known: KnownTable, key: int, row: dict[str, Any], unique: set[UniqueValues]) -> list[Value]:
+        """The row as it will be stored. Adds its unique values to those of the rows before it. Raises Uncertain."""
+        shape = known.shape
+        own: UniqueValues = (shape.name, (shape.autoincrement,), (key,))
+        if shape.autoincrement in row or own in self._transaction.held or not self._is_free(shape, key):
+            raise Uncertain
+        unique.add(own)
+        row[shape.autoincrement] = key
+        if row.keys() != shape.positions.keys() or None in map(row.get, known.required):
+            raise Uncertain
+        image = list(map(stored, map(row.get, shape.columns), known.affinities))
+        for columns in known.unique:
+            own = (shape.name, columns, tuple([image[shape.positions[column]] for column in columns]))
+            if None not in own[2] and self._is_there(own, unique):
+                raise Uncertain
+            unique.add(own)
+        for each in shape.foreign_keys:
+            values = tuple([image[shape.positions[column]] for column in each.columns])
+            if None not in values and not self._is_there((each.parent, each.parent_columns, values), unique):
+                raise Uncertain
+        return image
+
+    def _is_there(self, values: UniqueValues, new: set[UniqueValues]) -> bool:
+        return values in new or values in self._transaction.held or has_row(self._transaction._cursor, *values)
+
+    def _is_free(self, shape: TableShape, key: int) -> bool:
+        """Raw SQL may have given a reserved key to a row. Keys ascend, so one query serves many rows."""
+        if key not in self._free.get(shape.name, ()):
+            column = quoted(shape.autoincrement)
+            sql = f"SELECT min({column}) FROM main.{quoted(shape.name)} WHERE {column} BETWEEN ? AND ?"
+            [(taken,)] = self._transaction._cursor.execute(sql, (key, _MAX_KEY)).fetchall()
+            self._free[shape.name] = range(key, _MAX_KEY if taken is None else int(taken))
+        return key in self._free[shape.name]
 
     def _propose(self, shape: TableShape, images: list[list[Value]]) -> bool:
-        transaction = self._transaction
-        inserts = Inserts(0, images)
-        write_set = WriteSet(FORMAT, self._base, UNTRIED, [(shape.name, shape.digest)], [inserts], [], [])
+        transaction, base = self._transaction, self._positions.applied
+        write_set = WriteSet(FORMAT, base, UNTRIED, [(shape.name, shape.digest)], [Inserts(0, images)], [], [])
         body = encode_write_set(write_set)
         if len(body) > transaction.max_bytes:
             return False
         verdict = transaction.verdict_of(write_set, body)
         if verdict.kind is VerdictKind.UNIQUE_CONFLICT:
-            transaction.keys.collided()
+            self._keys.collided()
         return verdict.kind is VerdictKind.APPLIED
 
-    def _look_at(self, table: str) -> bool:
-        """Read the schema where it has changed. False: this database has no tables of raftlog yet."""
+    def _look_at(self, table: str) -> KnownTable | None:
+        """Read the applied index, and the schema where it has changed."""
         transaction = self._transaction
-        if transaction.held and table in self._tables:
-            return True  # the transaction's snapshot has one schema
-        schema = transaction.applier.schema
-        if not transaction.in_autocommit:
-            transaction.open_snapshot()
+        schema = transaction.capture.schema
+        transaction.read_ahead()  # an open result would hide the new rows from the next query
         with transaction.internal():
+            if not transaction.foreign_keys_enforced():
+                return None
+            transaction.open_snapshot()
             if not transaction.tables_exist():
-                return False
+                return None
             # The index is read first. So a change of the schema that is not seen here has a higher one.
-            self._base = transaction.applier.applied_index
-            schema.refresh()
+            self._positions, self._free = transaction.applier.marks.positions(), {}
+            schema.refresh()  # Transaction.pause() notices later changes
             if schema.version != self._version:
-                self._version = schema.version
-                self._tables.clear()
+                transaction.notice_database()
+                self._version, self._tables = schema.version, {}
             if table not in self._tables:
                 self._tables[table] = self._read(table)
-        return True
+            return self._tables[table]
 
     def _read(self, table: str) -> KnownTable | None:
         """None for a table whose rows SQLite may change or drop, or where it is not sure which rows are alike."""
-        schema = self._transaction.applier.schema
-        try:
-            shape = schema.table(table)
-        except (KeyError, UnsupportedTable):  # the statement itself will say what is wrong
-            return None
+        schema = self._transaction.capture.schema
+        shape = shape_of(schema, table)
         definition, unique = schema.definition(table), schema.unique_indexes(table)
-        if not shape.autoincrement or table in schema.triggered or _ON_CONFLICT.search(definition):
+        if shape is None or not shape.autoincrement or table in schema.triggered or _ON_CONFLICT.search(definition):
             return None
         if any("" in columns or not is_exact for columns, is_exact in unique):
             return None
         declared, required = schema.declared_types(table), schema.required(table)
-        return KnownTable(
-            shape,
-            [affinity(declared[name]) for name in shape.columns],
-            [(shape.autoincrement,), *(columns for columns, _ in unique)],
-            [position for position, name in enumerate(shape.columns) if name in required or position in shape.key],
-            bool(_REFUSES.search(definition)),
-        )
+        affinities = [affinity(declared[name]) for name in shape.columns]
+        return KnownTable(shape, affinities, [each for each, _ in unique], required, bool(_REFUSES.search(definition)))

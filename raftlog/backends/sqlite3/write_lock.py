@@ -26,8 +26,8 @@ logger = logging.getLogger("raftlog.apply")
 AGAIN_AFTER: Final = 0.02  # seconds
 LONG_WAIT: Final = 2.0  # seconds; after a longer wait of the state machine, the node reports a problem
 
+# Name of a database in memory -> its lock. Changes: by one setdefault(), which needs no lock.
 _memory_locks: dict[str, threading.Lock] = {}
-_memory_locks_guard = threading.Lock()
 
 
 class WriteLock:
@@ -52,8 +52,7 @@ class WriteLock:
             _Lock(f"{database}-write-lock{suffix}", database) for suffix in ("", "-queue", "-first")
         )
         if in_memory:
-            with _memory_locks_guard:
-                self._lock = _memory_locks.setdefault(database, threading.Lock())
+            self._lock = _memory_locks.setdefault(database, threading.Lock())
         _write_locks.add(self)
 
     def take(self, *, ahead: bool = False) -> None:
@@ -77,7 +76,7 @@ class WriteLock:
             self._first.give_back()
             self._write_lock.take()
         if not self._in_memory:
-            self._write_lock.write(b"%-20d\n" % os.getpid())
+            os.pwrite(self._write_lock.open(), b"%-20d\n" % os.getpid(), 0)
         self.held = True
 
     def _take_first(self) -> None:
@@ -105,10 +104,8 @@ class WriteLock:
             self._queue.give_back()
 
     def holder_pid(self) -> int:
-        """The process that took the write lock last; 0: unknown. It may have given the lock back."""
-        if self._in_memory:
-            return os.getpid()
-        text = self._write_lock.read(20).strip()
+        """The process that took a file's write lock last; 0: unknown. It may have given the lock back."""
+        text = os.pread(self._write_lock.open(), 20, 0).strip()
         return int(text) if text.isdigit() else 0
 
     def waits_for(self) -> str:
@@ -144,14 +141,11 @@ class WriteLock:
     def forked(self) -> None:
         """In a forked child, descriptors share their locks with the parent's, so the child only closes them."""
         self.held = self._holds_queue = False
-        for lock in (self._write_lock, self._queue, self._first):
-            lock.close()
+        self.close()
 
 
 class _Lock:
     """A file whose lock belongs to one connection. Only a user who may write the database can take it."""
-
-    __slots__ = ("_database", "_descriptor", "_path")
 
     def __init__(self, path: str, database: str) -> None:
         self._path = path
@@ -159,11 +153,11 @@ class _Lock:
         self._descriptor = -1
 
     def take(self, *, shared: bool = False) -> None:
-        fcntl.flock(self._open(), fcntl.LOCK_SH if shared else fcntl.LOCK_EX)
+        fcntl.flock(self.open(), fcntl.LOCK_SH if shared else fcntl.LOCK_EX)
 
     def try_take(self) -> bool:
         try:
-            fcntl.flock(self._open(), fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(self.open(), fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             return False
         return True
@@ -171,13 +165,7 @@ class _Lock:
     def give_back(self) -> None:
         fcntl.flock(self._descriptor, fcntl.LOCK_UN)
 
-    def write(self, text: bytes) -> None:
-        os.pwrite(self._open(), text, 0)
-
-    def read(self, count: int) -> bytes:
-        return os.pread(self._open(), count, 0)
-
-    def _open(self) -> int:
+    def open(self) -> int:
         if self._descriptor < 0:
             try:
                 self._descriptor = open_beside(self._path, self._database)
@@ -251,7 +239,6 @@ class Watchdog:
         if not expired:
             self._wakes_at = min((deadline for deadline, _ in self._watched.values()), default=float("inf"))
             self._condition.wait(self._wakes_at - now if self._watched else None)
-            return []
         return [(write_lock, self._watched.pop(write_lock)[1]) for write_lock in expired]
 
 

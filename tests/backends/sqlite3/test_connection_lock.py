@@ -68,6 +68,7 @@ def test_an_open_result_does_not_keep_an_expired_transaction_alive(make_database
         result = raw.execute("SELECT word FROM worded")
         assert result.fetchone()
         database.run(ENDLESS)
+    database.connection.fetch_open_results()
     with pytest.raises(TurnExpired):
         result.fetchall()
     other = database.connection.copy()

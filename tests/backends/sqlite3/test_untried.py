@@ -390,3 +390,39 @@ def test_only_an_entry_explains_why_a_reserved_key_is_taken(cluster):
     two.catch_up()
     assert one.applier.unexplained is None
     assert two.applier.unexplained.table == "tests_untried_sort"
+
+
+def test_a_row_that_is_made_beside_an_open_result_is_seen_at_once(cluster):
+    sorts = Sort.objects.using(cluster.hosts[0].name)
+    sorts.bulk_create([Sort(name=name) for name in "abc"])
+    for _ in sorts.iterator(chunk_size=1):
+        assert sorts.filter(pk=sorts.create(name="new").pk).exists()
+
+
+def test_a_cursor_that_has_read_before_sees_the_rows_that_wait(cluster):
+    host = cluster.hosts[0]
+    host.connection.reserve_automatic_keys("tests_untried_leaf", 1)
+    with Effects(), transaction.atomic(host.name), host.connection.cursor() as cursor:
+        assert cursor.execute("SELECT name FROM tests_untried_leaf").fetchall() == []
+        Leaf.objects.using(host.name).create(name="a")
+        assert waiting(host)
+        assert cursor.execute("SELECT name FROM tests_untried_leaf").fetchall() == [("a",)]
+
+
+def test_a_reserved_key_that_a_row_has_is_passed_over_in_a_transaction(cluster):
+    sorts = Sort.objects.using(cluster.hosts[0].name)
+    sorts.create(pk=sorts.create(name="first").pk + 3, name="by hand")
+    with transaction.atomic(sorts.db):
+        for name in "abcd":
+            sorts.create(name=name)
+    assert sorts.count() == 6
+    assert_whole(cluster)
+
+
+def test_further_rows_of_a_transaction_need_no_statement(cluster):
+    host, statements = cluster.hosts[0], []
+    with transaction.atomic(host.name):
+        Sort.objects.using(host.name).create(name="green")
+        host.connection.connection.set_trace_callback(statements.append)
+        Sort.objects.using(host.name).create(name="black")
+        assert statements == []
