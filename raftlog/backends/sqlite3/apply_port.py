@@ -72,7 +72,7 @@ class ApplyPort(BaseApplyPort):
         try:
             with (
                 control.internal(),
-                self._not_capturing(),
+                control.capture.sink.muting(),
                 control.applier.transaction(),
                 control.applier.schema.fixed(),
             ):
@@ -98,7 +98,7 @@ class ApplyPort(BaseApplyPort):
     def apply(self, index: int, body: bytes, mode: Mode) -> Verdict:
         if self._is_short:  # short_transaction() has prepared the connection
             return self._apply(index, decode_write_set(body), mode)
-        with self._control.internal(), self._not_capturing():
+        with self._control.internal(), self._control.capture.sink.muting():
             return self._apply(index, decode_write_set(body), mode)
 
     def _apply(self, index: int, write_set: WriteSet, mode: Mode) -> Verdict:
@@ -115,15 +115,6 @@ class ApplyPort(BaseApplyPort):
             control.capture.sync()
         control._cursor.execute("RELEASE raftlog_triggers")
         return verdict
-
-    @contextlib.contextmanager
-    def _not_capturing(self) -> Iterator[None]:
-        capture = self._control.capture
-        capture.sink.enabled, capture.sink.muted = False, True
-        try:
-            yield
-        finally:
-            capture.sink.enabled, capture.sink.muted = True, False
 
     def _drop_triggers(self) -> None:
         """A schema statement fails where a trigger names something that it drops. So drop all TEMP triggers."""
