@@ -78,6 +78,12 @@ class Marks:
         self._cursor = cursor
         self.forget()
 
+    def forget(self) -> None:
+        # The recent marks as this transaction will write them. None: it has applied nothing. Changes: open().
+        self._open: Recent | None = None
+        # Marks for close() to write: newer than the checkpoint, and older than the recent ones. Changes: end_entry().
+        self._due = Recent()
+
     def make_tables(self, fingerprints: Callable[[], Mapping[str, bytes]]) -> None:
         """Make the tables where they are missing. `fingerprints` then gives the sums of the rows that are there."""
         for statement in (*ROW, *_CHECKPOINT):
@@ -160,12 +166,6 @@ class Marks:
     def write(self, encoded: bytes) -> None:
         """Write what close() gave, where no node writes the whole row."""
         self._cursor.execute(f"UPDATE {self.own}raftlog_appliedindex SET marks = {self.placeholder}", [encoded])
-
-    def forget(self) -> None:
-        # The recent marks as this transaction will write them. None: it has applied nothing. Changes: open().
-        self._open: Recent | None = None
-        # Marks for close() to write: newer than the checkpoint, and older than the recent ones. Changes: end_entry().
-        self._due = Recent()
 
     # Statements
 

@@ -70,7 +70,7 @@ class Codec(Generic[T]):
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise FrameRefused(f"a body of {len(data)} bytes cannot be decoded: {error}", BAD_FRAME) from error
         for message in messages:
-            if type(message) is AppendEntries and (message.entries.payloads or message.entries.runs):
+            if isinstance(message, AppendEntries) and (message.entries.payloads or message.entries.runs):
                 try:
                     message.entries.check()
                 except InvalidEntry as error:

@@ -160,12 +160,12 @@ class RowSink:
 
     @contextmanager
     def muting(self) -> Iterator[None]:
-        """Inside, changed rows are ignored. A caller whose transaction goes on sets `enabled` again."""
-        self.enabled, self.muted = False, True
+        """Inside, changed rows are ignored."""
+        was_enabled, self.enabled, self.muted = self.enabled, False, True
         try:
             yield
         finally:
-            self.muted = False
+            self.enabled, self.muted = was_enabled, False
 
     def cut(self, length: int) -> None:
         """Forget all but the first `length` changes: SQLite has undone the others."""

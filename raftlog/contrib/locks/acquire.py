@@ -80,7 +80,7 @@ def first_seen(owner: str, renewed: int) -> float:
     leads for a moment only. So a waiter also reports claims that did not change for their whole lifetime, by its own
     clock.
     """
-    return clock.monotonic()
+    return float(clock.monotonic())
 
 
 os.register_at_fork(after_in_child=first_seen.cache_clear)
