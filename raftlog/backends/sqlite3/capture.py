@@ -87,7 +87,7 @@ class RowSink:
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes
         # Whether changed rows are ignored: raftlog itself changes them, or a statement that is replayed does. If
-        # neither this nor `enabled` is set, a changed row is an error. Changes: muting(), ApplyPort.
+        # neither this nor `enabled` is set, a changed row is an error. Changes: muting().
         self.muted = False
         # Number of a table's triggers -> the shape of its rows. Changes: Capture.
         self.shapes: dict[int, TableShape] = {}
