@@ -1,7 +1,7 @@
 """Raft as a state machine without I/O: no clock, no threads, no files, no logging, no global randomness.
 
 The same calls give the same outputs. Time (`now`, monotonic seconds) and randomness (a seeded `random.Random`) are
-arguments.
+arguments. Nothing here is thread-safe: the runtime holds its monitor during every call.
 
 | file | what it holds | where it comes from |
 | --- | --- | --- |
@@ -20,5 +20,5 @@ arguments.
 | reads.py, leases.py | reads without the log | dissertation §6.4 |
 | clocks.py, log_time.py | the time that entries carry | |
 | recovery.py | a disk that lost what it had promised | |
-| raft.py | class Raft: one short method for each event | |
+| raft.py | class Raft: one short method for each input, and Ready, its one answer | |
 """

@@ -8,30 +8,22 @@ Rules about this file:
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import inf
+from operator import attrgetter
 
 import msgspec
 
-from raftlog.consensus import clocks, install_snapshot, membership, recovery, removal, roles
+from raftlog.consensus import clocks, heartbeats, install_snapshot, membership, recovery, removal, roles
 from raftlog.consensus.commit import acknowledge_match
 from raftlog.consensus.entries import CLIENT_KINDS, EntryBatch, EntryId
 from raftlog.consensus.events import LogTruncated
-from raftlog.consensus.heartbeats import (
-    answered_round,
-    commit_notice_deadline,
-    follow,
-    is_for_another_incarnation,
-    is_heartbeat_due,
-    join_round,
-    member,
-    progress_of_answer,
-)
 from raftlog.consensus.leases import promised_hold
 from raftlog.consensus.log import FetchEntries, kind_of
 from raftlog.consensus.messages import AppendEntries, AppendEntriesResponse, InstallSnapshot
-from raftlog.consensus.progress import Progress
+from raftlog.consensus.progress import Progress, ProgressState
 from raftlog.consensus.server_state import ServerState
 from raftlog.consensus.timing import may_lead
-from raftlog.exceptions import InvalidEntry, NotLeader, NotNow, Overloaded, ProtocolViolation
+from raftlog.exceptions import InvalidEntry, NotNow, Overloaded, ProtocolViolation
 
 # The leader: what it sends
 
@@ -46,9 +38,7 @@ def propose(state: ServerState, payloads: Sequence[bytes], log_time: int, now: f
         NotLeader, Overloaded (NotNow if it is for a moment only), InvalidEntry.
     """
     state.latest_now = now
-    leadership = state.leadership
-    if leadership is None:
-        raise NotLeader(state.leader_id)
+    leadership = state.must_lead()
     if not payloads:
         raise ValueError("propose() was given no payloads: this is a bug in raftlog")
     if not all(payloads) or not CLIENT_KINDS.issuperset(map(kind_of, payloads)):
@@ -64,10 +54,7 @@ def propose(state: ServerState, payloads: Sequence[bytes], log_time: int, now: f
             f"{leadership.uncommitted_bytes} bytes wait to be committed and {size} were to be added; "
             f"max_uncommitted_bytes is {limit}: try again later"
         )
-    first_index = state.log.last_index + 1
-    state.log.append_new(state.current_term, payloads, log_time)
-    leadership.appended(state.log.last_index, size)
-    return EntryId(first_index, state.current_term)
+    return EntryId(state.append_own(payloads, log_time), state.current_term)
 
 
 def next_append_entries(
@@ -78,18 +65,24 @@ def next_append_entries(
     urgent: no entries.
     """
     progress = state.progress.get(peer)
-    if progress is None or membership.let_go(state, peer, now):
+    if progress is None or (peer not in state.configuration.servers and membership.let_go(state, peer, now)):
         return None
     if now >= progress.retry_at:
         progress.on_retry_deadline()
-    if install_snapshot.needs_snapshot(state, progress):
+    if progress.state is ProgressState.SNAPSHOT or progress.next_index <= state.log.base.index:  # its entries are gone
         return install_snapshot.next_offer(state, peer, progress, now)
-    if not urgent and progress.next_index <= membership.last_index_for(state, peer) and _has_room(state, progress):
-        return _next_entries(state, peer, progress, now)
-    if is_heartbeat_due(state, progress, now):
+    last_index = membership.last_index_for(state, peer)
+    if not urgent and progress.next_index <= last_index and _has_room(state, progress):
+        first_index, max_bytes = progress.next_index, state.settings.max_append_bytes
+        last_index = min(last_index, first_index + state.settings.max_append_entries - 1)
+        if (batch := state.log.slice(first_index, last_index, max_bytes)) is not None:
+            return _build(state, peer, progress, batch, now)
+        last_index = min(last_index, state.log.window_first - 1)
+        return FetchEntries(peer, state.current_term, first_index, last_index, max_bytes)
+    if heartbeats.is_heartbeat_due(state, progress, now):
         # A peer that is not known to have the base may have it all the same: entries that lead there are in flight.
         prev_log_index = max(progress.match_index, state.log.base.index)
-        return _build(state, peer, progress, prev_log_index, None, now)
+        return _build(state, peer, progress, EntryBatch(prev_log_index + 1, [], []), now)
     return None
 
 
@@ -101,20 +94,9 @@ def heartbeat_deadline(state: ServerState, peer: str) -> float:
     """When next_append_entries() has a message without further input."""
     progress = state.progress.get(peer)
     if progress is None:
-        return float("inf")
+        return inf
     heartbeat = progress.last_sent_at + state.settings.heartbeat_interval
-    return min(heartbeat, progress.retry_at, commit_notice_deadline(state, progress))
-
-
-def _next_entries(state: ServerState, peer: str, progress: Progress, now: float) -> AppendEntries | FetchEntries | None:
-    settings, log = state.settings, state.log
-    first_index = progress.next_index
-    last_index = min(membership.last_index_for(state, peer), first_index + settings.max_append_entries - 1)
-    batch = log.slice(first_index, last_index, settings.max_append_bytes)
-    if batch is None:
-        last_index = min(last_index, log.window_first - 1)
-        return FetchEntries(peer, state.current_term, first_index, last_index, settings.max_append_bytes)
-    return _build(state, peer, progress, first_index - 1, batch, now)
+    return min(heartbeat, progress.retry_at, heartbeats.commit_notice_deadline(state, progress))
 
 
 def entries_fetched(state: ServerState, request: FetchEntries, batch: EntryBatch, now: float) -> AppendEntries | None:
@@ -126,21 +108,16 @@ def entries_fetched(state: ServerState, request: FetchEntries, batch: EntryBatch
     is_compacted = batch.first_index < state.log.first_index
     if not is_due or is_compacted or not _has_room(state, progress):
         return None
-    return _build(state, request.peer, progress, batch.first_index - 1, batch, now)
+    return _build(state, request.peer, progress, batch, now)
 
 
-def _build(
-    state: ServerState, peer: str, progress: Progress, prev_log_index: int, entries: EntryBatch | None, now: float
-) -> AppendEntries:
+def _build(state: ServerState, peer: str, progress: Progress, entries: EntryBatch, now: float) -> AppendEntries:
     """Make the message, and count it as sent."""
-    leadership = state.as_leader
-    join_round(state, progress, now)
-    if entries is None:
-        entries = EntryBatch(prev_log_index + 1, [], [])
-    else:
-        size = entries.payload_bytes
-        progress.on_sent_entries(entries.last_index, size, leadership.round, now, state.settings.election_timeout)
-    leader_commit = min(state.commit_index, entries.last_index)
+    heartbeats.join_round(state, progress, now)
+    prev_log_index, last_index, round_ = entries.first_index - 1, entries.last_index, progress.sent_round
+    if entries.payloads:
+        progress.on_sent_entries(last_index, entries.payload_bytes, round_, now, state.settings.election_timeout)
+    leader_commit = min(state.commit_index, last_index)
     progress.sent_commit = max(progress.sent_commit, leader_commit)
     return AppendEntries(
         term=state.current_term,
@@ -150,8 +127,8 @@ def _build(
         prev_log_term=state.log.term_at(prev_log_index),
         entries=entries,
         leader_commit=leader_commit,
-        round=leadership.round,
-        recipient_incarnation=member(state, peer).incarnation,
+        round=round_,
+        recipient_incarnation=heartbeats.member(state, peer).incarnation,
         recovery_id=progress.recovery_id,
         recovery_index=progress.recovery_index,
         removed_index=removal.removed_index(state, peer),
@@ -165,13 +142,15 @@ def _build(
 def on_append_entries_response(state: ServerState, message: AppendEntriesResponse, now: float) -> None:
     """§5.3: "If successful: update nextIndex and matchIndex for follower. If AppendEntries fails because of log
     inconsistency: decrement nextIndex and retry" — by the follower's hint instead of by one."""
-    progress = progress_of_answer(state, message, now)
+    progress = heartbeats.progress_of_answer(state, message, now)
     if progress is None:
         return
     if message.success:
         is_news = acknowledge_match(state, progress, message.match_index, now)
     else:
-        next_index = _next_index_after_refusal(state, message)
+        # §5.3: "the leader can use this information to decrement nextIndex to bypass all of the conflicting entries".
+        last_of_term = message.conflict_term and state.log.last_index_of_term(message.conflict_term)
+        next_index = last_of_term + 1 if last_of_term else message.conflict_index
         is_news = progress.on_refused(message.match_index, next_index, state.log.base.index)
     settings = state.settings
     if not is_news and progress.lost_what_was_in_flight(
@@ -182,62 +161,44 @@ def on_append_entries_response(state: ServerState, message: AppendEntriesRespons
         membership.after_response(state, message.sender, now)
 
 
-def _next_index_after_refusal(state: ServerState, message: AppendEntriesResponse) -> int:
-    """§5.3: "the leader can use this information to decrement nextIndex to bypass all of the conflicting entries"."""
-    if message.conflict_term:
-        last_of_term = state.log.last_index_of_term(message.conflict_term)
-        if last_of_term:
-            return last_of_term + 1
-    return message.conflict_index
-
-
 # The follower
 
 
 def receive_append_entries(state: ServerState, message: AppendEntries, now: float) -> None:
     """Figure 2, "AppendEntries RPC: Receiver implementation"."""
     # 1. "Reply false if term < currentTerm (§5.1)"
-    if is_for_another_incarnation(state, message) or message.term < state.current_term:
+    if heartbeats.is_for_another_incarnation(state, message) or message.term < state.current_term:
         _refuse(state, message)
         return
-    follow(state, message, now)
+    heartbeats.follow(state, message, now)
     clocks.hear_majority_time(state, message.majority_time, now)
     # 2. "Reply false if log doesn't contain an entry at prevLogIndex whose term matches prevLogTerm (§5.3)"
-    entries = _entries_after_compaction(state, message)
-    prev_log_index = entries.first_index - 1
-    if prev_log_index == message.prev_log_index and not state.log.matches(prev_log_index, message.prev_log_term):
-        _refuse(state, message, vote_hold=promised_hold(state))
+    if not state.log.matches(message.prev_log_index, message.prev_log_term):
+        _refuse(state, message, promised_hold(state))
         return
-    _store(state, entries, message, now)
+    _store(state, message.entries, message, now)
     # 5. "If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of last new entry)"
     state.snapshot_offer = None  # the logs agree here, so this server needs entries only
     # Acknowledge only what the message covers. Entries that were compacted here may reach beyond its leader's log.
     last_new_index = max(message.entries.last_index, message.prev_log_index)
     state.commit_index = max(state.commit_index, min(message.leader_commit, last_new_index))
-    removal.learn_removal(state, message.removed_index, now)
-    recovery.notice_end(state)
+    if message.removed_index:
+        removal.learn_removal(state, message.removed_index, now)
+    if state.recovery_id:
+        recovery.notice_end(state)
     _acknowledge(state, message, last_new_index)
 
 
-def _entries_after_compaction(state: ServerState, message: AppendEntries) -> EntryBatch:
-    """Entries that were compacted here are committed, so they match (Leader Completeness)."""
-    compacted = state.log.base.index
-    if message.prev_log_index >= compacted:
-        return message.entries
-    if message.entries.last_index <= compacted:
-        return EntryBatch(compacted + 1, [], [])
-    return message.entries.slice(compacted + 1, message.entries.last_index)
-
-
 def _store(state: ServerState, entries: EntryBatch, message: AppendEntries, now: float) -> None:
-    log = state.log
-    if not len(entries):
+    """Entries that were compacted here are committed, so they match (Leader Completeness)."""
+    if not entries.payloads:
         return
-    configurations = log.configuration
+    log, last_index = state.log, entries.last_index
+    newest_configuration = log.configurations[-1:]
     # 3. "If an existing entry conflicts with a new one (same index but different terms), delete the existing entry and
     #    all that follow it (§5.3)"
     conflict_index = log.conflict_with(entries)
-    if conflict_index <= log.last_index and conflict_index <= entries.last_index:
+    if conflict_index <= log.last_index and conflict_index <= last_index:
         if conflict_index <= state.commit_index:
             raise ProtocolViolation(
                 f"{message.sender} wants to replace entry {conflict_index}, which is committed here "
@@ -247,9 +208,9 @@ def _store(state: ServerState, entries: EntryBatch, message: AppendEntries, now:
         log.truncate_from(conflict_index)
         # No acknowledgement waits for a removed entry: all are of this term, whose one leader sends one log.
     # 4. "Append any new entries not already in the log"
-    if entries.last_index > log.last_index:
-        log.append(entries.slice(log.last_index + 1, entries.last_index))
-    if log.configuration != configurations:
+    if last_index > log.last_index:
+        log.append(entries.slice(log.last_index + 1, last_index))
+    if log.configurations[-1:] != newest_configuration:
         roles.refresh_configuration(state, now)
 
 
@@ -262,7 +223,7 @@ def _acknowledge(state: ServerState, message: AppendEntries, match_index: int) -
         state.acks.append((match_index, msgspec.structs.replace(ack, match_index=match_index)))
 
 
-def _refuse(state: ServerState, message: AppendEntries, *, vote_hold: float = 0.0) -> None:
+def _refuse(state: ServerState, message: AppendEntries, vote_hold: float = 0.0) -> None:
     """Answer with a hint where the logs disagree, or with conflict_index = last_index + 1 if this log is too short.
 
     §5.3: "the term of the conflicting entry and the first index it stores for that term".
@@ -273,27 +234,12 @@ def _refuse(state: ServerState, message: AppendEntries, *, vote_hold: float = 0.
     if log.first_index <= prev_log_index <= log.last_index:
         conflict_term = log.term_at(prev_log_index)
         conflict_index = max(log.first_index_of_term_at(prev_log_index), log.first_index)
-    response = _response(
-        state,
-        message,
-        success=False,
-        match_index=prev_log_index,
-        conflict_index=conflict_index,
-        conflict_term=conflict_term,
-        vote_hold=vote_hold,
-    )
-    state.replies.append(response)
+    refusal = _response(state, message, success=False, match_index=prev_log_index, vote_hold=vote_hold)
+    state.replies.append(msgspec.structs.replace(refusal, conflict_index=conflict_index, conflict_term=conflict_term))
 
 
 def _response(
-    state: ServerState,
-    message: AppendEntries,
-    *,
-    success: bool,
-    match_index: int,
-    conflict_index: int = 0,
-    conflict_term: int = 0,
-    vote_hold: float = 0.0,
+    state: ServerState, message: AppendEntries, *, success: bool, match_index: int, vote_hold: float = 0.0
 ) -> AppendEntriesResponse:
     return AppendEntriesResponse(
         term=state.current_term,
@@ -301,9 +247,9 @@ def _response(
         recipient=message.sender,
         success=success,
         match_index=match_index,
-        conflict_index=conflict_index,
-        conflict_term=conflict_term,
-        round=answered_round(state, message),
+        conflict_index=0,
+        conflict_term=0,
+        round=heartbeats.answered_round(state, message),
         incarnation=state.incarnation,
         last_log_index=state.log.last_index,
         applied_index=state.last_applied,
@@ -321,8 +267,8 @@ def take_durable_acknowledgements(state: ServerState) -> list[AppendEntriesRespo
     if not durable:
         return []
     state.acks = [(index, ack) for index, ack in state.acks if index > stable_index]
-    newest = max(reversed(durable), key=lambda ack: (ack.match_index, ack.round))
-    latest = max(durable, key=lambda ack: ack.round)
+    newest = max(reversed(durable), key=attrgetter("match_index", "round"))
+    latest = max(durable, key=attrgetter("round"))
     if latest.round > newest.round:
         newest = msgspec.structs.replace(newest, round=latest.round, clock=latest.clock)
     return [newest]

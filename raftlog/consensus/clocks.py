@@ -23,15 +23,16 @@ from raftlog.consensus.events import ClockJudged
 from raftlog.consensus.quorum import majority_value
 from raftlog.consensus.server_state import PeerClock, ServerState
 
+SECOND: Final = 1_000_000
 # A clock that is further from the median counts as wrong. The network sets clocks a thousand times better.
-MAX_CLOCK_ERROR: Final = 5_000_000
+MAX_CLOCK_ERROR: Final = 5 * SECOND
 
 _UNITS: Final = ((365.25 * 86_400, "years"), (86_400, "days"), (3_600, "hours"), (60, "minutes"))
 
 
 def set_wall_clock(state: ServerState, wall: int, now: float) -> None:
     """The host's wall clock shows `wall`, in microseconds since the epoch. It may go back."""
-    state.wall_offset = wall - microseconds(now)
+    state.wall_offset = wall - round(now * SECOND)
 
 
 def own_clock(state: ServerState) -> int:
@@ -41,13 +42,13 @@ def own_clock(state: ServerState) -> int:
 
 def time_at(offset: int, now: float) -> int:
     """The time at `now` of a clock that is ahead of this server's monotonic one by `offset`. 0 stays 0: not known."""
-    return offset and offset + microseconds(now)
+    return offset and offset + round(now * SECOND)
 
 
 def hear_majority_time(state: ServerState, time: int, now: float) -> None:
     """A leader says what it knows of the majority's time; 0 if it does not know."""
     if time:
-        state.majority_offset = time - microseconds(now)
+        state.majority_offset = time - round(now * SECOND)
 
 
 # The leader
@@ -61,7 +62,7 @@ def learn_clock(clocks: dict[str, PeerClock], peer: str, clock: int, asked_at: f
     """
     if not clock:
         return
-    least, most = clock - microseconds(now), clock - microseconds(asked_at)
+    least, most = clock - round(now * SECOND), clock - round(asked_at * SECOND)
     known = clocks.get(peer)
     if known is not None and known.least <= most and least <= known.most:
         least, most = max(least, known.least), min(most, known.most)
@@ -72,7 +73,7 @@ def majority_time(state: ServerState, now: float) -> int:
     """The latest time that each of a majority of the voters' clocks has reached; 0 if too few are known."""
     offsets = {peer: each.least for peer, each in state.as_leader.clocks.items()}
     offsets[state.node_id] = state.wall_offset
-    elapsed = microseconds(now)
+    elapsed = round(now * SECOND)
     return majority_value(state.configuration, offsets, -elapsed) + elapsed
 
 
@@ -87,7 +88,7 @@ def judge_clocks(state: ServerState, now: float) -> None:
     is_early = now < leadership.began_at + state.settings.election_timeout
     if not middles or (is_early and len(middles) < len(voters)):
         return
-    state.majority_offset = majority_time(state, now) - microseconds(now)
+    state.majority_offset = majority_time(state, now) - round(now * SECOND)
     median = (middles[(len(middles) - 1) // 2] + middles[len(middles) // 2]) // 2
     leadership.clock_errors = {
         node_id: each.middle - median for node_id, each in clocks.items() if node_id in state.configuration.servers
@@ -107,14 +108,9 @@ def judge_clocks(state: ServerState, now: float) -> None:
 def error_in_words(error: int) -> str:
     """The words for a clock that is wrong by `error`."""
     side = "ahead of" if error > 0 else "behind"
-    return f"{duration_in_words(abs(error) / 1_000_000)} {side} the median of the voters' clocks"
+    return f"{duration_in_words(abs(error) / SECOND)} {side} the median of the voters' clocks"
 
 
 def duration_in_words(seconds: float) -> str:
     size, unit = next(((size, unit) for size, unit in _UNITS if seconds >= 2 * size), (1, "seconds"))
     return f"{seconds / size:.0f} {unit}"
-
-
-def microseconds(now: float) -> int:
-    """Monotonic seconds, as microseconds."""
-    return round(now * 1_000_000)

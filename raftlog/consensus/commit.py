@@ -41,5 +41,7 @@ def advance_commit_index(state: ServerState, now: float) -> None:
     uncommitted = leadership.uncommitted
     while uncommitted and uncommitted[0][0] <= index:
         leadership.uncommitted_bytes -= uncommitted.popleft()[1]
-    reads.confirm_reads(state, now)
-    membership.advance(state, now)
+    if leadership.reads_in_round or leadership.reads_confirmed:
+        reads.confirm_reads(state, now)
+    if state.configuration.goal_voters:
+        membership.advance(state, now)

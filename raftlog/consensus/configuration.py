@@ -6,13 +6,15 @@ its log", committed or not.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 import msgspec
 
 from raftlog.consensus.entries import CONFIGURATION
 from raftlog.exceptions import InvalidEntry
+
+_MEMBER_LISTS: Final = ("voters", "outgoing", "learners", "goal_voters", "goal_members", "newcomers")
 
 
 class Server(msgspec.Struct, array_like=True, frozen=True):
@@ -70,78 +72,71 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
 
     def with_server(self, node_id: str, server: Server, *, voter: bool) -> Configuration:
         """A copy with `node_id` added or changed, as a voter or a learner."""
-        voters = set(self.voters) - {node_id}
-        if voter:
-            voters.add(node_id)
-        return self._target({**self.servers, node_id: server}, voters)
+        voters = {*self.voters, node_id} if voter else set(self.voters) - {node_id}
+        return self.with_members({**self.servers, node_id: server}, voters)
 
     def without(self, node_id: str) -> Configuration:
         """A copy without `node_id`. Raises KeyError if it is no member."""
         servers = dict(self.servers)
         del servers[node_id]
-        return self._target(servers, set(self.voters) - {node_id})
+        return self.with_members(servers, set(self.voters) - {node_id})
 
-    def _target(self, servers: dict[str, Server], voters: set[str]) -> Configuration:
-        learners = tuple(sorted(servers.keys() - voters))
-        return Configuration(self.cluster_id, servers, tuple(sorted(voters)), (), learners)
+    def with_members(
+        self, servers: dict[str, Server], voters: Collection[str], outgoing: tuple[str, ...] = ()
+    ) -> Configuration:
+        """Another configuration of this cluster, without a goal. The servers that do not vote are learners."""
+        learners = tuple(sorted(servers.keys() - {*voters, *outgoing}))
+        return Configuration(self.cluster_id, servers, tuple(sorted(voters)), outgoing, learners)
 
     def check(self) -> None:
         """Raise InvalidEntry, naming the guarantee that does not hold."""
-        for name in ("voters", "outgoing", "learners", "goal_voters", "goal_members", "newcomers"):
+        for name in _MEMBER_LISTS:
             members = getattr(self, name)
             if list(members) != sorted(set(members)):
-                raise InvalidEntry(f"configuration.{name} {members!r} is not sorted or repeats a server")
+                raise _invalid(f"configuration.{name} {members!r} is not sorted or repeats a server")
             if missing := set(members) - set(self.servers):
-                raise InvalidEntry(f"configuration.{name} names {sorted(missing)}, not among its servers")
+                raise _invalid(f"configuration.{name} names {sorted(missing)}, not among its servers")
         if overlap := set(self.learners) & self.all_voters:
-            raise InvalidEntry(f"{sorted(overlap)} are both learners and voters")
+            raise _invalid(f"{sorted(overlap)} are both learners and voters")
         if idle := set(self.servers) - self.all_voters - set(self.learners):
-            raise InvalidEntry(f"{sorted(idle)} are neither voters nor learners")
+            raise _invalid(f"{sorted(idle)} are neither voters nor learners")
         if strangers := set(self.goal_voters) - set(self.goal_members):
-            raise InvalidEntry(f"{sorted(strangers)} are to vote, but not to be members")
+            raise _invalid(f"{sorted(strangers)} are to vote, but not to be members")
         if others := set(self.newcomers) - set(self.goal_voters):
-            raise InvalidEntry(f"{sorted(others)} came for the change, but are not to vote")
+            raise _invalid(f"{sorted(others)} came for the change, but are not to vote")
         if bool(self.goal_members) != bool(self.goal_voters) or (self.is_joint and self.voters != self.goal_voters):
-            raise InvalidEntry(
+            raise _invalid(
                 f"the voters are {self.voters!r} and the goal is {self.goal_voters!r} among {self.goal_members!r}: "
                 "a joint configuration is on its way to its voters"
             )
 
 
-_encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(Configuration)
+def _invalid(fault: str) -> InvalidEntry:
+    return InvalidEntry(f"{fault}; run the same version of raftlog on all hosts, and report a bug if they do")
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
     """The payload of a CONFIGURATION entry."""
-    return bytes([CONFIGURATION]) + _encoder.encode(configuration)
+    return bytes([CONFIGURATION]) + msgspec.msgpack.encode(configuration)
 
 
 def decode_configuration(payload: bytes) -> Configuration:
     """Raises InvalidEntry if the payload is no valid configuration."""
     if payload[:1] != bytes([CONFIGURATION]):
-        raise InvalidEntry(f"kind {payload[:1].hex()} is no configuration")
+        raise _invalid(f"kind {payload[:1].hex()} is no configuration")
     try:
-        configuration = _decoder.decode(memoryview(payload)[1:])
+        configuration = msgspec.msgpack.decode(payload[1:], type=Configuration)
     except msgspec.DecodeError as error:
-        raise InvalidEntry(f"configuration entry cannot be decoded: {error}") from error
+        raise _invalid(f"configuration entry cannot be decoded: {error}") from error
     configuration.check()
     return configuration
 
 
-# The parts of a configuration that list members, in plain data.
-_MEMBER_LISTS: Final = ("voters", "outgoing", "learners", "goal_voters", "goal_members", "newcomers")
-
-
 def configuration_as_data(configuration: Configuration) -> dict[str, Any]:
-    """For status; configuration_from_data() is its inverse."""
+    """For status, and for the target of a change. It lacks `recovered_from`, which no later configuration may have."""
     data: dict[str, Any] = {name: list(getattr(configuration, name)) for name in _MEMBER_LISTS}
-    data["cluster_id"] = configuration.cluster_id
-    data["servers"] = {
-        node_id: {"address": server.address, "incarnation": server.incarnation, "priority": server.priority}
-        for node_id, server in configuration.servers.items()
-    }
-    return data
+    servers = {node_id: msgspec.structs.asdict(server) for node_id, server in configuration.servers.items()}
+    return data | {"cluster_id": configuration.cluster_id, "servers": servers}
 
 
 def configuration_from_data(data: Mapping[str, Any]) -> Configuration:
@@ -151,6 +146,6 @@ def configuration_from_data(data: Mapping[str, Any]) -> Configuration:
         lists = {name: tuple(map(str, data[name])) for name in _MEMBER_LISTS}
         configuration = Configuration(cluster_id=str(data["cluster_id"]), servers=servers, recovered_from="", **lists)
     except (AttributeError, KeyError, TypeError) as error:
-        raise InvalidEntry(f"a configuration of {sorted(data)}: {type(error).__name__} {error}") from error
+        raise _invalid(f"a configuration of {sorted(data)}: {type(error).__name__} {error}") from error
     configuration.check()
     return configuration

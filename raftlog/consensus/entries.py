@@ -139,7 +139,7 @@ class EntryBatch(msgspec.Struct, array_like=True, frozen=True):
     def slice(self, first_index: int, last_index: int) -> EntryBatch:
         """Entries `first_index` to `last_index`, inclusive, cut to what this batch holds."""
         start = max(first_index, self.first_index) - self.first_index
-        stop = min(last_index, self.last_index) - self.first_index + 1
+        stop = min(last_index - self.first_index + 1, len(self.payloads))
         if start == 0 and stop == len(self.payloads):
             return self
         runs: list[Run] = []

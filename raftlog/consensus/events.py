@@ -5,14 +5,14 @@ str() of an event is its log line.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from typing import ClassVar
+
+import msgspec
 
 from raftlog.consensus.configuration import Configuration
 
 
-@dataclass(frozen=True, slots=True)
-class Event:
+class Event(msgspec.Struct, frozen=True):
     """Base of all events. `term` is the server's current_term when it happened."""
 
     TEXT: ClassVar[str] = ""  # the log line, in which `e` is the event
@@ -29,37 +29,32 @@ class Event:
         return self.TEXT.format(e=self)
 
 
-@dataclass(frozen=True, slots=True)
-class BecameFollower(Event):
+class BecameFollower(Event, frozen=True):
     leader_id: str = ""
 
     def __str__(self) -> str:
         return f"became follower in term {self.term} (leader_id={self.leader_id or 'unknown'})"
 
 
-@dataclass(frozen=True, slots=True)
-class LeaderFound(Event):
+class LeaderFound(Event, frozen=True):
     """A follower learned which server leads this term."""
 
     TEXT = "follows {e.leader_id} in term {e.term}"
     leader_id: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class BecamePreCandidate(Event):
+class BecamePreCandidate(Event, frozen=True):
     TEXT = "became pre-candidate in term {e.term}: {e.reason}"
     reason: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class BecameCandidate(Event):
+class BecameCandidate(Event, frozen=True):
     TEXT = "became candidate in term {e.term} (last_log={e.last_log_term}:{e.last_log_index})"
     last_log_index: int = 0
     last_log_term: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class ElectionLost(Event):
+class ElectionLost(Event, frozen=True):
     pre_vote: bool = False
     reasons: tuple[str, ...] = ()
 
@@ -68,15 +63,13 @@ class ElectionLost(Event):
         return f"lost the {kind} in term {self.term}: {'; '.join(self.reasons)}"
 
 
-@dataclass(frozen=True, slots=True)
-class BecameLeader(Event):
+class BecameLeader(Event, frozen=True):
     TEXT = "became leader in term {e.term} (last_log_index={e.last_log_index}, commit_index={e.commit_index})"
     last_log_index: int = 0
     commit_index: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class SteppedDown(Event):
+class SteppedDown(Event, frozen=True):
     """A leader became a follower."""
 
     TEXT = "stepped down, now in term {e.term}: {e.reason}"
@@ -84,14 +77,12 @@ class SteppedDown(Event):
     reason: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class VoteGranted(Event):
+class VoteGranted(Event, frozen=True):
     TEXT = "voted for {e.candidate_id} in term {e.term}"
     candidate_id: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class LogTruncated(Event):
+class LogTruncated(Event, frozen=True):
     """A follower removed entries that a newer leader does not have (§5.3)."""
 
     TEXT = "removed the conflicting entries {e.first_index}-{e.last_index} in term {e.term}"
@@ -99,8 +90,7 @@ class LogTruncated(Event):
     last_index: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class RecoveryBegan(Event):
+class RecoveryBegan(Event, frozen=True):
     """The leader learned that the disk of `node_id` has lost what it had promised (recovery.py)."""
 
     TEXT = (
@@ -111,26 +101,23 @@ class RecoveryBegan(Event):
     barrier: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class RecoveryEnded(Event):
+class RecoveryEnded(Event, frozen=True):
     """This server has the barrier of its leader, and so everything that its disk had lost."""
 
     TEXT = "has everything up to entry {e.barrier}, committed and durable: its log is repaired"
     barrier: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class ConfigurationChanged(Event):
+class ConfigurationChanged(Event, frozen=True):
     index: int = 0
-    configuration: Configuration = field(default_factory=Configuration)
+    configuration: Configuration = Configuration()
 
     def __str__(self) -> str:
         members = ", ".join(self.configuration.voters)
         return f"uses the configuration at index {self.index} in term {self.term} (voters: {members})"
 
 
-@dataclass(frozen=True, slots=True)
-class IncarnationMismatch(Event):
+class IncarnationMismatch(Event, frozen=True):
     """The log folder of a peer is not the one that the configuration records (rule: first election)."""
 
     WARNS = True
@@ -145,8 +132,7 @@ class IncarnationMismatch(Event):
         )
 
 
-@dataclass(frozen=True, slots=True)
-class TransferStarted(Event):
+class TransferStarted(Event, frozen=True):
     to: str = ""
     reason: str = ""
 
@@ -154,8 +140,7 @@ class TransferStarted(Event):
         return f"hands leadership over to {self.to} in term {self.term}" + (self.reason and f": {self.reason}")
 
 
-@dataclass(frozen=True, slots=True)
-class TransferAbandoned(Event):
+class TransferAbandoned(Event, frozen=True):
     TOO_LATE: ClassVar[str] = "did not take leadership over within an election timeout"
     REFUSED: ClassVar[str] = "says that it should not lead just now"
 
@@ -165,8 +150,7 @@ class TransferAbandoned(Event):
     why: str = TOO_LATE
 
 
-@dataclass(frozen=True, slots=True)
-class ClockJudged(Event):
+class ClockJudged(Event, frozen=True):
     """The leader noticed that the clock of `node_id` is wrong, or is right again. `reason` says how wrong it is."""
 
     node_id: str = ""
@@ -182,8 +166,7 @@ class ClockJudged(Event):
         return f"the clock of {self.node_id} is wrong: {self.reason}"
 
 
-@dataclass(frozen=True, slots=True)
-class ChangeAbandoned(Event):
+class ChangeAbandoned(Event, frozen=True):
     """The leader gave up a change of the members, by which `servers` were to become voters."""
 
     WARNS = True
@@ -194,8 +177,7 @@ class ChangeAbandoned(Event):
         return f"gives up to make voters of {', '.join(self.servers)} in term {self.term}: {self.reason}"
 
 
-@dataclass(frozen=True, slots=True)
-class MemberMoved(Event):
+class MemberMoved(Event, frozen=True):
     """A leader writes the new address of a member into the log."""
 
     TEXT = "writes the new address of {e.peer} into the log: {e.address}"
@@ -203,16 +185,14 @@ class MemberMoved(Event):
     address: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class MemberLeft(Event):
+class MemberLeft(Event, frozen=True):
     """A leader has nothing more to send to a server that was removed."""
 
     TEXT = "lets {e.peer} go, which was removed"
     peer: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class RemovedFromCluster(Event):
+class RemovedFromCluster(Event, frozen=True):
     """This server is not in the configuration that was committed at `index`, so it has nothing more to do."""
 
     TEXT = "was removed from the cluster by the configuration at index {e.index}"
@@ -220,8 +200,7 @@ class RemovedFromCluster(Event):
     index: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class SnapshotOffered(Event):
+class SnapshotOffered(Event, frozen=True):
     """The log of a leader begins after the entries that a peer needs, so the peer is to pull a snapshot."""
 
     TEXT = (
@@ -234,8 +213,7 @@ class SnapshotOffered(Event):
     snapshot_index: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class SnapshotNeeded(Event):
+class SnapshotNeeded(Event, frozen=True):
     """A follower learned that it needs a snapshot."""
 
     TEXT = "needs a snapshot that holds entry {e.minimum_index}, offered by {e.peer}"
@@ -243,8 +221,7 @@ class SnapshotNeeded(Event):
     minimum_index: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class SnapshotRestored(Event):
+class SnapshotRestored(Event, frozen=True):
     """A snapshot is on the disk of this server. With `kept_log` the log goes on after it, else the log begins anew."""
 
     index: int = 0

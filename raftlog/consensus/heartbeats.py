@@ -6,16 +6,13 @@ follower is, whether it is a success or a refusal.
 
 from __future__ import annotations
 
-from raftlog.consensus import clocks, priority, reads, recovery, roles
+from math import inf
+
+from raftlog.consensus import clocks, reads, recovery, roles, timeout_now
 from raftlog.consensus.configuration import Server
 from raftlog.consensus.events import IncarnationMismatch
 from raftlog.consensus.leases import count_promise
-from raftlog.consensus.messages import (
-    AppendEntries,
-    AppendEntriesResponse,
-    InstallSnapshot,
-    InstallSnapshotResponse,
-)
+from raftlog.consensus.messages import AppendEntriesResponse, Heartbeat, HeartbeatResponse
 from raftlog.consensus.progress import Progress
 from raftlog.consensus.request_vote import has_recorded_incarnation
 from raftlog.consensus.rounds import begin_round, count_acknowledged_round, forget_rounds_before, quorum_round
@@ -43,9 +40,9 @@ def commit_notice_deadline(state: ServerState, progress: Progress) -> float:
     """
     news = min(state.commit_index, progress.match_index)
     if progress.next_index <= state.log.last_index or progress.sent_commit >= news:
-        return float("inf")
+        return inf
     if progress.sent_commit < progress.awaited_index:
-        return float("-inf")
+        return -inf
     return state.as_leader.committed_at + state.settings.commit_delay
 
 
@@ -63,14 +60,12 @@ def member(state: ServerState, peer: str) -> Server:
     return state.configuration.servers.get(peer) or state.as_leader.leaving[peer]
 
 
-def progress_of_answer(
-    state: ServerState, message: AppendEntriesResponse | InstallSnapshotResponse, now: float
-) -> Progress | None:
+def progress_of_answer(state: ServerState, message: HeartbeatResponse, now: float) -> Progress | None:
     """Take what every answer says: its term, the round it answers, the follower's state. None: it does not count."""
     if not has_recorded_incarnation(state, message.sender, message.incarnation):
         return None
     if message.term > state.current_term:
-        roles.become_follower(state, message.term, "", now, f"{message.sender} is in term {message.term}")
+        roles.learn_term(state, message, now)
         return None
     progress = state.progress.get(message.sender)
     if message.term < state.current_term or progress is None or recovery.notice(state, progress, message, now):
@@ -81,9 +76,14 @@ def progress_of_answer(
     if asked_at is not None and message.clock:
         clocks.learn_clock(state.as_leader.clocks, message.sender, message.clock, asked_at, now)
         clocks.judge_clocks(state, now)
-    priority.on_answer(state, message.sender, message.may_lead, now)
-    count_promise(state, message.sender, message.round, getattr(message, "vote_hold", 0.0))
-    if count_acknowledged_round(state, message.sender, message.round):
+    if message.may_lead != progress.may_lead:
+        progress.may_lead, progress.ready_since = message.may_lead, now
+    if not message.may_lead and state.as_leader.transfer_to == message.sender:
+        timeout_now.give_up_transfer(state, now, refused=True)
+    if isinstance(message, AppendEntriesResponse) and message.vote_hold > 0:
+        count_promise(state, progress, message.round, message.vote_hold)
+    if progress.acked_round < message.round <= state.as_leader.round:
+        count_acknowledged_round(state, progress, message.round)
         reads.confirm_reads(state, now)
         forget_rounds_before(state, quorum_round(state))
     return progress
@@ -92,7 +92,7 @@ def progress_of_answer(
 # The follower
 
 
-def is_for_another_incarnation(state: ServerState, message: AppendEntries | InstallSnapshot) -> bool:
+def is_for_another_incarnation(state: ServerState, message: Heartbeat) -> bool:
     """Whether the message is meant for a log folder that is gone. The answer says so (rule: first election)."""
     if message.recipient_incarnation in ("", state.incarnation):
         return False
@@ -104,7 +104,7 @@ def is_for_another_incarnation(state: ServerState, message: AppendEntries | Inst
     return True
 
 
-def follow(state: ServerState, message: AppendEntries | InstallSnapshot, now: float) -> None:
+def follow(state: ServerState, message: Heartbeat, now: float) -> None:
     """A message of this term's leader came, or of a newer term's."""
     if message.term == state.current_term and state.leader_id not in ("", message.sender):
         raise ProtocolViolation(
@@ -117,11 +117,12 @@ def follow(state: ServerState, message: AppendEntries | InstallSnapshot, now: fl
         roles.become_follower(
             state, message.term, message.sender, now, f"{message.sender} leads the newer term {message.term}"
         )
-    recovery.learn(state, message, now)
+    if message.recovery_id:
+        recovery.learn(state, message, now)
     hear_leader(state, now)
 
 
-def answered_round(state: ServerState, message: AppendEntries | InstallSnapshot) -> int:
+def answered_round(state: ServerState, message: Heartbeat) -> int:
     """The round for the answer; 0 if the message is of an older term.
 
     The sender may lead again by now, and has counted its rounds anew.

@@ -15,19 +15,10 @@ from __future__ import annotations
 
 import msgspec
 
-from raftlog.consensus import membership, recovery, removal, roles
+from raftlog.consensus import heartbeats, membership, recovery, removal, roles
 from raftlog.consensus.clocks import own_clock
 from raftlog.consensus.commit import acknowledge_match
 from raftlog.consensus.events import SnapshotNeeded, SnapshotOffered, SnapshotRestored
-from raftlog.consensus.heartbeats import (
-    answered_round,
-    follow,
-    is_for_another_incarnation,
-    is_heartbeat_due,
-    join_round,
-    member,
-    progress_of_answer,
-)
 from raftlog.consensus.log_base import LogBase, SnapshotWanted, Transfer
 from raftlog.consensus.messages import InstallSnapshot, InstallSnapshotResponse
 from raftlog.consensus.progress import Progress, ProgressState
@@ -36,11 +27,6 @@ from raftlog.consensus.state import Role
 from raftlog.consensus.timing import may_lead, recheck_candidature
 
 # The leader
-
-
-def needs_snapshot(state: ServerState, progress: Progress) -> bool:
-    """Whether the next entries for the peer are gone, so that the leader can send it none."""
-    return progress.state is ProgressState.SNAPSHOT or progress.next_index < state.log.first_index
 
 
 def next_offer(state: ServerState, peer: str, progress: Progress, now: float) -> InstallSnapshot | None:
@@ -54,9 +40,9 @@ def next_offer(state: ServerState, peer: str, progress: Progress, now: float) ->
         state.events.append(
             SnapshotOffered(state.current_term, peer, next_index, state.log.first_index, progress.snapshot_index)
         )
-    elif not is_heartbeat_due(state, progress, now):
+    elif not heartbeats.is_heartbeat_due(state, progress, now):
         return None
-    join_round(state, progress, now)
+    heartbeats.join_round(state, progress, now)
     return InstallSnapshot(
         term=state.current_term,
         sender=state.node_id,
@@ -65,7 +51,7 @@ def next_offer(state: ServerState, peer: str, progress: Progress, now: float) ->
         base_term=state.log.base.term,
         snapshot_index=progress.snapshot_index,
         round=progress.sent_round,
-        recipient_incarnation=member(state, peer).incarnation,
+        recipient_incarnation=heartbeats.member(state, peer).incarnation,
         recovery_id=progress.recovery_id,
         recovery_index=progress.recovery_index,
         removed_index=removal.removed_index(state, peer),
@@ -74,11 +60,13 @@ def next_offer(state: ServerState, peer: str, progress: Progress, now: float) ->
 
 def on_install_snapshot_response(state: ServerState, message: InstallSnapshotResponse, now: float) -> None:
     """A follower says how far it is. Once its log has the base, entries bring it up to date again."""
-    progress = progress_of_answer(state, message, now)
+    progress = heartbeats.progress_of_answer(state, message, now)
     if progress is None:
         return
     if progress.state is ProgressState.SNAPSHOT:
-        progress.on_transfer(Transfer(message.snapshot_index, message.received_bytes, message.total_bytes), now)
+        transfer = Transfer(message.snapshot_index, message.received_bytes, message.total_bytes)
+        if transfer != progress.transfer:  # any change is progress
+            progress.transfer, progress.moved_at = transfer, now
         # An answer to an older offer may name an older base, which this log no longer holds.
         if message.match_index >= state.log.base.index:
             progress.become_probe()
@@ -117,10 +105,10 @@ def compaction_floor(state: ServerState, now: float) -> int:
 
 def receive_install_snapshot(state: ServerState, message: InstallSnapshot, now: float) -> None:
     """An offer of a leader. It changes no entry: this server only learns which snapshot it needs."""
-    if is_for_another_incarnation(state, message) or message.term < state.current_term:
+    if heartbeats.is_for_another_incarnation(state, message) or message.term < state.current_term:
         _answer(state, message, 0)
         return
-    follow(state, message, now)
+    heartbeats.follow(state, message, now)
     removal.learn_removal(state, message.removed_index, now)
     if state.log.matches(message.base_index, message.base_term):
         state.snapshot_offer = None
@@ -139,7 +127,7 @@ def _answer(state: ServerState, message: InstallSnapshot, match_index: int) -> N
             term=state.current_term,
             sender=state.node_id,
             recipient=message.sender,
-            round=answered_round(state, message),
+            round=heartbeats.answered_round(state, message),
             incarnation=state.incarnation,
             match_index=match_index,
             last_log_index=state.log.last_index,

@@ -17,10 +17,12 @@ as long as the promises of a majority, by the newest configuration in the leader
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
+from raftlog.consensus.progress import Progress
 from raftlog.consensus.quorum import majority_value
-from raftlog.consensus.server_state import INFINITY, ServerState
+from raftlog.consensus.server_state import ServerState
 from raftlog.consensus.state import Role
 
 # By how much the speeds of two clocks may differ. The worst quartz is a thousand times better.
@@ -64,12 +66,9 @@ def holds_votes(state: ServerState, now: float) -> bool:
 # The leader
 
 
-def count_promise(state: ServerState, peer: str, round_: int, seconds: float) -> None:
-    """`peer` answered round `round_`, and promises to hold its votes for `seconds`."""
-    leadership = state.as_leader
-    began_at = leadership.rounds.get(round_)
-    if seconds > 0 and began_at is not None:
-        progress = state.progress[peer]
+def count_promise(state: ServerState, progress: Progress, round_: int, seconds: float) -> None:
+    """A follower answered round `round_`, and promises to hold its votes for `seconds`."""
+    if (began_at := state.as_leader.rounds.get(round_)) is not None:
         progress.lease_until = max(progress.lease_until, began_at + seconds * (1 - CLOCK_DRIFT))
 
 
@@ -86,5 +85,5 @@ def has_lease(state: ServerState, now: float) -> bool:
     if leadership.lease_is_over or state.commit_index < leadership.first_own_index:
         return False
     until = {peer: each.lease_until for peer, each in state.progress.items() if not each.recovery_id}
-    until[state.node_id] = INFINITY
-    return now < majority_value(state.configuration, until, float("-inf"))
+    until[state.node_id] = inf
+    return now < majority_value(state.configuration, until, -inf)

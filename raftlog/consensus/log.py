@@ -14,7 +14,9 @@ from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from itertools import accumulate
 from operator import itemgetter
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
+
+import msgspec
 
 from raftlog.consensus.configuration import Configuration, decode_configuration
 from raftlog.consensus.entries import CONFIGURATION, TIME_SET_BACK_PAYLOAD, EntryBatch, EntryId, Run
@@ -30,7 +32,7 @@ MAX_WINDOW_RUNS: Final = 65_536
 _KEPT_OF_WINDOW: Final = 0.75  # evicting goes down to this part of the window, so that it is rare
 
 
-class UnstableEntries(NamedTuple):
+class UnstableEntries(msgspec.Struct, frozen=True):
     """Work for the log's writer: first reset_to or truncate_from, then append `entries`, then sync.
 
     reset_to: replace the whole log by this base (LogStore.reset_to), durably. None: keep the log. Afterwards call
@@ -46,8 +48,8 @@ class UnstableEntries(NamedTuple):
     @property
     def last_id(self) -> EntryId | None:
         """The last entry that is durable once this work was carried out, for stable_to(). None if nothing new is."""
-        if len(self.entries):
-            return EntryId(self.entries.last_index, self.entries.last_term)
+        if self.entries.payloads:
+            return EntryId(self.entries.last_index, self.entries.runs[-1].term)
         return EntryId(self.reset_to.index, self.reset_to.term) if self.reset_to is not None else None
 
 
@@ -108,17 +110,15 @@ class RaftLog:
         self.max_window_bytes = max_window_bytes
         self.window_bytes = 0
         self.window_first = last_index + 1
-        # Two columns, one row for each term in the log: its first index, and the term.
-        self._run_first: list[int] = []
-        self._run_term: list[int] = []
-        for first, term in ((run.first_index, run.term) for run in term_runs):
-            self._begin_term(first, term)
-        if last_index > base.index and not self._run_first:
+        # (first index, term) of each term among the entries held. Invariant: both ascend.
+        self._terms: list[tuple[int, int]] = []
+        for run in term_runs:
+            self._begin_term(run.first_index, run.term)
+        if last_index > base.index and not self._terms:
             raise ValueError(f"the log ends at index {last_index} but term_runs is empty")
         self._payloads: list[bytes] = []
-        # Runs of the window, and the first index of each.
-        self._runs: list[Run] = []
-        self._runs_first: list[int] = []
+        # (first index, term, log time) of each run with entries in the window. The first one may begin before it.
+        self._runs: list[tuple[int, int, int]] = []
         self._log_time_before_window = max(last_log_time, base.log_time)
 
     # Its entries
@@ -136,31 +136,30 @@ class RaftLog:
     @property
     def last_term(self) -> int:
         """Term of the last entry, or of the base; 0 in an empty log."""
-        return self._run_term[-1] if self._run_term else self.base.term
+        return self._terms[-1][1] if self._terms else self.base.term
 
     @property
     def last_log_time(self) -> int:
         """Log time of the last entry or, after a truncation into entries not in memory, a later one."""
-        return self._runs[-1].log_time if self._runs else self._log_time_before_window
+        return self._runs[-1][2] if self._runs else self._log_time_before_window
 
     @property
     def configuration(self) -> tuple[int, Configuration]:
         """The newest configuration and its index; (0, Configuration()) if there is none."""
-        return self.configurations[-1] if self.configurations else (0, Configuration())
-
-    @property
-    def window_ends_at(self) -> int:
-        """Last index in memory; window_first - 1 if there is none."""
-        return self.window_first + len(self._payloads) - 1
+        return self._configuration_at(self.last_index)
 
     def term_runs(self) -> list[TermRun]:
-        return [TermRun(first, term) for first, term in zip(self._run_first, self._run_term, strict=True)]
+        return [TermRun(first, term) for first, term in self._terms]
 
     def term_at(self, index: int) -> int:
         """Term of the entry at `index`, the base included. Raises IndexError beyond the log, and below its base."""
         if not self.base.index <= index <= self.last_index:
             raise IndexError(f"index {index} is not in the log, which holds {self.first_index}-{self.last_index}")
-        return self.base.term if index == self.base.index else self._run_term[self._run_at(index)]
+        if index > self.base.index:
+            for first_index, term in reversed(self._terms):  # nearly always it is the newest term
+                if first_index <= index:
+                    return term
+        return self.base.term
 
     def matches(self, index: int, term: int) -> bool:
         """Whether the log has an entry of `term` at `index`, which a leader or a snapshot names.
@@ -178,16 +177,13 @@ class RaftLog:
         """
         if index == self.base.index:
             return self.base
-        term = self.term_at(index)
-        if index >= self.window_first:
-            log_time = self._runs[bisect_right(self._runs_first, index) - 1].log_time
-        else:
-            log_time = self._log_time_before_window
-        at, configuration = self._configuration_at(index)
-        return LogBase(index, term, log_time, at, configuration)
+        return LogBase(index, self.term_at(index), self._log_time_at(index), *self._configuration_at(index))
+
+    def _log_time_at(self, index: int) -> int:
+        return self._runs[_row_at(self._runs, index)][2] if index >= self.window_first else self._log_time_before_window
 
     def _configuration_at(self, index: int) -> tuple[int, Configuration]:
-        position = bisect_right(self.configurations, index, key=_first_of) - 1
+        position = _row_at(self.configurations, index)
         return self.configurations[position] if position >= 0 else (0, Configuration())
 
     def is_up_to_date(self, last_log_index: int, last_log_term: int) -> bool:
@@ -196,18 +192,14 @@ class RaftLog:
 
     def first_index_of_term_at(self, index: int) -> int:
         """First index, of those held and the base, that shares the term of the entry at `index`."""
-        if index == self.base.index:
-            return index
-        first_index = self._run_first[self._run_at(index)]
-        is_after_base = first_index == self.first_index and self.term_at(index) == self.base.term
-        return self.base.index if is_after_base else first_index
+        is_of_base = self.term_at(index) == self.base.term
+        return self.base.index if is_of_base else self._terms[_row_at(self._terms, index)][0]
 
     def last_index_of_term(self, term: int) -> int:
         """Last index of the entries of `term`, the base included; 0 if there are none."""
-        position = bisect_right(self._run_term, term) - 1
-        if position < 0 or self._run_term[position] != term:
-            return self.base.index if term == self.base.term else 0
-        return self._run_end(position)
+        later = bisect_right(self._terms, term, key=itemgetter(1))
+        index = self._terms[later][0] - 1 if later < len(self._terms) else self.last_index
+        return index if index >= self.base.index and self.term_at(index) == term else 0
 
     def conflict_with(self, batch: EntryBatch) -> int:
         """First index at which this log has another term than `batch`; last_index + 1 if they agree.
@@ -219,15 +211,10 @@ class RaftLog:
             run_last = index + run.count - 1
             index = max(index, min(self.base.index, run_last) + 1)
             while index <= run_last and index <= self.last_index:
-                position = self._run_at(index)
-                if self._run_term[position] != run.term:
+                if self.term_at(index) != run.term:
                     return index
-                index = min(run_last, self._run_end(position)) + 1
+                index = min(run_last, self.last_index_of_term(run.term)) + 1
         return self.last_index + 1
-
-    def _run_at(self, index: int) -> int:
-        """Position of the term run of the entry at `index`, which is held."""
-        return bisect_right(self._run_first, index) - 1
 
     def slice(self, first_index: int, last_index: int, max_bytes: int) -> EntryBatch | None:
         """Entries from `first_index`, at most to `last_index`, at least one and else at most `max_bytes`.
@@ -240,87 +227,64 @@ class RaftLog:
         if start < 0:
             return None
         stop = self._fitting(start, min(last_index, self.last_index) - self.window_first + 1, max_bytes)
-        return EntryBatch(
-            first_index, self._runs_of(first_index, self.window_first + stop - 1), self._payloads[start:stop]
-        )
+        runs: list[Run] = []
+        end = self.window_first + stop
+        position = bisect_right(self._runs, end - 1, key=_first_of)
+        while end > first_index:  # from the last run back to the first
+            position -= 1
+            begin, term, log_time = self._runs[position]
+            runs.append(Run(end - max(begin, first_index), term, log_time))
+            end = begin
+        return EntryBatch(first_index, runs[::-1], self._payloads[start:stop])
 
     def _fitting(self, start: int, stop: int, max_bytes: int) -> int:
         """End (exclusive) of the payloads from `start` that fit into max_bytes, at least one."""
         left = max_bytes
-        position = start
-        while position < stop:
-            sizes = [len(payload) for payload in self._payloads[position : min(position + _PIECE, stop)]]
-            total = sum(sizes)
+        for position in range(start, stop, _PIECE):
+            piece = self._payloads[position : min(position + _PIECE, stop)]
+            total = sum(map(len, piece))
             if total > left:
-                position += bisect_right(list(accumulate(sizes)), left)
-                return max(position, start + 1)
+                return max(position + bisect_right(list(accumulate(map(len, piece))), left), start + 1)
             left -= total
-            position += len(sizes)
         return stop
-
-    def _runs_of(self, first_index: int, last_index: int) -> list[Run]:
-        start = bisect_right(self._runs_first, first_index) - 1
-        stop = bisect_right(self._runs_first, last_index)
-        runs = self._runs[start:stop]
-        before = first_index - self._runs_first[start]
-        if before:
-            runs[0] = Run(runs[0].count - before, runs[0].term, runs[0].log_time)
-        after = self._runs_first[stop - 1] + self._runs[stop - 1].count - 1 - last_index
-        if after:
-            runs[-1] = Run(runs[-1].count - after, runs[-1].term, runs[-1].log_time)
-        return runs
-
-    def _run_end(self, position: int) -> int:
-        return self._run_first[position + 1] - 1 if position + 1 < len(self._run_first) else self.last_index
 
     # Changes
 
     def append_new(self, term: int, payloads: Sequence[bytes], log_time: int) -> int:
         """A leader appends (§5.3); `log_time` is raised to that of the last entry. Returns the payloads' bytes."""
-        run = Run(len(payloads), term, max(log_time, self.last_log_time))
-        return self._extend(payloads, [run])
-
-    def append_time(self, term: int, log_time: int) -> int:
-        """A leader sets the log's time, which may go back only by this. Returns the payload's bytes."""
-        return self._extend([TIME_SET_BACK_PAYLOAD], [Run(1, term, log_time)])
+        if payloads[0] != TIME_SET_BACK_PAYLOAD:  # only this entry may go back
+            log_time = max(log_time, self.last_log_time)
+        return self._extend(payloads, [(len(payloads), term, log_time)])
 
     def append(self, batch: EntryBatch) -> None:
         """A follower appends entries that begin at last_index + 1."""
         if batch.first_index != self.last_index + 1:
             raise ValueError(f"entries from {batch.first_index} cannot follow a log that ends at {self.last_index}")
-        if len(batch):
-            self._extend(batch.payloads, batch.runs)
+        self._extend(batch.payloads, batch.runs)
 
-    def _extend(self, payloads: Sequence[bytes], runs: list[Run]) -> int:
-        first_index = self.last_index + 1
+    def _extend(self, payloads: Sequence[bytes], runs: Sequence[tuple[int, int, int]]) -> int:
+        index = self.last_index + 1
         if CONFIGURATION in map(kind_of, payloads):
-            for position, payload in enumerate(payloads):
+            for at, payload in enumerate(payloads, index):
                 if payload[0] == CONFIGURATION:
-                    self.configurations.append((first_index + position, decode_configuration(payload)))
-        index = first_index
-        for run in runs:
-            self._begin_term(index, run.term)
-            last = self._runs[-1] if self._runs else None
-            if last is not None and last.term == run.term and last.log_time == run.log_time:
-                self._runs[-1] = Run(last.count + run.count, run.term, run.log_time)
-            else:
-                self._runs.append(run)
-                self._runs_first.append(index)
-            index += run.count
+                    self.configurations.append((at, decode_configuration(payload)))
+        for count, term, log_time in runs:
+            self._begin_term(index, term)
+            if not self._runs or self._runs[-1][1:] != (term, log_time):
+                self._runs.append((index, term, log_time))
+            index += count
         self._payloads.extend(payloads)
         self.last_index = index - 1
         size = sum(map(len, payloads))
         self.window_bytes += size
-        if self._is_window_full():
-            self._evict()
+        self._evict()
         return size
 
     def _begin_term(self, index: int, term: int) -> None:
-        if not self._run_term or self._run_term[-1] != term:
+        if not self._terms or self._terms[-1][1] != term:
             if term < self.last_term:
                 raise ValueError(f"entry {index} has term {term}, the one before it has term {self.last_term}")
-            self._run_first.append(index)
-            self._run_term.append(term)
+            self._terms.append((index, term))
 
     def truncate_from(self, index: int) -> None:
         """Remove the entries from `index` on (§5.3). An earlier configuration is in force again."""
@@ -331,58 +295,29 @@ class RaftLog:
             self.truncate_pending = min(self.truncate_pending or index, index)
             self.taken_index = index - 1
             self.stable_index = min(self.stable_index, index - 1)
-        while self.configurations and self.configurations[-1][0] >= index:
-            self.configurations.pop()  # never the base's, whose index is below first_index
-        while self._run_first and self._run_first[-1] >= index:
-            self._run_first.pop()
-            self._run_term.pop()
+        tables: list[list[Any]] = [self.configurations, self._terms, self._runs]
+        for rows in tables:
+            del rows[_row_at(rows, index - 1) + 1 :]  # never the base's configuration, which is before first_index
         self.last_index = index - 1
-        self._truncate_window(index)
-
-    def _truncate_window(self, index: int) -> None:
-        if index <= self.window_first:
-            self._clear_window(index)
-            return
-        self.window_bytes -= sum(map(len, self._payloads[index - self.window_first :]))
-        del self._payloads[index - self.window_first :]
-        stop = bisect_right(self._runs_first, index - 1)
-        last = self._runs[stop - 1]
-        self._runs[stop - 1 :] = [Run(index - self._runs_first[stop - 1], last.term, last.log_time)]
-        del self._runs_first[stop:]
-
-    def _clear_window(self, first_index: int) -> None:
-        self.window_first = first_index
-        self.window_bytes = 0
-        for kept in (self._payloads, self._runs, self._runs_first):
-            kept.clear()
+        self.window_first = min(self.window_first, index)
+        self._drop(index - self.window_first, len(self._payloads))
 
     def compact_to(self, base: LogBase) -> None:
         """Forget the entries up to base.index, which the disk gives up too. Does nothing if they are gone already.
 
-        base: from base_at(). Raises ValueError beyond the entries that are durable here.
+        `base` is from base_at(), at most at Raft.compaction_floor(). Call this before LogStore.compact_to(), so that
+        nobody asks for entries which the disk no longer has. Raises ValueError beyond the durable entries.
         """
         if base.index <= self.base.index:
             return
         if base.index > self.stable_index or self.term_at(base.index) != base.term:
             raise ValueError(f"cannot compact to {base.term}:{base.index}: the log is durable to {self.stable_index}")
-        kept = bisect_right(self.configurations, base.index, key=_first_of)
-        del self.configurations[: max(0, kept - 1)]
-        self._forget_window(base.index)
+        del self.configurations[: max(0, _row_at(self.configurations, base.index))]
+        if base.index >= self.window_first:
+            self._drop_oldest(base.index - self.window_first + 1)
+        first = [(base.index + 1, self.term_at(base.index + 1))] if base.index < self.last_index else []
+        self._terms[: _row_at(self._terms, base.index + 1) + 1] = first
         self.base = base
-        if base.index == self.last_index:
-            self._run_first, self._run_term = [], []
-            return
-        position = self._run_at(base.index + 1)
-        del self._run_first[:position], self._run_term[:position]
-        self._run_first[0] = base.index + 1
-
-    def _forget_window(self, index: int) -> None:
-        """Drop the entries up to `index` from the window."""
-        if index >= self.window_ends_at:
-            self._log_time_before_window = self.last_log_time
-            self._clear_window(max(index + 1, self.window_first))
-        elif index >= self.window_first:
-            self._drop(index - self.window_first + 1)
 
     def reset_to(self, base: LogBase) -> None:
         """Begin again after `base`, with no entry (§7: "discard the entire log"). take_unstable() tells the disk."""
@@ -393,40 +328,35 @@ class RaftLog:
         self.truncate_pending = 0
         self.reset_pending = base
         self.configurations = _configuration_of(base)
-        self._run_first, self._run_term = [], []
+        self._terms = []
         self._log_time_before_window = base.log_time
-        self._clear_window(base.index + 1)
-
-    def _is_window_full(self) -> bool:
-        return self.window_bytes > self.max_window_bytes or len(self._runs) > MAX_WINDOW_RUNS
+        self.window_first = base.index + 1
+        self._drop(0, len(self._payloads))
 
     def _evict(self) -> None:
-        """Drop the oldest payloads, but none that is not stable, until the window is well below its limits."""
+        """If the window is full, drop the oldest stable payloads until it is well below its limits."""
+        if self.window_bytes <= self.max_window_bytes and len(self._runs) <= MAX_WINDOW_RUNS:
+            return
         stable = max(self.stable_index - self.window_first + 1, 0)
         surplus = self.window_bytes - int(self.max_window_bytes * _KEPT_OF_WINDOW)
         count = self._fitting(0, stable, surplus) + 1 if surplus > 0 else 0
         runs = int(MAX_WINDOW_RUNS * _KEPT_OF_WINDOW)
         if len(self._runs) > runs:
-            count = max(count, self._runs_first[-runs] - self.window_first)
+            count = max(count, self._runs[-runs][0] - self.window_first)
         if stable:
-            self._drop(min(count, stable))
+            self._drop_oldest(min(count, stable))
 
-    def _drop(self, count: int) -> None:
-        """Drop the oldest `count` payloads from the window, at least one."""
-        last_dropped = self.window_first + count - 1
-        self.window_bytes -= sum(map(len, self._payloads[:count]))
-        del self._payloads[:count]
-        position = bisect_right(self._runs_first, last_dropped) - 1
-        run, first = self._runs[position], self._runs_first[position]
-        self._log_time_before_window = run.log_time
-        left = first + run.count - 1 - last_dropped
-        if left:
-            self._runs[: position + 1] = [Run(left, run.term, run.log_time)]
-            self._runs_first[: position + 1] = [last_dropped + 1]
-        else:
-            del self._runs[: position + 1]
-            del self._runs_first[: position + 1]
-        self.window_first = last_dropped + 1
+    def _drop_oldest(self, count: int) -> None:
+        self._log_time_before_window = self._log_time_at(self.window_first + count - 1)
+        self.window_first += count
+        del self._runs[: _row_at(self._runs, self.window_first)]
+        self._drop(0, count)
+
+    def _drop(self, start: int, stop: int) -> None:
+        self.window_bytes -= sum(map(len, self._payloads[start:stop]))
+        del self._payloads[start:stop]
+        if not self._payloads:
+            self._runs.clear()
 
     # Durability
 
@@ -457,9 +387,13 @@ class RaftLog:
         if self.term_at(index) != term:
             return False
         self.stable_index = index_now
-        if self._is_window_full():
-            self._evict()
+        self._evict()
         return True
+
+
+def _row_at(rows: Sequence[tuple[Any, ...]], index: int) -> int:
+    """Position of the last row that begins at `index` or before; -1 if there is none."""
+    return bisect_right(rows, index, key=_first_of) - 1
 
 
 def _configuration_of(base: LogBase) -> list[tuple[int, Configuration]]:

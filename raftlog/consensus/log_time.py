@@ -15,9 +15,10 @@ from __future__ import annotations
 from typing import Final
 
 from raftlog.consensus import clocks
+from raftlog.consensus.entries import TIME_SET_BACK_PAYLOAD
 from raftlog.consensus.quorum import majority_of
 from raftlog.consensus.server_state import ServerState
-from raftlog.exceptions import ClocksDisagree, NotLeader
+from raftlog.exceptions import ClocksDisagree
 
 # Seconds of correction for each second. Forward, this makes locks expire earlier (contrib/locks/fence.py).
 MAX_STEERING: Final = 0.1
@@ -26,9 +27,7 @@ MAX_BRAKING: Final = 0.5
 
 def next_log_time(state: ServerState, now: float) -> int:
     """The log time for entries that this leader appends now, never below that of the last entry. Raises NotLeader."""
-    leadership = state.leadership
-    if leadership is None:
-        raise NotLeader(state.leader_id)
+    leadership = state.must_lead()
     majority_time = clocks.majority_time(state, now)
     if not leadership.log_time:
         # The previous leader may have known it better: one clock of the voters that elected this server may be behind.
@@ -49,9 +48,7 @@ def set_back(state: ServerState, now: float) -> int:
     Returns by how many microseconds it went back; 0 if it is right. Raises NotLeader, ClocksDisagree.
     """
     state.latest_now = now
-    leadership = state.leadership
-    if leadership is None:
-        raise NotLeader(state.leader_id)
+    leadership = state.must_lead()
     right = set(state.configuration.voters) - leadership.wrong_clocks
     if len(right) < majority_of(len(state.configuration.voters)):
         raise ClocksDisagree(
@@ -61,10 +58,9 @@ def set_back(state: ServerState, now: float) -> int:
     ahead = ahead_by(state, now)
     if ahead:
         majority_time = clocks.majority_time(state, now)
-        size = state.log.append_time(state.current_term, majority_time)
-        leadership.appended(state.log.last_index, size)
+        state.append_own([TIME_SET_BACK_PAYLOAD], majority_time)
         leadership.log_time, leadership.log_time_at = majority_time, now
-        state.majority_offset = majority_time - clocks.microseconds(now)
+        clocks.hear_majority_time(state, majority_time, now)
     return ahead
 
 

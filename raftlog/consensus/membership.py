@@ -19,6 +19,8 @@ Rules about this file:
 
 from __future__ import annotations
 
+from math import inf
+
 import msgspec
 
 from raftlog.consensus import roles
@@ -27,10 +29,10 @@ from raftlog.consensus.entries import EntryId
 from raftlog.consensus.events import ChangeAbandoned, MemberLeft, MemberMoved
 from raftlog.consensus.priority import best_successor
 from raftlog.consensus.progress import Progress
-from raftlog.consensus.server_state import INFINITY, Leadership, ServerState
+from raftlog.consensus.server_state import Leadership, ServerState
 from raftlog.consensus.timeout_now import transfer_leadership
 from raftlog.consensus.timing import hears_leader
-from raftlog.exceptions import ConfigurationChangeRefused, NotLeader
+from raftlog.exceptions import ConfigurationChangeRefused
 
 
 def change_configuration(state: ServerState, target: Configuration, based_on: int, now: float) -> EntryId:
@@ -44,9 +46,7 @@ def change_configuration(state: ServerState, target: Configuration, based_on: in
         NotLeader, ConfigurationChangeRefused, InvalidEntry.
     """
     state.latest_now = now
-    if state.leadership is None:
-        raise NotLeader(state.leader_id)
-    if reason := _refusal(state, target, based_on, state.leadership):
+    if reason := _refusal(state, target, based_on, state.must_lead()):
         raise ConfigurationChangeRefused(reason)
     target.check()
     current = state.configuration
@@ -97,50 +97,25 @@ def can_append(state: ServerState) -> bool:
     The dissertation's single-server changes had a bug (raft-dev, 10 July 2015): they lacked the second condition.
     """
     leadership = state.leadership
-    return (
-        leadership is not None
-        and state.commit_index >= state.configuration_index
-        and state.commit_index >= leadership.first_own_index
-    )
+    return leadership is not None and state.commit_index >= max(state.configuration_index, leadership.first_own_index)
 
 
 def _with_learners(current: Configuration, target: Configuration) -> Configuration:
     """Cold with every server of the target. Servers that are to vote, and do not yet, learn."""
-    servers = {**current.servers, **target.servers}
-    return Configuration(
-        current.cluster_id,
-        servers,
-        current.voters,
-        learners=tuple(sorted(set(servers) - set(current.voters))),
-        goal_voters=target.voters,
-        goal_members=tuple(sorted(target.servers)),
-        newcomers=tuple(sorted(set(target.voters) - set(current.servers))),
-    )
+    step = current.with_members(current.servers | target.servers, current.voters)
+    members, newcomers = tuple(sorted(target.servers)), tuple(sorted(set(target.voters) - set(current.servers)))
+    return msgspec.structs.replace(step, goal_voters=target.voters, goal_members=members, newcomers=newcomers)
 
 
 def _joint(current: Configuration, target: Configuration) -> Configuration:
     """Cold,new (§6). Servers that leave stay in it until Cnew."""
-    servers = {**current.servers, **target.servers}
-    voters = set(target.voters) | set(current.voters)
-    learners = sorted(set(servers) - voters)
-    members = tuple(sorted(target.servers))
-    return Configuration(
-        current.cluster_id, servers, target.voters, current.voters, tuple(learners), target.voters, members
-    )
-
-
-def goal_of(configuration: Configuration) -> Configuration:
-    """Cnew of a configuration on its way."""
-    servers = {node_id: configuration.servers[node_id] for node_id in configuration.goal_members}
-    learners = sorted(set(servers) - set(configuration.goal_voters))
-    return Configuration(configuration.cluster_id, servers, configuration.goal_voters, (), tuple(learners))
+    step = current.with_members(current.servers | target.servers, target.voters, outgoing=current.voters)
+    return msgspec.structs.replace(step, goal_voters=target.voters, goal_members=tuple(sorted(target.servers)))
 
 
 def _append(state: ServerState, configuration: Configuration, now: float) -> EntryId:
     configuration.check()
-    size = state.log.append_new(state.current_term, [encode_configuration(configuration)], 0)
-    index = state.log.last_index
-    state.as_leader.appended(index, size)
+    index = state.append_own([encode_configuration(configuration)])
     roles.refresh_configuration(state, now)
     return EntryId(index, state.current_term)
 
@@ -153,28 +128,19 @@ def advance(state: ServerState, now: float) -> None:
     if not _may_advance(state):
         return
     configuration = state.configuration
-    goal = goal_of(configuration)
+    servers = {node_id: configuration.servers[node_id] for node_id in configuration.goal_members}
+    goal = configuration.with_members(servers, configuration.goal_voters)  # Cnew
     if not configuration.is_joint:
         _promote_or_abandon(state, goal, now)
     elif state.node_id in configuration.voters:
         _append(state, goal, now)
-    else:
-        _hand_over_to(state, configuration.voters, now)
+    elif best := best_successor(state, now, configuration.voters):  # else the next answer of a voter tries again
+        transfer_leadership(state, best, now)
 
 
 def _may_advance(state: ServerState) -> bool:
     """Whether a change is on its way, and neither an entry nor a transfer has to end before its next step."""
-    leadership = state.leadership
-    if leadership is None or not state.configuration.goal_voters or leadership.transfer_to:
-        return False
-    return can_append(state)
-
-
-def _hand_over_to(state: ServerState, voters: tuple[str, ...], now: float) -> None:
-    """Hand over to one of the future voters. If none can take over just now, the next answer of one tries again."""
-    best = best_successor(state, now, voters)
-    if best:
-        transfer_leadership(state, best, now)
+    return bool(state.configuration.goal_voters) and can_append(state) and not state.as_leader.transfer_to
 
 
 def _promote_or_abandon(state: ServerState, goal: Configuration, now: float) -> None:
@@ -202,20 +168,17 @@ def _is_caught_up(state: ServerState, progress: Progress, now: float) -> bool:
     """
     if progress.recovery_id:
         return False
-    if progress.match_index < progress.catch_up_index or not progress.catch_up_index:
-        if not progress.catch_up_index:
-            progress.begin_catch_up_round(state.log.last_index, now)
-        return progress.is_caught_up
-    progress.is_caught_up = now - progress.catch_up_began_at <= state.settings.election_timeout
-    progress.begin_catch_up_round(state.log.last_index, now)
+    if progress.match_index >= progress.catch_up_index:  # a round has ended, or none has begun
+        if progress.catch_up_index:
+            progress.is_caught_up = now - progress.catch_up_began_at <= state.settings.election_timeout
+        progress.catch_up_index, progress.catch_up_began_at = state.log.last_index, now
     return progress.is_caught_up
 
 
 def abandon_change(state: ServerState, now: float) -> None:
     """Give a change up, while its new voters only learn. Raises NotLeader, ConfigurationChangeRefused."""
     state.latest_now = now
-    if state.leadership is None:
-        raise NotLeader(state.leader_id)
+    state.must_lead()
     if not state.configuration.goal_voters:
         raise ConfigurationChangeRefused("no change is under way")
     if state.configuration.is_joint:
@@ -230,18 +193,17 @@ def _abandon(state: ServerState, reason: str, now: float) -> None:
     current = state.configuration
     joining = set(current.goal_voters) - set(current.voters)
     servers = {node_id: server for node_id, server in current.servers.items() if node_id not in current.newcomers}
-    learners = tuple(node_id for node_id in current.learners if node_id in servers)
     state.events.append(ChangeAbandoned(state.current_term, tuple(sorted(joining)), reason))
-    _append(state, Configuration(current.cluster_id, servers, current.voters, (), learners), now)
+    _append(state, current.with_members(servers, current.voters), now)
 
 
 def change_deadline(state: ServerState) -> float:
     """When the leader gives a change up unless a server makes progress; inf if it waits for none."""
     configuration = state.configuration
     if configuration.is_joint or not _may_advance(state):
-        return INFINITY  # advance() comes with answers, and with the tick that gives a transfer up
+        return inf  # advance() comes with answers, and with the tick that gives a transfer up
     joining = set(configuration.goal_voters) - set(configuration.voters)
-    moved_at = min((state.progress[peer].moved_at for peer in joining), default=INFINITY)
+    moved_at = min((state.progress[peer].moved_at for peer in joining), default=inf)
     return moved_at + state.settings.catch_up_timeout
 
 
@@ -271,7 +233,7 @@ def _write_addresses(state: ServerState, now: float) -> None:
             state.events.append(MemberMoved(state.current_term, node_id, address))
     state.moved.clear()
     if servers != current.servers:
-        _append(state, Configuration(current.cluster_id, servers, current.voters, (), current.learners), now)
+        _append(state, current.with_members(servers, current.voters), now)
 
 
 # Servers that leave
@@ -279,7 +241,8 @@ def _write_addresses(state: ServerState, now: float) -> None:
 
 def after_response(state: ServerState, peer: str, now: float) -> None:
     """A follower answered. So a change of the members may go on, or a server that leaves may know so."""
-    let_go(state, peer, now)
+    if peer not in state.configuration.servers:
+        let_go(state, peer, now)
     if state.configuration.goal_voters:
         advance(state, now)
     elif state.moved:
@@ -287,10 +250,8 @@ def after_response(state: ServerState, peer: str, now: float) -> None:
 
 
 def let_go(state: ServerState, peer: str, now: float) -> bool:
-    """Whether `peer` has left the cluster, so that this leader sends it nothing more."""
+    """`peer` is no member any more. Returns whether it has left, so that this leader sends it nothing more."""
     leadership, progress = state.as_leader, state.progress[peer]
-    if peer not in leadership.leaving:
-        return False
     knows = min(progress.match_index, progress.sent_commit) >= state.configuration_index
     if not knows and now < leadership.leaving_until:
         return False
@@ -330,15 +291,11 @@ def knows(state: ServerState, node_id: str, now: float) -> bool:
     # If the log gave earlier configurations up, any server of this cluster may have been in one.
     if is_known or node_id == state.leader_id or state.log.base.configuration_index > 1:
         return True
-    is_settled = _is_member(state, state.configuration) and hears_leader(state, now)
+    server = state.configuration.servers.get(state.node_id)
+    is_settled = server is not None and server.incarnation == state.incarnation and hears_leader(state, now)
     return not (is_settled or state.is_removed)
 
 
 def sends_to(state: ServerState, node_id: str) -> bool:
     """Whether this server has, or may soon have, a message for `node_id`."""
     return node_id in state.configuration.servers or node_id in state.progress
-
-
-def _is_member(state: ServerState, configuration: Configuration) -> bool:
-    server = configuration.servers.get(state.node_id)
-    return server is not None and server.incarnation == state.incarnation

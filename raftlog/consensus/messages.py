@@ -147,13 +147,14 @@ class TimeoutNow(Message, frozen=True, tag="tn"):
     """Leadership transfer: start an election at once (dissertation §3.10)."""
 
 
+# Both requests of a leader are heartbeats (heartbeats.py).
+Heartbeat = AppendEntries | InstallSnapshot
+HeartbeatResponse = AppendEntriesResponse | InstallSnapshotResponse
 RaftMessage = (
     RequestVote
     | RequestVoteResponse
-    | AppendEntries
-    | AppendEntriesResponse
-    | InstallSnapshot
-    | InstallSnapshotResponse
+    | Heartbeat
+    | HeartbeatResponse
     | ReadIndexRequest
     | ReadIndexResponse
     | TimeoutNow

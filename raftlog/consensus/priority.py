@@ -21,11 +21,12 @@ Rules about this file:
 from __future__ import annotations
 
 from collections.abc import Collection
+from math import inf
 
 from raftlog.consensus.clocks import error_in_words
 from raftlog.consensus.log_time import is_late
 from raftlog.consensus.progress import Progress, ProgressState
-from raftlog.consensus.server_state import INFINITY, ServerState
+from raftlog.consensus.server_state import ServerState
 from raftlog.consensus.timeout_now import give_up_transfer, transfer_leadership
 
 MAX_CALM_DOUBLINGS = 6
@@ -53,29 +54,26 @@ def handover_deadline(state: ServerState) -> float:
     """When a leader is due a tick() to hand over, or to give a transfer up; inf if no other server should lead."""
     leadership = state.leadership
     if leadership is None:
-        return INFINITY
+        return inf
     if leadership.transfer_to:
         return leadership.transfer_deadline
-    others = [peer for peer in state.configuration.voters if peer != state.node_id]
-    own = state.configuration.priority_of(state.node_id)
+    configuration = state.configuration
+    others = [configuration.servers[peer].priority for peer in configuration.voters if peer != state.node_id]
     is_due = state.unfit or _why_untimely(state, state.latest_now)
-    if others and (is_due or any(state.configuration.priority_of(peer) > own for peer in others)):
+    if others and (is_due or max(others) > configuration.priority_of(state.node_id)):
         return leadership.next_check_at
-    return INFINITY
+    return inf
 
 
 def hand_over_if_due(state: ServerState, now: float) -> None:
     """Begin a transfer if this leader is unfit, or if another server should lead."""
-    leadership = state.leadership
-    if leadership is None:
-        return
+    leadership = state.as_leader
     give_up_transfer(state, now)
     if leadership.transfer_to or now < handover_deadline(state):
         return
     if state.unfit:
         leadership.next_check_at = now + state.settings.heartbeat_interval
-        to = best_successor(state, now)
-        if to:
+        if to := best_successor(state, now):
             transfer_leadership(state, to, now, state.unfit)
         return
     to, reason = "", _why_untimely(state, now)
@@ -83,8 +81,8 @@ def hand_over_if_due(state: ServerState, now: float) -> None:
         to = best_successor(state, now, leadership.clocks.keys() - leadership.wrong_clocks)
     is_for_priority = not to
     if is_for_priority:
-        to = _better_leader(state, now)
-        reason = to and _reason(state, to)
+        to, priority_of = _better_leader(state, now), state.configuration.priority_of
+        reason = f"its priority is {priority_of(to)}, that of {state.node_id} {priority_of(state.node_id)}"
     leadership.next_check_at = now + state.settings.election_timeout
     leadership.checked_index = state.log.last_index
     if to:
@@ -99,11 +97,6 @@ def _why_untimely(state: ServerState, now: float) -> str:
     if state.node_id in leadership.wrong_clocks:
         return f"its own clock is {error_in_words(leadership.clock_errors[state.node_id])}"
     return "log time is far behind the majority's, which a new leader sets right" if is_late(state, now) else ""
-
-
-def _reason(state: ServerState, to: str) -> str:
-    priority_of = state.configuration.priority_of
-    return f"its priority is {priority_of(to)}, that of {state.node_id} {priority_of(state.node_id)}"
 
 
 def _better_leader(state: ServerState, now: float) -> str:
@@ -135,10 +128,6 @@ def _is_ready(state: ServerState, progress: Progress, now: float) -> bool:
     )
 
 
-def _answers(state: ServerState, progress: Progress, now: float) -> bool:
-    return progress.acked_round > 0 and now - progress.acked_at < state.settings.election_timeout
-
-
 def best_successor(state: ServerState, now: float, among: Collection[str] | None = None) -> str:
     """The voter that can best take leadership over, of those in `among` (default: all); "" if none can.
 
@@ -146,7 +135,6 @@ def best_successor(state: ServerState, now: float, among: Collection[str] | None
     right clock, highest priority, longest log.
     """
     peers = set(state.configuration.voters) & state.progress.keys()
-    wrong_clocks = state.leadership.wrong_clocks if state.leadership is not None else set()
     if among is not None:
         peers &= set(among)
 
@@ -154,21 +142,12 @@ def best_successor(state: ServerState, now: float, among: Collection[str] | None
         progress = state.progress[peer]
         has_committed = progress.match_index >= state.commit_index
         priority = state.configuration.priority_of(peer)
-        has_right_clock = peer not in wrong_clocks
+        has_right_clock = peer not in state.as_leader.wrong_clocks
         return -progress.transfers_given_up, has_committed, has_right_clock, priority, progress.match_index, peer
 
     return max((peer for peer in peers if _is_able(state, state.progress[peer], now)), key=rank, default="")
 
 
 def _is_able(state: ServerState, progress: Progress, now: float) -> bool:
-    return progress.may_lead and progress.state is not ProgressState.SNAPSHOT and _answers(state, progress, now)
-
-
-def on_answer(state: ServerState, peer: str, may_lead: bool, now: float) -> None:
-    """A follower says whether it should lead. If the target of a transfer should not, the transfer ends at once."""
-    leadership, progress = state.as_leader, state.progress[peer]
-    if may_lead != progress.may_lead:
-        progress.may_lead = may_lead
-        progress.ready_since = now
-    if not may_lead and leadership.transfer_to == peer:
-        give_up_transfer(state, now, refused=True)
+    answers = progress.acked_round > 0 and now - progress.acked_at < state.settings.election_timeout
+    return answers and progress.may_lead and progress.state is not ProgressState.SNAPSHOT

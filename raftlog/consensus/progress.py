@@ -17,7 +17,9 @@ from __future__ import annotations
 import enum
 from collections import deque
 from dataclasses import InitVar, dataclass, field
-from typing import NamedTuple
+from math import inf
+
+import msgspec
 
 from raftlog.consensus.log_base import NO_TRANSFER, Transfer
 
@@ -31,7 +33,7 @@ class ProgressState(enum.Enum):
     SNAPSHOT = "snapshot"
 
 
-class Inflight(NamedTuple):
+class Inflight(msgspec.Struct, frozen=True):
     """A message with entries that was sent and not acknowledged."""
 
     last_index: int
@@ -58,14 +60,14 @@ class Progress:
     inflight: deque[Inflight] = field(default_factory=deque)
     inflight_bytes: int = 0
     # When the messages in flight count as lost; inf while there are none.
-    retry_at: float = float("inf")
+    retry_at: float = inf
     # When the oldest of them was sent, or when the follower last acknowledged one.
     waiting_since: float = field(init=False)
     # Each loss without progress in between doubles the wait, so that a large message on a slow line gets its time.
     retry_doublings: int = 0
 
     # When any AppendEntries was last sent (the heartbeat timer), with the highest leader_commit and round sent.
-    last_sent_at: float = float("-inf")
+    last_sent_at: float = -inf
     sent_commit: int = 0
     sent_round: int = 0
     # Index up to which callers on that follower wait to see the commit (Raft.expect_commit).
@@ -79,7 +81,7 @@ class Progress:
     timed_round: int = 0
     timed_at: float = 0.0
     # Until then the follower lets no other server be elected (leases.py), by this leader's clock.
-    lease_until: float = float("-inf")
+    lease_until: float = -inf
 
     # A learner that is to vote catches up in rounds (membership.py). The present round ends at this index (0: none has
     # begun) and began at this time. `is_caught_up`: the last one was short enough.
@@ -135,11 +137,9 @@ class Progress:
 
     def has_room(self, max_messages: int, max_bytes: int) -> bool:
         """Whether another message with entries may go out."""
-        if self.state is ProgressState.SNAPSHOT:
-            return False
-        if self.state is ProgressState.PROBE:
-            return not self.inflight
-        return len(self.inflight) < max_messages and self.inflight_bytes < max_bytes
+        if self.state is ProgressState.REPLICATE:
+            return len(self.inflight) < max_messages and self.inflight_bytes < max_bytes
+        return self.state is ProgressState.PROBE and not self.inflight
 
     def on_sent_entries(self, last_index: int, size: int, round_: int, now: float, retry_interval: float) -> None:
         if not self.inflight:
@@ -159,7 +159,7 @@ class Progress:
             self.retry_doublings = 0
             while self.inflight and self.inflight[0].last_index <= match_index:
                 self.inflight_bytes -= self.inflight.popleft().size
-            self.retry_at = float("inf")
+            self.retry_at = inf
             if self.inflight:
                 self._arm_retry(now, retry_interval)
         if self.state is ProgressState.PROBE and match_index >= self.next_index - 1:
@@ -213,12 +213,6 @@ class Progress:
         self.snapshot_index = snapshot_index
         self.moved_at = now
 
-    def on_transfer(self, transfer: Transfer, now: float) -> None:
-        """The follower said how much of a snapshot it has pulled. Any change is progress."""
-        if transfer != self.transfer:
-            self.transfer = transfer
-            self.moved_at = now
-
     def on_retry_deadline(self) -> None:
         """The follower has acknowledged no message in flight for too long."""
         self.retry_doublings = min(self.retry_doublings + 1, MAX_RETRY_DOUBLINGS)
@@ -235,7 +229,7 @@ class Progress:
         """No message that was sent counts as sent. The next one is due at once."""
         self.retry_doublings = 0
         self.timed_round = 0
-        self.last_sent_at = float("-inf")
+        self.last_sent_at = -inf
         self.sent_commit = 0
         self.on_lost()
 
@@ -265,10 +259,6 @@ class Progress:
         self.is_caught_up = False
         self.moved_at = now
 
-    def begin_catch_up_round(self, last_index: int, now: float) -> None:
-        self.catch_up_index = last_index
-        self.catch_up_began_at = now
-
     def _arm_retry(self, now: float, retry_interval: float) -> None:
         self.waiting_since = now
         self.retry_at = now + retry_interval * (1 << self.retry_doublings)
@@ -276,4 +266,4 @@ class Progress:
     def _forget_inflight(self) -> None:
         self.inflight.clear()
         self.inflight_bytes = 0
-        self.retry_at = float("inf")
+        self.retry_at = inf

@@ -32,38 +32,19 @@ def majority_value(configuration: Configuration, values: Mapping[str, Number], m
 
     Servers without a value count as `missing`, which is also the answer if there are no voters.
     """
-    if not configuration.voters:
-        return missing
-    value = _majority_value(configuration.voters, values, missing)
-    if configuration.outgoing:
-        value = min(value, _majority_value(configuration.outgoing, values, missing))
-    return value
-
-
-def _majority_value(voters: tuple[str, ...], values: Mapping[str, Number], missing: Number) -> Number:
-    reached = sorted([values.get(voter, missing) for voter in voters])
-    return reached[len(reached) - majority_of(len(reached))]
+    reached: list[Number] = []
+    for voters in configuration.voters, configuration.outgoing:
+        if voters:
+            descending = sorted([values.get(voter, missing) for voter in voters], reverse=True)
+            reached.append(descending[majority_of(len(voters)) - 1])
+    return min(reached) if configuration.voters else missing
 
 
 def vote_result(configuration: Configuration, votes: Mapping[str, bool]) -> VoteResult:
     """WON once a majority of each part granted, LOST once a majority of one part cannot grant any more."""
-    if not configuration.voters:
+    if not configuration.voters or not majority_value(configuration, votes, missing=True):
         return VoteResult.LOST
-    results = {_vote_result(configuration.voters, votes)}
-    if configuration.outgoing:
-        results.add(_vote_result(configuration.outgoing, votes))
-    if VoteResult.LOST in results:
-        return VoteResult.LOST
-    return VoteResult.PENDING if VoteResult.PENDING in results else VoteResult.WON
-
-
-def _vote_result(voters: tuple[str, ...], votes: Mapping[str, bool]) -> VoteResult:
-    granted = sum(votes.get(voter, False) for voter in voters)
-    refused = sum(not votes.get(voter, True) for voter in voters)
-    needed = majority_of(len(voters))
-    if granted >= needed:
-        return VoteResult.WON
-    return VoteResult.LOST if len(voters) - refused < needed else VoteResult.PENDING
+    return VoteResult.WON if majority_value(configuration, votes, missing=False) else VoteResult.PENDING
 
 
 def unanimous_result(configuration: Configuration, votes: Mapping[str, bool]) -> VoteResult:

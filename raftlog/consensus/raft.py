@@ -3,17 +3,19 @@
 Rules about this file:
 - It only delegates. Every rule stands in the file that is named after it; many methods are functions of those files.
 - Nothing here waits, reads a clock or does I/O. The same calls give the same outputs.
-- Inputs change the state; the caller fetches the outputs. After any input the caller must:
-  - save `unsaved_hard_state` and call hard_state_saved(). Until then take_replies() and next_message() give nothing;
-  - carry out take_unstable(), then call stable_to(). Until then those entries are not acknowledged or counted;
-  - send what take_replies() and next_message(peer) give, and look at take_reads() and take_events().
+- Inputs change the state. After any input the caller must:
+  - carry out take_ready(), the core's one answer. It names the peers to ask next_message() for;
+  - carry out take_unstable(), then call stable_to(). Until then those entries are not acknowledged or counted.
 - Not thread-safe: the caller has a lock (runtime/monitor.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from math import inf
 from typing import Any, Final
+
+import msgspec
 
 from raftlog.consensus import (
     append_entries,
@@ -22,6 +24,7 @@ from raftlog.consensus import (
     install_snapshot,
     log_time,
     membership,
+    messages,
     priority,
     reads,
     recovery,
@@ -33,30 +36,38 @@ from raftlog.consensus import (
 from raftlog.consensus.events import Event
 from raftlog.consensus.leases import hold_votes, may_have_promised
 from raftlog.consensus.log import FetchEntries, UnstableEntries
-from raftlog.consensus.log_base import LogBase, SnapshotWanted, Transfer
-from raftlog.consensus.messages import (
-    AppendEntries,
-    AppendEntriesResponse,
-    InstallSnapshot,
-    InstallSnapshotResponse,
-    RaftMessage,
-    ReadIndexRequest,
-    ReadIndexResponse,
-    RequestVote,
-    RequestVoteResponse,
-    TimeoutNow,
-)
-from raftlog.consensus.server_state import INFINITY, ServerState
+from raftlog.consensus.log_base import SnapshotWanted
+from raftlog.consensus.server_state import ServerState
 from raftlog.consensus.state import HardState, Role
 from raftlog.exceptions import ProtocolViolation
 
-_Receiver = Callable[[ServerState, Any, float], None]
-
-# Why another pre-vote begins after the one before, or the election after it, has failed.
-NOT_ELECTED: Final = {
+# Why a pre-vote begins, by the role at the election deadline.
+WHY_CAMPAIGN: Final = {
+    Role.FOLLOWER: "heard from no leader for an election timeout",
     Role.PRE_CANDIDATE: "no majority for its pre-vote in time",
     Role.CANDIDATE: "no majority of votes in time",
 }
+
+
+class Ready(msgspec.Struct):
+    """The work that the latest inputs have left for the caller, as in etcd. Each piece comes once."""
+
+    # Not None: save it, call hard_state_saved(), and ask again. Until then all other fields are empty.
+    hard_state: HardState | None = None
+    # Answers that may leave now, in order for each recipient.
+    replies: Sequence[messages.RaftMessage] = ()
+    events: Sequence[Event] = ()
+    # Reads that ended: (request_id, read_index). An index of 0 means that the read was refused: ask again.
+    reads: Sequence[tuple[int, int]] = ()
+    # Peers that are due entries, a round, a commit index or reads. A peer's answer and a tick() may make others due.
+    peers: Sequence[str] = ()
+    # The role, the term or the leader has changed. Every peer may be due a message.
+    is_new_leadership: bool = False
+    # The indices that this server has appended as the leader, and those that it has learned to be committed.
+    appended: range = range(0)
+    committed: range = range(0)
+    # When the peers without waiting callers are due that commit index.
+    deadline: float = inf
 
 
 class Raft(ServerState):
@@ -84,17 +95,26 @@ class Raft(ServerState):
         timing.reset_election_deadline(self, now)
         if self.configuration.all_voters == {self.node_id} and timing.may_campaign(self):
             self.election_deadline = min(self.election_deadline, now)  # a single voter has nobody to wait for
+        # Leadership, last index, commit index and the round for reads, as of the last take_ready().
+        self._reported = (self.leader_id, self.current_term, self.role), self.log.last_index, self.commit_index, 0
 
     # Messages and time
 
-    def step(self, message: RaftMessage, now: float) -> None:
+    def step(self, message: messages.RaftMessage, now: float) -> None:
         """Take any inbound message. Raises ProtocolViolation if no correct server sends it."""
         if message.recipient != self.node_id or message.sender == self.node_id:
             raise ProtocolViolation(
                 f"{self.node_id} was given a message from {message.sender!r} to {message.recipient!r}"
             )
         self.latest_now = now
+        # The other RPCs learn a term in their own files, with exceptions: pre-vote, a live leader, another incarnation.
+        if isinstance(message, (messages.ReadIndexRequest, messages.TimeoutNow)):
+            roles.learn_term(self, message, now)
         _RECEIVERS[type(message)](self, message, now)
+        if isinstance(
+            message, messages.ReadIndexResponse
+        ):  # only now, since a newer term refuses the reads that it answers
+            roles.learn_term(self, message, now)
 
     def tick(self, now: float) -> None:
         """Carry out every time-driven rule that is due."""
@@ -106,14 +126,8 @@ class Raft(ServerState):
                 reason = "no majority answered for an election timeout"
                 roles.become_follower(self, self.current_term, "", now, reason)
         elif now >= self.election_deadline:
-            request_vote.start_pre_vote(self, now, self._why_campaign())
-
-    def _why_campaign(self) -> str:
-        if self.suspected_at > float("-inf"):
-            return "lost the connection to the leader"
-        if self.role is not Role.FOLLOWER:
-            return NOT_ELECTED[self.role]
-        return "heard from no leader for an election timeout"
+            reason = "lost the connection to the leader" if self.suspected_at > -inf else WHY_CAMPAIGN[self.role]
+            request_vote.start_pre_vote(self, now, reason)
 
     # Connections
 
@@ -146,28 +160,12 @@ class Raft(ServerState):
     propose = append_entries.propose
     fetched = append_entries.entries_fetched
     request_read = reads.request_read
-    confirm_leases = reads.confirm_leases
 
     def expect_commit(self, peer: str, index: int) -> None:
         """Callers on `peer` wait for the entries up to `index`. So `peer` hears at once when they are committed."""
         progress = self.progress.get(peer)
         if progress is not None:
             progress.awaited_index = max(progress.awaited_index, index)
-
-    @property
-    def peers_awaiting_commit(self) -> list[str]:
-        """The peers whose callers wait for entries that the peer does not know committed."""
-        return [peer for peer, each in self.progress.items() if each.sent_commit < each.awaited_index]
-
-    @property
-    def read_round(self) -> int:
-        """The newest heartbeat round that reads wait for (0: none). When it rises, every peer is due a message."""
-        return self.leadership.read_round if self.leadership is not None else 0
-
-    @property
-    def has_leased_reads(self) -> bool:
-        """Whether reads were taken under a lease: read the clock again, and call confirm_leases()."""
-        return self.leadership is not None and bool(self.leadership.reads_leased)
 
     # Log time
 
@@ -238,17 +236,6 @@ class Raft(ServerState):
         """The snapshot that this server needs, or None. Look after every input."""
         return install_snapshot.snapshot_wanted(self)
 
-    def report_transfer(self, transfer: Transfer) -> None:
-        """How much of a snapshot this server has pulled. The next answer to the leader says so."""
-        self.transfer = transfer
-
-    def compacted_to(self, base: LogBase) -> None:
-        """The log on disk gives up the entries up to base.index, at most compaction_floor(). `base` is from base_at().
-
-        Call it before LogStore.compact_to(base), so that nobody asks for entries which the disk no longer has.
-        """
-        self.log.compact_to(base)
-
     # Durability
 
     def hard_state_saved(self, hard_state: HardState) -> None:
@@ -268,19 +255,46 @@ class Raft(ServerState):
         if self.log.stable_to(index, term):
             if self.leadership is not None:
                 commit.advance_commit_index(self, self.latest_now)
-            recovery.notice_end(self)
+            if self.recovery_id:
+                recovery.notice_end(self)
 
     # Outputs
 
-    def take_replies(self) -> list[RaftMessage]:
-        """Answers that may leave now, in order for each recipient."""
-        if not (self.replies or self.acks) or self.unsaved_hard_state is not None:
+    def take_ready(self, now: float) -> Ready:
+        """`now` must be read after the last input: a lease must still hold then (rule: leases)."""
+        if (hard_state := self.unsaved_hard_state) is not None:
+            return Ready(hard_state)
+        leadership = self.leadership
+        if leadership is not None and leadership.reads_leased:
+            reads.confirm_leases(self, now)
+        replies = self.take_replies() if self.replies or self.acks else ()
+        ready = Ready(None, replies, self.events, self.finished_reads)
+        self.events, self.finished_reads = [], []
+
+        standing_before, last_index, commit_index, read_round = self._reported
+        standing = self.leader_id, self.current_term, self.role
+        self._reported = standing, self.log.last_index, self.commit_index, leadership.read_round if leadership else 0
+        ready.is_new_leadership = standing != standing_before
+        ready.committed = range(commit_index + 1, self.commit_index + 1)
+        if leadership is None:
+            ready.peers = (self.leader_id,) if self.reads_to_forward else ()
+            return ready
+        ready.appended = range(last_index + 1, self.log.last_index + 1)
+        if ready.committed and self.progress:
+            ready.peers = [peer for peer, each in self.progress.items() if each.sent_commit < each.awaited_index]
+            ready.deadline = now + self.settings.commit_delay
+        if ready.appended or leadership.read_round != read_round:
+            ready.peers = list(self.progress)
+        return ready
+
+    def take_replies(self) -> list[messages.RaftMessage]:
+        """Ready.replies alone."""
+        if self.unsaved_hard_state is not None:
             return []
         replies, self.replies = self.replies, []
-        replies += append_entries.take_durable_acknowledgements(self)
-        return replies
+        return replies + append_entries.take_durable_acknowledgements(self)
 
-    def next_message(self, peer: str, now: float, urgent: bool = False) -> RaftMessage | FetchEntries | None:
+    def next_message(self, peer: str, now: float, urgent: bool = False) -> messages.RaftMessage | FetchEntries | None:
         """The next request for `peer`, which counts as sent; None if there is nothing to send now.
 
         urgent: only small messages (heartbeats, votes, TimeoutNow), for between the chunks of a large one.
@@ -288,10 +302,10 @@ class Raft(ServerState):
         if self.unsaved_hard_state is not None:
             return None
         self.latest_now = now
-        if self.role is Role.LEADER:
-            return timeout_now.build_timeout_now(self, peer, now) or append_entries.next_append_entries(
-                self, peer, now, urgent=urgent
-            )
+        if self.leadership is not None:
+            if self.leadership.transfer_to == peer and (message := timeout_now.build_timeout_now(self, peer, now)):
+                return message
+            return append_entries.next_append_entries(self, peer, now, urgent=urgent)
         if self.candidacy is not None:
             return request_vote.build_request_vote(self, peer, now)
         if peer == self.leader_id:
@@ -301,51 +315,22 @@ class Raft(ServerState):
     def next_deadline(self, peer: str) -> float:
         """When next_message(peer) may have a message without further input; inf: never."""
         if self.unsaved_hard_state is not None:
-            return INFINITY
+            return inf
         if self.role is Role.LEADER:
             return append_entries.heartbeat_deadline(self, peer)
-        if self.candidacy is not None and peer != self.node_id:
+        if self.candidacy is not None:
             return request_vote.request_vote_deadline(self, peer)
-        return INFINITY
-
-    def take_reads(self) -> list[tuple[int, int]]:
-        """Reads that ended: (request_id, read_index). An index of 0 means that the read was refused: ask again."""
-        finished, self.finished_reads = self.finished_reads, []
-        return finished
-
-    def take_events(self) -> list[Event]:
-        events, self.events = self.events, []
-        return events
+        return inf
 
 
-def _receive_read_index_response(raft: ServerState, message: ReadIndexResponse, now: float) -> None:
-    reads.receive_read_index_response(raft, message)
-    _learn_term(raft, message, now)
-
-
-def _after_learning_the_term(receive: _Receiver) -> _Receiver:
-    def receiver(raft: ServerState, message: Any, now: float) -> None:
-        _learn_term(raft, message, now)
-        receive(raft, message, now)
-
-    return receiver
-
-
-def _learn_term(raft: ServerState, message: RaftMessage, now: float) -> None:
-    # Figure 2: "If RPC request or response contains term T > currentTerm: set currentTerm = T, convert to follower".
-    # The other RPCs have exceptions to this rule (pre-vote, a live leader, another incarnation) in their own files.
-    if message.term > raft.current_term:
-        roles.become_follower(raft, message.term, "", now, f"{message.sender} is in term {message.term}")
-
-
-_RECEIVERS: Final[dict[type, _Receiver]] = {
-    RequestVote: request_vote.receive_request_vote,
-    RequestVoteResponse: request_vote.on_request_vote_response,
-    AppendEntries: append_entries.receive_append_entries,
-    AppendEntriesResponse: append_entries.on_append_entries_response,
-    InstallSnapshot: install_snapshot.receive_install_snapshot,
-    InstallSnapshotResponse: install_snapshot.on_install_snapshot_response,
-    ReadIndexRequest: _after_learning_the_term(reads.receive_read_index_request),
-    ReadIndexResponse: _receive_read_index_response,
-    TimeoutNow: _after_learning_the_term(timeout_now.receive_timeout_now),
+_RECEIVERS: Final[dict[type, Callable[[ServerState, Any, float], None]]] = {
+    messages.RequestVote: request_vote.receive_request_vote,
+    messages.RequestVoteResponse: request_vote.on_request_vote_response,
+    messages.AppendEntries: append_entries.receive_append_entries,
+    messages.AppendEntriesResponse: append_entries.on_append_entries_response,
+    messages.InstallSnapshot: install_snapshot.receive_install_snapshot,
+    messages.InstallSnapshotResponse: install_snapshot.on_install_snapshot_response,
+    messages.ReadIndexRequest: reads.receive_read_index_request,
+    messages.ReadIndexResponse: reads.receive_read_index_response,
+    messages.TimeoutNow: timeout_now.receive_timeout_now,
 }

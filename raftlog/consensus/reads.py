@@ -21,7 +21,7 @@ from raftlog.consensus.state import Role
 
 
 def request_read(state: ServerState, request_id: int, now: float) -> None:
-    """A caller on this server wants to read. The answer comes out of take_reads()."""
+    """A caller on this server wants to read. The answer comes out of take_ready()."""
     if state.role is Role.LEADER:
         _lead_read(state, LeaderRead(state.node_id, request_id), now)
     elif state.leader_id:
@@ -55,9 +55,7 @@ def confirm_leases(state: ServerState, now: float) -> None:
 
     The other reads wait for a round.
     """
-    leadership = state.leadership
-    if leadership is None or not leadership.reads_leased:
-        return
+    leadership = state.as_leader
     reads, leadership.reads_leased = leadership.reads_leased, []
     if has_lease(state, now):
         for read in reads:
@@ -133,7 +131,7 @@ def build_read_index_request(state: ServerState) -> ReadIndexRequest | None:
     return ReadIndexRequest(state.current_term, state.node_id, state.leader_id, request_id)
 
 
-def receive_read_index_response(state: ServerState, message: ReadIndexResponse) -> None:
+def receive_read_index_response(state: ServerState, message: ReadIndexResponse, now: float) -> None:
     """The leader's answer. Reads that were refused in the meantime are not found."""
     for request_id in state.forwarded_reads.pop(message.request_id, ()):
         state.finished_reads.append((request_id, message.read_index))

@@ -29,12 +29,7 @@ from __future__ import annotations
 
 from raftlog.consensus.entries import NO_OP_PAYLOAD
 from raftlog.consensus.events import RecoveryBegan, RecoveryEnded
-from raftlog.consensus.messages import (
-    AppendEntries,
-    AppendEntriesResponse,
-    InstallSnapshot,
-    InstallSnapshotResponse,
-)
+from raftlog.consensus.messages import AppendEntriesResponse, Heartbeat, HeartbeatResponse
 from raftlog.consensus.progress import Progress
 from raftlog.consensus.rounds import begin_round, recount_quorum
 from raftlog.consensus.server_state import ServerState
@@ -43,9 +38,7 @@ from raftlog.consensus.timing import recheck_candidature
 # The leader
 
 
-def notice(
-    state: ServerState, progress: Progress, message: AppendEntriesResponse | InstallSnapshotResponse, now: float
-) -> bool:
+def notice(state: ServerState, progress: Progress, message: HeartbeatResponse, now: float) -> bool:
     """Look for a loss in an answer, and for the end of a recovery. Returns whether the answer may be from before it."""
     if message.round < progress.recovery_round:
         return True
@@ -68,23 +61,17 @@ def notice(
     return False
 
 
-def _append_barrier(
-    state: ServerState, progress: Progress, message: AppendEntriesResponse | InstallSnapshotResponse
-) -> None:
+def _append_barrier(state: ServerState, progress: Progress, message: HeartbeatResponse) -> None:
     progress.forget_match(min(message.last_log_index, state.log.last_index) + 1)
-    progress.recovery_index = state.log.last_index + 1
-    size = state.log.append_new(state.current_term, [NO_OP_PAYLOAD], 0)
-    state.as_leader.appended(progress.recovery_index, size)
+    progress.recovery_index = state.append_own([NO_OP_PAYLOAD])
     state.events.append(RecoveryBegan(state.current_term, message.sender, progress.recovery_index))
 
 
 # The server that recovers
 
 
-def learn(state: ServerState, message: AppendEntries | InstallSnapshot, now: float) -> None:
+def learn(state: ServerState, message: Heartbeat, now: float) -> None:
     """The leader of the current term says that this server lacks some of its promises, and where the barrier is."""
-    if not message.recovery_id:
-        return
     if not state.recovery_id:
         if _has_barrier(state, message.recovery_index, message.term):
             return  # the recovery is over, but the leader did not know it yet when it sent this

@@ -6,9 +6,11 @@ leaders and the answers of voters carry the index of the committed configuration
 
 from __future__ import annotations
 
+from math import inf
+
 from raftlog.consensus import roles
 from raftlog.consensus.events import RemovedFromCluster
-from raftlog.consensus.server_state import INFINITY, ServerState
+from raftlog.consensus.server_state import ServerState
 
 
 def removed_index(state: ServerState, node_id: str) -> int:
@@ -26,7 +28,7 @@ def learn_removal(state: ServerState, index: int, now: float) -> None:
     if index < max(state.configuration_index, 1) or state.is_removed or state.log.is_empty:
         return
     state.is_removed = True
-    state.election_deadline = INFINITY
+    state.election_deadline = inf
     state.events.append(RemovedFromCluster(state.current_term, index))
     if state.candidacy is not None:
         roles.become_follower(state, state.current_term, "", now)

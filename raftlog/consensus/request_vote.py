@@ -7,21 +7,17 @@ only if the candidate's configuration records its incarnation.
 
 from __future__ import annotations
 
-from raftlog.consensus import removal, roles
+from math import inf
+
+from raftlog.consensus import removal, roles, timing
 from raftlog.consensus.clocks import learn_clock, own_clock
 from raftlog.consensus.events import ElectionLost, IncarnationMismatch, VoteGranted
 from raftlog.consensus.leases import holds_votes
 from raftlog.consensus.messages import RequestVote, RequestVoteResponse
 from raftlog.consensus.quorum import VoteResult, unanimous_result, vote_result
-from raftlog.consensus.server_state import INFINITY, ServerState
+from raftlog.consensus.server_state import ServerState
 from raftlog.consensus.state import Role
-from raftlog.consensus.timing import (
-    hears_leader,
-    may_campaign,
-    reset_election_deadline,
-    retry_election_soon,
-    steps_back,
-)
+from raftlog.consensus.timing import hears_leader, may_campaign, reset_election_deadline, retry_election_soon
 
 # The candidate
 
@@ -32,9 +28,7 @@ def start_pre_vote(state: ServerState, now: float, reason: str) -> None:
         reset_election_deadline(state, now)
         return
     if holds_votes(state, now):
-        # Wait as timing.suspect_leader() does, from the end of the promise on.
-        jitter = state.settings.suspicion_jitter * (state.rng.random() + steps_back(state))
-        state.election_deadline = state.votes_held_until + jitter
+        state.election_deadline = state.votes_held_until + timing.short_wait(state)
         return
     roles.become_pre_candidate(state, now, reason)
     state.as_candidate.votes[state.node_id] = True
@@ -44,24 +38,19 @@ def start_pre_vote(state: ServerState, now: float, reason: str) -> None:
 def start_election(state: ServerState, now: float, *, leadership_transfer: bool = False) -> None:
     """§5.2. The requests leave once term and own vote are saved: until then next_message() gives nothing."""
     roles.become_candidate(state, now, leadership_transfer=leadership_transfer)
-    if state.candidacy is not None and state.candidacy.is_first_election:
-        state.candidacy.incarnations[state.node_id] = state.incarnation
+    state.as_candidate.incarnations[state.node_id] = state.incarnation
 
 
 def count_own_vote(state: ServerState, now: float) -> None:
     """The hard state is saved, so the vote for oneself counts."""
     if state.role is Role.CANDIDATE and state.voted_for == state.node_id:
-        votes = state.as_candidate.votes
-        if state.node_id not in votes:
-            votes[state.node_id] = True
-            _decide(state, now)
+        state.as_candidate.votes[state.node_id] = True
+        _decide(state, now)
 
 
 def build_request_vote(state: ServerState, peer: str, now: float) -> RequestVote | None:
     """The request for `peer`; None if it is no voter, has answered, or was asked just now."""
     candidacy = state.as_candidate
-    if peer in candidacy.votes or not state.configuration.is_voter(peer) or peer == state.node_id:
-        return None
     if now < request_vote_deadline(state, peer):
         return None
     candidacy.asked_at[peer] = now
@@ -82,9 +71,9 @@ def build_request_vote(state: ServerState, peer: str, now: float) -> RequestVote
 def request_vote_deadline(state: ServerState, peer: str) -> float:
     """When to ask `peer` for its vote (again); inf if that is not needed."""
     candidacy = state.as_candidate
-    if peer in candidacy.votes or not state.configuration.is_voter(peer):
-        return INFINITY
-    return candidacy.asked_at.get(peer, float("-inf")) + state.settings.heartbeat_interval
+    if peer == state.node_id or peer in candidacy.votes or not state.configuration.is_voter(peer):
+        return inf
+    return candidacy.asked_at.get(peer, -inf) + state.settings.heartbeat_interval
 
 
 def on_request_vote_response(state: ServerState, message: RequestVoteResponse, now: float) -> None:
@@ -98,7 +87,7 @@ def on_request_vote_response(state: ServerState, message: RequestVoteResponse, n
         if message.term != proposed_term:
             return
     elif message.term > state.current_term:
-        roles.become_follower(state, message.term, "", now, f"{message.sender} is in term {message.term}")
+        roles.learn_term(state, message, now)
         return
     if state.role is not (Role.PRE_CANDIDATE if message.pre_vote else Role.CANDIDATE):
         return

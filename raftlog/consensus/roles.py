@@ -2,23 +2,16 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
-from raftlog.consensus import reads
+from raftlog.consensus import events, reads
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.consensus.entries import NO_OP_PAYLOAD
-from raftlog.consensus.events import (
-    BecameCandidate,
-    BecameFollower,
-    BecameLeader,
-    BecamePreCandidate,
-    ConfigurationChanged,
-    LeaderFound,
-    SteppedDown,
-)
+from raftlog.consensus.messages import Message
 from raftlog.consensus.progress import Progress
 from raftlog.consensus.rounds import recount_quorum
-from raftlog.consensus.server_state import INFINITY, Candidacy, Leadership, ServerState
+from raftlog.consensus.server_state import Candidacy, Leadership, ServerState
 from raftlog.consensus.state import Role
 from raftlog.consensus.timing import recheck_candidature, reset_election_deadline
 
@@ -49,14 +42,14 @@ def set_term(state: ServerState, term: int) -> None:
     state.current_term = term
     state.voted_for = ""
     state.acks.clear()
-    state.suspected_at = float("-inf")
+    state.suspected_at = -inf
 
 
 def set_leader(state: ServerState, leader_id: str) -> None:
     """The leader changed, so requests to the previous one are refused."""
     reads.refuse_forwarded(state)
     state.leader_id = leader_id
-    state.last_heard_at = float("-inf")
+    state.last_heard_at = -inf
 
 
 def become_follower(state: ServerState, term: int, leader_id: str, now: float, reason: str = "") -> None:
@@ -77,15 +70,21 @@ def become_follower(state: ServerState, term: int, leader_id: str, now: float, r
     if is_new or leader_id != state.leader_id:
         set_leader(state, leader_id)
     if was_leader:
-        state.events.append(SteppedDown(term, reason))
+        state.events.append(events.SteppedDown(term, reason))
     if is_new:
-        state.events.append(BecameFollower(term, leader_id))
+        state.events.append(events.BecameFollower(term, leader_id))
     elif leader_id:
-        state.events.append(LeaderFound(term, leader_id))
+        state.events.append(events.LeaderFound(term, leader_id))
     # A follower that only learns of a newer term keeps its deadline, so that candidates who cannot win do not move it.
     # §5.2 moves it for a leader's message and for a granted vote.
     if leader_id or not was_follower:
         reset_election_deadline(state, now)
+
+
+def learn_term(state: ServerState, message: Message, now: float) -> None:
+    """§5.1: "If RPC request or response contains term T > currentTerm: set currentTerm = T, convert to follower"."""
+    if message.term > state.current_term:
+        become_follower(state, message.term, "", now, f"{message.sender} is in term {message.term}")
 
 
 def become_pre_candidate(state: ServerState, now: float, reason: str) -> None:
@@ -93,7 +92,7 @@ def become_pre_candidate(state: ServerState, now: float, reason: str) -> None:
     set_role(state, Role.PRE_CANDIDATE)
     set_leader(state, "")
     state.candidacy = Candidacy(now, is_first_election=state.log.is_empty, leadership_transfer=False)
-    state.events.append(BecamePreCandidate(state.current_term, reason))
+    state.events.append(events.BecamePreCandidate(state.current_term, reason))
     reset_election_deadline(state, now)
 
 
@@ -105,7 +104,7 @@ def become_candidate(state: ServerState, now: float, *, leadership_transfer: boo
     set_term(state, state.current_term + 1)
     state.voted_for = state.node_id
     state.candidacy = Candidacy(now, is_first_election=state.log.is_empty, leadership_transfer=leadership_transfer)
-    state.events.append(BecameCandidate(state.current_term, state.log.last_index, state.log.last_term))
+    state.events.append(events.BecameCandidate(state.current_term, state.log.last_index, state.log.last_term))
     reset_election_deadline(state, now)
 
 
@@ -117,7 +116,7 @@ def become_leader(state: ServerState, now: float) -> None:
     candidacy = state.as_candidate
     set_role(state, Role.LEADER)
     first_own_index = state.log.last_index + 1
-    state.events.append(BecameLeader(state.current_term, state.log.last_index, state.commit_index))
+    state.events.append(events.BecameLeader(state.current_term, state.log.last_index, state.commit_index))
     payload = NO_OP_PAYLOAD
     if candidacy.is_first_election:
         payload = encode_configuration(first_configuration(state, candidacy))
@@ -125,9 +124,8 @@ def become_leader(state: ServerState, now: float) -> None:
     state.leader_id = state.node_id
     state.leadership = Leadership(first_own_index, now, candidacy.clocks)
     state.snapshot_offer = None
-    state.election_deadline = INFINITY
-    size = state.log.append_new(state.current_term, [payload], 0)
-    state.leadership.appended(first_own_index, size)
+    state.election_deadline = inf
+    state.append_own([payload])
     refresh_configuration(state, now)
 
 
@@ -152,7 +150,7 @@ def refresh_configuration(state: ServerState, now: float) -> None:
         state.configuration_index = index
         state.configuration = configuration
         if index:
-            state.events.append(ConfigurationChanged(state.current_term, index, configuration))
+            state.events.append(events.ConfigurationChanged(state.current_term, index, configuration))
     if state.role is Role.LEADER:
         _refresh_progress(state, before, now)
         recount_quorum(state)

@@ -6,8 +6,11 @@ round, and the answer carries it back. A round that a majority answered proves t
 
 from __future__ import annotations
 
+from math import inf
+
+from raftlog.consensus.progress import Progress
 from raftlog.consensus.quorum import majority_value
-from raftlog.consensus.server_state import INFINITY, Leadership, ServerState
+from raftlog.consensus.server_state import ServerState
 
 
 def begin_round(state: ServerState, now: float) -> None:
@@ -16,33 +19,25 @@ def begin_round(state: ServerState, now: float) -> None:
     leadership.round += 1
     leadership.round_began_at = now
     leadership.rounds[leadership.round] = now
-    # A single voter may get no answers, which drop old rounds elsewhere.
-    _forget_rounds_begun_before(leadership, now - 2 * state.settings.election_timeout)
-
-
-def _forget_rounds_begun_before(leadership: Leadership, at: float) -> None:
-    """An answer to a round that began so long ago proves nothing."""
-    rounds = leadership.rounds
-    while (oldest := next(iter(rounds))) < leadership.round and rounds[oldest] < at:
+    # An answer to a round that began so long ago proves nothing. A single voter gets no answers that would drop it.
+    rounds, long_ago = leadership.rounds, now - 2 * state.settings.election_timeout
+    while (oldest := next(iter(rounds))) < leadership.round and rounds[oldest] < long_ago:
         del rounds[oldest]
 
 
-def count_acknowledged_round(state: ServerState, peer: str, round_: int) -> bool:
-    """`peer` answered round `round_`. Returns whether a majority's newest round may have changed."""
-    leadership, progress = state.as_leader, state.progress[peer]
-    if round_ <= progress.acked_round or round_ > leadership.round:
-        return False
+def count_acknowledged_round(state: ServerState, progress: Progress, round_: int) -> None:
+    """A follower answered round `round_`, which is newer than its last one."""
+    rounds = state.as_leader.rounds
     progress.acked_round = round_
-    progress.acked_at = max(progress.acked_at, leadership.rounds.get(round_, progress.acked_at))
+    progress.acked_at = max(progress.acked_at, rounds.get(round_, progress.acked_at))
     recount_quorum(state)
-    return True
 
 
 def recount_quorum(state: ServerState) -> None:
     """An acknowledgement or the configuration is new: until when is a majority known to follow?"""
     times = {other: each.acked_at for other, each in state.progress.items() if not each.recovery_id}
-    times[state.node_id] = INFINITY
-    state.as_leader.quorum_acked_at = majority_value(state.configuration, times, float("-inf"))
+    times[state.node_id] = inf
+    state.as_leader.quorum_acked_at = majority_value(state.configuration, times, -inf)
 
 
 def quorum_round(state: ServerState) -> int:

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import random
 from collections import deque
+from collections.abc import Sequence
 from dataclasses import InitVar, dataclass, field
+from math import inf
 from typing import NamedTuple
 
 from raftlog.consensus.configuration import Configuration, Server
@@ -19,8 +21,7 @@ from raftlog.consensus.messages import AppendEntriesResponse, RaftMessage
 from raftlog.consensus.progress import Progress
 from raftlog.consensus.settings import RaftSettings
 from raftlog.consensus.state import HardState, Role
-
-INFINITY = float("inf")
+from raftlog.exceptions import NotLeader
 
 
 class PeerClock(NamedTuple):
@@ -75,7 +76,7 @@ class Leadership:
 
     # The newest heartbeat round, and when it began. `rounds` has when each round began that may yet be acknowledged.
     round: int = 0
-    round_began_at: float = float("-inf")
+    round_began_at: float = -inf
     rounds: dict[int, float] = field(default_factory=dict)
     # The latest time T for which a majority has acknowledged a message sent at T or later.
     quorum_acked_at: float = field(init=False)
@@ -94,14 +95,14 @@ class Leadership:
     lease_is_over: bool = False
 
     # When commit_index last rose.
-    committed_at: float = float("-inf")
+    committed_at: float = -inf
     # Own entries that are not committed: (last index, bytes) of each proposal.
     uncommitted: deque[tuple[int, int]] = field(default_factory=deque)
     uncommitted_bytes: int = 0
 
     # The voter to which leadership is being handed, and until when. "": there is no transfer.
     transfer_to: str = ""
-    transfer_deadline: float = INFINITY
+    transfer_deadline: float = inf
     timeout_now_sent: bool = False
     # This leader hands over because of priorities. Invariant: the target has a higher priority.
     transfer_for_priority: bool = False
@@ -125,11 +126,6 @@ class Leadership:
     def __post_init__(self) -> None:
         self.quorum_acked_at = self.next_check_at = self.leaving_until = self.log_time_at = self.began_at
         self.checked_index = self.first_own_index
-
-    def appended(self, last_index: int, size: int) -> None:
-        """Own entries of `size` bytes, up to `last_index`, are in the log."""
-        self.uncommitted.append((last_index, size))
-        self.uncommitted_bytes += size
 
 
 @dataclass(kw_only=True, eq=False, repr=False)
@@ -216,7 +212,7 @@ class ServerState:
         # Last index of the snapshot that is being installed. Until last_applied is there, no entry is applied.
         # Changes: restore_snapshot(), need_snapshot(), machine_is_at().
         self.installing_index = 0
-        # How much of a snapshot this server has pulled, as its host says. Changes: Raft.report_transfer().
+        # How much of a snapshot this server has pulled, as its host says. Changes: the host, which sets it.
         self.transfer = Transfer()
 
         # Time-driven rules (timing.py)
@@ -228,14 +224,14 @@ class ServerState:
         self.wall_offset = self.majority_offset = 0
 
         # When an election is due; inf if this server may not campaign, or leads.
-        self.election_deadline = INFINITY
+        self.election_deadline = inf
         # When a message of the current leader last arrived.
-        self.last_heard_at = float("-inf")
+        self.last_heard_at = -inf
         # When the connection to the leader was lost; -inf if it was not, or if the leader has sent a message since.
-        self.suspected_at = float("-inf")
+        self.suspected_at = -inf
         # Until then nobody gets this server's vote, itself included, except a server that the leader chose (leases.py).
         # Changes: leases.hold_votes(). Invariant: never decreases.
-        self.votes_held_until = float("-inf")
+        self.votes_held_until = -inf
 
         # Invariant: set exactly while role is PRE_CANDIDATE or CANDIDATE.
         self.candidacy: Candidacy | None = None
@@ -243,7 +239,7 @@ class ServerState:
         self.leadership: Leadership | None = None
         self.progress: dict[str, Progress] = {}
 
-        # Outputs
+        # Outputs, until Raft.take_ready()
 
         # Answers that may leave once the hard state is saved.
         self.replies: list[RaftMessage] = []
@@ -270,6 +266,20 @@ class ServerState:
         """The state of a server that leads. Others have none: they look at `leadership`."""
         assert self.leadership is not None, f"{self.node_id} is {self.role.value}, not the leader"
         return self.leadership
+
+    def must_lead(self) -> Leadership:
+        """As `as_leader`, for a request from outside the core. Raises NotLeader."""
+        if self.leadership is None:
+            raise NotLeader(self.leader_id)
+        return self.leadership
+
+    def append_own(self, payloads: Sequence[bytes], log_time: int = 0) -> int:
+        """As the leader, append entries, and count them as not committed. Returns the index of the first one."""
+        leadership, first_index = self.as_leader, self.log.last_index + 1
+        size = self.log.append_new(self.current_term, payloads, log_time)
+        leadership.uncommitted.append((self.log.last_index, size))
+        leadership.uncommitted_bytes += size
+        return first_index
 
     @property
     def as_candidate(self) -> Candidacy:
@@ -298,5 +308,5 @@ class ServerState:
     def quorum_deadline(self) -> float:
         """When a leader steps down because no majority answers (dissertation §6.2); inf on others."""
         if self.leadership is None:
-            return INFINITY
+            return inf
         return self.leadership.quorum_acked_at + self.settings.election_timeout

@@ -59,8 +59,3 @@ class RaftSettings:
         The first candidate is usually done before the second begins.
         """
         return min(0.025, self.heartbeat_interval / 4)
-
-    @property
-    def suspicion_grace(self) -> float:
-        """For so many seconds, messages of a suspected leader may be left over from its lost connection."""
-        return self.heartbeat_interval / 2

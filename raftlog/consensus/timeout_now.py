@@ -6,15 +6,16 @@ election at once. If it does not take over within an election timeout, the leade
 
 from __future__ import annotations
 
+from math import inf
+
 from raftlog.consensus.events import TransferAbandoned, TransferStarted
 from raftlog.consensus.leases import end_lease
 from raftlog.consensus.messages import TimeoutNow
 from raftlog.consensus.progress import ProgressState
 from raftlog.consensus.request_vote import start_election
-from raftlog.consensus.server_state import INFINITY, ServerState
+from raftlog.consensus.server_state import ServerState
 from raftlog.consensus.state import Role
 from raftlog.consensus.timing import may_lead
-from raftlog.exceptions import NotLeader
 
 
 def transfer_leadership(
@@ -24,9 +25,7 @@ def transfer_leadership(
 
     Raises ValueError if `to` is this server or no voter, needs a snapshot, or says that it should not lead.
     """
-    leadership = state.leadership
-    if leadership is None:
-        raise NotLeader(state.leader_id)
+    leadership = state.must_lead()
     if to == state.node_id or not state.configuration.is_voter(to):
         others = sorted(state.configuration.all_voters - {state.node_id})
         raise ValueError(f"leadership cannot be handed to {to!r}; the other voters are {others}")
@@ -42,10 +41,8 @@ def transfer_leadership(
 
 
 def build_timeout_now(state: ServerState, peer: str, now: float) -> TimeoutNow | None:
-    """TimeoutNow for `peer`, once, if it is the target and has every entry."""
-    leadership = state.leadership
-    if leadership is None or leadership.transfer_to != peer:
-        return None
+    """TimeoutNow for `peer`, the target of the transfer: once, when it has every entry."""
+    leadership = state.as_leader
     if give_up_transfer(state, now) or leadership.timeout_now_sent:
         return None
     if state.progress[peer].match_index < state.log.last_index:
@@ -61,15 +58,15 @@ def give_up_transfer(state: ServerState, now: float, *, refused: bool = False) -
     Dissertation §3.10: "If leadership transfer does not complete after about an election timeout, the prior leader
     aborts the transfer and resumes accepting client requests."
     """
-    leadership = state.leadership
-    if leadership is None or not leadership.transfer_to or (now < leadership.transfer_deadline and not refused):
+    leadership = state.as_leader
+    if not leadership.transfer_to or (now < leadership.transfer_deadline and not refused):
         return False
     why = TransferAbandoned.REFUSED if refused else TransferAbandoned.TOO_LATE
     state.events.append(TransferAbandoned(state.current_term, leadership.transfer_to, why))
     if leadership.transfer_to in state.progress:
         state.progress[leadership.transfer_to].transfers_given_up += 1
     leadership.transfer_to = ""
-    leadership.transfer_deadline = INFINITY
+    leadership.transfer_deadline = inf
     leadership.transfer_for_priority = False
     leadership.timeout_now_sent = False
     return True

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from math import inf
+
 from raftlog.consensus.leases import hold_votes, holds_votes
-from raftlog.consensus.server_state import INFINITY, ServerState
+from raftlog.consensus.server_state import ServerState
 from raftlog.consensus.state import Role
 
 
@@ -15,7 +17,7 @@ def may_campaign(state: ServerState) -> bool:
     """
     if state.is_removed or state.is_withdrawn or state.recovery_id or state.lacks_database:
         return False
-    if state.log.is_empty:
+    if not state.log.last_index:
         return state.first_members is not None and state.node_id in state.first_members.voters
     configuration = state.configuration
     return (
@@ -35,14 +37,18 @@ def steps_back(state: ServerState) -> int:
     """
     if state.unfit:
         return max(len(state.configuration.voters) - 1, 0)
-    own = state.configuration.priority_of(state.node_id)
-    others = [peer for peer in state.configuration.voters if peer not in (state.node_id, state.leader_id)]
-    return sum(state.configuration.priority_of(peer) > own for peer in others)
+    servers, own = state.configuration.servers, state.configuration.priority_of(state.node_id)
+    return sum([servers[peer].priority > own for peer in state.configuration.voters if peer != state.leader_id])
+
+
+def short_wait(state: ServerState) -> float:
+    """Random seconds until a pre-vote, once the leader is known to be lost."""
+    return state.settings.suspicion_jitter * (state.rng.random() + steps_back(state))
 
 
 def recheck_candidature(state: ServerState, now: float) -> None:
     """Something that decides whether this server may stand for election has changed."""
-    if state.role is not Role.LEADER and may_campaign(state) != (state.election_deadline < INFINITY):
+    if state.role is not Role.LEADER and may_campaign(state) != (state.election_deadline < inf):
         reset_election_deadline(state, now)
 
 
@@ -52,7 +58,7 @@ def reset_election_deadline(state: ServerState, now: float) -> None:
     For each voter that should go first, this server waits for a quarter of an election timeout longer.
     """
     if state.role is Role.LEADER or not may_campaign(state):
-        state.election_deadline = INFINITY
+        state.election_deadline = inf
         return
     timeout = state.settings.election_timeout
     state.election_deadline = now + timeout + timeout * state.rng.random() + timeout / 4 * steps_back(state)
@@ -75,14 +81,14 @@ def hear_leader(state: ServerState, at: float) -> None:
         return
     state.last_heard_at = at
     hold_votes(state, at)
-    grace_ends = state.suspected_at + state.settings.suspicion_grace
+    grace_ends = state.suspected_at + state.settings.heartbeat_interval / 2
     if at < grace_ends:
         # This message is probably left over from the lost connection. If the leader lives, another one will come soon.
         if may_campaign(state):
             soon = grace_ends + state.settings.suspicion_jitter * state.rng.random()
             state.election_deadline = min(state.election_deadline, soon)
         return
-    state.suspected_at = float("-inf")
+    state.suspected_at = -inf
     reset_election_deadline(state, at)
 
 
@@ -93,13 +99,12 @@ def suspect_leader(state: ServerState, now: float) -> None:
     """
     state.suspected_at = now
     if may_campaign(state):
-        soon = now + state.settings.suspicion_jitter * (state.rng.random() + steps_back(state))
-        state.election_deadline = min(state.election_deadline, soon)
+        state.election_deadline = min(state.election_deadline, now + short_wait(state))
 
 
 def hears_leader(state: ServerState, now: float) -> bool:
     """Whether this server refuses votes because it hears a live leader (dissertation §4.2.3). A leader hears itself."""
     if state.role is Role.LEADER or holds_votes(state, now):
         return True
-    is_suspected = state.suspected_at > float("-inf")
+    is_suspected = state.suspected_at > -inf
     return bool(state.leader_id) and not is_suspected and now - state.last_heard_at < state.settings.election_timeout

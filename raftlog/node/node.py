@@ -271,7 +271,6 @@ class Node:
             storage.hard_state,
             machine,
             self._channel_factory or self._websockets,
-            election_timeout=settings.election_timeout,
             max_waiting_proposals=settings.max_waiting_proposals,
             max_payload_bytes=settings.max_transaction_bytes,
             peers=first_peers(settings, log),

@@ -9,11 +9,11 @@ written the database.
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from typing import Final
 
-from raftlog.consensus.entries import EntryBatch
+from raftlog.consensus.log_base import NO_TRANSFER
 from raftlog.exceptions import ApplyStopped, DatabaseReplaced, NeedsSnapshot
-from raftlog.runtime import snapshots
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.ports import MachineCare, Outcome, StateMachine
 
@@ -21,16 +21,6 @@ LOOK_INTERVAL: Final = 0.25  # seconds between two looks around the database
 MAX_APPLY_BYTES: Final = 1 << 20  # payload bytes of one batch, and so about the size of one database transaction
 
 OnApplied = Callable[[int, list[Outcome]], None]
-
-
-def apply_new(machine: StateMachine, batch: EntryBatch) -> list[Outcome]:
-    """Apply the entries that the machine lacks. After a repair of the log, the machine may be ahead of the log.
-
-    No caller waits for the other entries: they were applied before this process began.
-    """
-    if batch.last_index <= machine.last_applied:
-        return []
-    return machine.apply(batch.slice(max(batch.first_index, machine.last_applied + 1), batch.last_index))
 
 
 class StateMachineThread:
@@ -53,11 +43,13 @@ class StateMachineThread:
         self._on_applied = on_applied
         self._care = care
         self._now_doing = now_doing
-        self._look_at = float("-inf")  # when to look for other writers next
+        self._look_at = -inf  # when to look for other writers next
         # The commit index when this node first knew a leader, since the start or the last recovery. 0: it knew none.
         self._catch_up_to = 0
         # Whether `care` has yet to hear that this node has caught up.
         self._is_behind = True
+        # The last batch had several entries. Then this thread looks for the next ones by itself, and needs no wake-up.
+        self._is_busy = False
 
     def main(self) -> None:
         """Apply committed entries until the node stops. Monitor: takes it. Raises ApplyStopped, StorageError."""
@@ -97,7 +89,9 @@ class StateMachineThread:
                 return
             if last_index < first_index or state.raft.lacks_database:
                 now_doing("waiting for a snapshot" if state.raft.lacks_database else "waiting for committed entries")
-                state.apply_work.wait_until(self._look_at)
+                due_at = state.apply_pace.due_at(1, 0, is_awaited=False) if self._is_busy else inf
+                self._is_busy = False
+                state.apply_work.wait_until(min(self._look_at, due_at))
                 return
             due_at = state.applies_at()
             started_at = state.monitor.monotonic()
@@ -111,21 +105,25 @@ class StateMachineThread:
         if batch is None:
             now_doing("reading entries from disk")
             batch = state.log_store.read(first_index, last_index, MAX_APPLY_BYTES)
-        now_doing(f"applying entries {batch.first_index}-{batch.last_index}")
-        outcomes = apply_new(self._machine, batch)
-        self._on_applied(batch.last_index, outcomes)
-        state.applied(batch.last_index, outcomes, started_at)
+        last_index, applied = batch.last_index, self._machine.last_applied
+        now_doing(f"applying entries {first_index}-{last_index}")
+        # After a repair, the machine may be ahead of the log. No caller of this process waits for those entries.
+        outcomes = self._machine.apply(batch.slice(applied + 1, last_index)) if applied < last_index else []
+        self._on_applied(last_index, outcomes)
+        state.applied(last_index, outcomes, started_at)
+        self._is_busy = last_index > first_index
 
     def _install(self) -> None:
         """Monitor: takes it."""
         state = self._state
         self._now_doing("installing a snapshot")
         with state.monitor:
-            keys = state.proposals.waiting_keys()
+            keys = list(state.proposals.waiters)
         index, outcomes = self._care.install(keys)
         if index:
             self._on_applied(index, outcomes)
-            snapshots.installed(state, index, outcomes)
+            state.applied(index, outcomes)
+            state.steer(lambda raft, now: setattr(raft, "transfer", NO_TRANSFER))
         else:  # the database is as before, so the entries that the log still has may be applied to it
             state.steer(lambda raft, now: raft.machine_is_at(raft.last_applied))
 

@@ -11,12 +11,13 @@ A single caller, or one that reads at an index, waits for nothing.
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 WITHOUT_CALLERS: Final = 0.010  # seconds between two batches that no caller waits for
 LONGEST_REST: Final = 0.005  # seconds, even if the last batch took longer
 
-NOW: Final = float("-inf")
+NOW: Final = -inf
 
 
 class ApplyPace:
@@ -26,7 +27,7 @@ class ApplyPace:
         # The most entries of one batch. 0: waiting for more saves nothing. The state-machine thread sets it once.
         self.max_entries = 0
         # When the last batch ended, and how long entries then wait for others. Changes: ended().
-        self._ended_at = float("-inf")
+        self._ended_at = -inf
         self._rest = 0.0
 
     def ended(self, started_at: float, now: float) -> None:

@@ -19,37 +19,26 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from math import inf
 from typing import Final, TypeVar
 
 from raftlog.consensus.entries import KEY
 from raftlog.consensus.events import Event
 from raftlog.consensus.log import UnstableEntries
-from raftlog.consensus.messages import AppendEntries, InstallSnapshot, RaftMessage
-from raftlog.consensus.raft import Raft
+from raftlog.consensus.messages import Heartbeat, RaftMessage
+from raftlog.consensus.raft import Raft, Ready
 from raftlog.consensus.state import Role
 from raftlog.exceptions import InvalidEntry, NodeDiverged, NodeUnavailable, NotProposed, ProtocolViolation
 from raftlog.log_fields import log_fields
-from raftlog.runtime import clock
+from raftlog.runtime import clock, ports
 from raftlog.runtime.afterwards import Afterwards, run
 from raftlog.runtime.apply_pace import ApplyPace
 from raftlog.runtime.log_writer import LogWriter
-from raftlog.runtime.measures import Measures
 from raftlog.runtime.monitor import Monitor
-from raftlog.runtime.ports import (
-    ForwardProposals,
-    ForwardResponse,
-    Outcome,
-    PeerMessage,
-    Proposal,
-    Sender,
-    WriteLockGranted,
-    WriteLockReleased,
-    WriteLockRequest,
-    not_proposed,
-)
+from raftlog.runtime.ports import PeerMessage
 from raftlog.runtime.proposals import Proposals
 from raftlog.runtime.reads import ReadDone, Reads
-from raftlog.runtime.write_lock import WriteLockDone, WriteLocks
+from raftlog.runtime.write_lock import WriteLocks
 from raftlog.storage.interface import HardStateStore, LogStore
 
 logger = logging.getLogger("raftlog.consensus")
@@ -71,11 +60,10 @@ class ConsensusState(LogWriter):
         monitor: Monitor,
         *,
         max_waiting_proposals: int,
-        election_timeout: float,
         on_event: Callable[[Event], None],
         wall_clock: Callable[[], int] = clock.wall_microseconds,
     ) -> None:
-        super().__init__(raft, log_store, monitor, election_timeout)
+        super().__init__(raft, log_store, monitor)
         self.stopping = False
         # Why this node serves no reads and no proposals and does not lead. "": it does. Changes once: withdraw().
         self.withdrawn = ""
@@ -91,7 +79,7 @@ class ConsensusState(LogWriter):
         # RaftServer.watch_unread(), without the monitor.
         self.unread: dict[str, Callable[[], Sequence[PeerMessage]]] = {}
         # Every other member. Changes: RaftServer, inside the monitor.
-        self.peers: Mapping[str, Sender] = {}
+        self.peers: Mapping[str, ports.Sender] = {}
         # Peer -> the function that sends an answer over its newest inbound connection.
         self.reply_routes: dict[str, Callable[[PeerMessage], None]] = {}
         self.log_sync_work = monitor.condition()
@@ -100,28 +88,21 @@ class ConsensusState(LogWriter):
         self.step_down_timer_work = monitor.condition()
         self.role_changed = monitor.condition()
         self._wall_clock = wall_clock
-        self._look_at_clock(monitor.monotonic())
-        self.proposals = Proposals(
-            raft, self._log_time, max_waiting_proposals, NO_LEADER_ELECTION_TIMEOUTS * election_timeout
-        )
-        self.measures = Measures(raft)
-        self.write_times = self.measures.sync
+        raft.set_wall_clock(wall_clock(), monitor.monotonic())
+        no_leader_timeout = NO_LEADER_ELECTION_TIMEOUTS * raft.settings.election_timeout
+        self.proposals = Proposals(raft, self._log_time, max_waiting_proposals, no_leader_timeout)
         self.reads = Reads(raft, self.measures.reads)
         self.apply_pace = ApplyPace()
         self.write_locks = WriteLocks(raft, self.proposals.write_locks)
         self._hard_state_store = hard_state_store
         self._on_event = on_event
-        # The state at the end of the last settle(). The next one finds out what has changed.
-        self._last_leadership = (raft.leader_id, raft.current_term, raft.role)
-        self._last_commit = raft.commit_index
-        self._last_sent = (raft.log.last_index, raft.read_round)
-        # True inside a propose() whose thread may write the log.
-        self._caller_writes = False
+        # When the peers are due the newest commit index. The step-down timer looks then. Changes: settle().
+        self.commit_notice_at = -inf
 
     def arrived(self, message: PeerMessage, at: float) -> None:
         """A message has arrived, and counts from now on (rule: one disk writer). Monitor: not needed."""
         self.arrivals[message.sender] = at
-        if isinstance(message, AppendEntries | InstallSnapshot):
+        if isinstance(message, Heartbeat):
             self.leader_arrivals[message.sender] = at
 
     def look_ahead(self, peer: str) -> None:
@@ -139,29 +120,23 @@ class ConsensusState(LogWriter):
 
         Monitor: takes it. Raises StorageFailed.
         """
+        afterwards: Afterwards = []
         with self.monitor:
             self.reply_routes[peer] = reply
             now = self._wait_for_writer(messages)
-            replies: Afterwards = []
             for message in messages:
-                answer = self._handle_request(message, now)
-                if answer is not None:
-                    replies.append((reply, answer))
+                if isinstance(message, RaftMessage):
+                    self.step(message, now)
+                elif isinstance(message, ports.ForwardProposals):
+                    afterwards += self._route(self.proposals.propose_forwarded(message, now))
+                elif isinstance(message, ports.WriteLockRequest | ports.WriteLockReleased):
+                    afterwards += self._route(self.write_locks.receive(message, now))
             self.save_hard_state()
             if self.raft.role is not Role.LEADER and not self.log_writer_busy:
-                self.write_log()
-            afterwards = self.settle(now)
-        run(replies + afterwards)
-
-    def _handle_request(self, message: PeerMessage, now: float) -> PeerMessage | None:
-        """The answer, if there is one that need not wait for the disk. Monitor: held."""
-        if isinstance(message, ForwardProposals):
-            return self.proposals.propose_forwarded(message, now)
-        if isinstance(message, WriteLockRequest | WriteLockReleased):
-            return self.write_locks.receive(message, now)
-        if not isinstance(message, ForwardResponse | WriteLockGranted):
-            self.step(message, now)
-        return None
+                while not self.disk_full and (work := self.take_log_work()) is not None:
+                    self.written(work, self.write(work))
+            afterwards += self.settle(now)
+        run(afterwards)
 
     def handle_answers(self, peer: str, messages: Sequence[PeerMessage]) -> None:
         """Give a peer's answers to the core. Monitor: takes it."""
@@ -169,22 +144,21 @@ class ConsensusState(LogWriter):
         with self.monitor:
             now = self._wait_for_writer(messages)
             for message in messages:
-                if isinstance(message, ForwardResponse):
+                if isinstance(message, ports.ForwardResponse):
                     afterwards += self.proposals.forward_answered(message, now)
-                elif isinstance(message, WriteLockGranted):
+                elif isinstance(message, ports.WriteLockGranted):
                     self.write_locks.granted(message.key, message.index)
-                elif not isinstance(message, ForwardProposals | WriteLockRequest | WriteLockReleased):
+                elif isinstance(message, RaftMessage):
                     self.step(message, now)
-            self.save_hard_state()
             afterwards += self.settle(now, wake=(peer,))
         run(afterwards)
 
     def _wait_for_writer(self, messages: Sequence[PeerMessage]) -> float:
         """Wait until these messages may be handled. Returns the time. Monitor: held."""
         while self.must_wait(messages) and not self.stopping:
-            self.log_writer_idle.wait_until(float("inf"))
+            self.log_writer_idle.wait_until(inf)
         now = self.monitor.monotonic()
-        self._look_at_clock(now)
+        self.raft.set_wall_clock(self._wall_clock(), now)  # answers carry it
         return now
 
     def step(self, message: RaftMessage, now: float) -> None:
@@ -193,21 +167,13 @@ class ConsensusState(LogWriter):
             self.raft.step(message, now)
         except (ProtocolViolation, InvalidEntry) as error:
             self.violations += 1
-            logger.error(
-                "a %s of %s is dropped: %s",
-                *(type(message).__name__, message.sender, error),
-                extra=log_fields(
-                    "message_dropped",
-                    node=self.raft.node_id,
-                    term=self.raft.current_term,
-                    peer=message.sender,
-                    reason=str(error),
-                ),
-            )
+            node, term, peer = self.raft.node_id, self.raft.current_term, message.sender
+            fields = log_fields("message_dropped", node=node, term=term, peer=peer, reason=str(error))
+            logger.error("a %s of %s is dropped: %s", type(message).__name__, peer, error, extra=fields)
 
     # Callers
 
-    def propose(self, proposals: list[Proposal], *, may_write: bool = False) -> None:
+    def propose(self, proposals: list[ports.Proposal], *, may_write: bool = False) -> None:
         """Place proposals, each with a deadline instead of a timeout. Monitor: takes it.
 
         may_write: if these are the only ones of this node, the calling thread writes the log. That saves waking the
@@ -219,12 +185,10 @@ class ConsensusState(LogWriter):
             if self.withdrawn:
                 error, text = self._withdrawn_error, self.withdrawn
                 for payloads, _, done in proposals:
-                    afterwards.append((done, [not_proposed(payload[KEY], error, text) for payload in payloads]))
+                    afterwards.append((done, [ports.not_proposed(payload[KEY], error, text) for payload in payloads]))
             else:
                 afterwards += self.proposals.submit(proposals, now)
-            self._caller_writes = may_write and len(self.proposals) <= 1
-            afterwards += self.settle(now)
-            self._caller_writes = False
+            afterwards += self.settle(now, may_write=may_write and len(self.proposals.waiters) <= 1)
         run(afterwards)
 
     def read(self, deadline: float, done: ReadDone) -> None:
@@ -237,10 +201,6 @@ class ConsensusState(LogWriter):
                 self.reads.request(deadline, done, now)
                 afterwards = self.settle(now, wake=self.peers)
         run(afterwards)
-
-    def take_write_lock(self, key: bytes, is_fence: bool, deadline: float, done: WriteLockDone) -> None:
-        """Ask for the cluster's write lock. `done` gets whether it was granted. Monitor: takes it."""
-        self.steer(lambda raft, now: self.write_locks.take(key, is_fence, deadline, done, now))
 
     def steer(self, action: Callable[[Raft, float], T]) -> T:
         """Call `action(raft, now)` inside the monitor, and return what it returns. Monitor: takes it.
@@ -264,117 +224,91 @@ class ConsensusState(LogWriter):
             self._hard_state_store.save(hard_state)
             self.raft.hard_state_saved(hard_state)
 
-    def settle(self, now: float, wake: Iterable[str] = ()) -> Afterwards:
-        """Take the core's output, and notify every thread that has work now.
+    def settle(self, now: float, wake: Iterable[str] = (), *, may_write: bool = False) -> Afterwards:
+        """Carry out the core's answer. Returns the calls to make outside the monitor, with run(). Monitor: held.
 
-        `wake`: the peers to look at even if neither the log nor the leadership has changed. Returns the calls to make
-        outside the monitor, with run(). Monitor: held.
+        `wake`: more peers that may be due a message. `may_write`: the calling thread may write the log.
         """
-        raft = self.raft
-        self.save_hard_state()
-        if raft.has_leased_reads:  # the lease must still hold, at a time that is read after the reads came
-            raft.confirm_leases(self.monitor.monotonic())
-        if (raft.leader_id, raft.current_term, raft.role) != self._last_leadership:
-            self._follow_leadership(now)
-            self.measures.appended(now)
-            wake = self.peers
-        afterwards = self._answers(now)
-        timer_due_at = min(self.proposals.retry_at, self.reads.retry_at)
-        if (raft.log.last_index, raft.read_round) != self._last_sent:
-            self._last_sent = (raft.log.last_index, raft.read_round)
-            self.measures.appended(now)
-            wake = self.peers
-        if raft.commit_index != self._last_commit:
-            self._last_commit = raft.commit_index
-            self.measures.committed(now)
-            if raft.role is Role.LEADER:
-                wake = [*wake, *raft.peers_awaiting_commit]
-                timer_due_at = min(timer_due_at, now + raft.settings.commit_delay)  # the other peers hear of it then
-        if raft.commit_index > raft.last_applied and self.applies_at() < self.apply_work.deadline:
-            self.apply_work.notify()
-        sends = self._sends(wake, now)
-        if raft.log.stable_index < raft.log.last_index and not self.log_writer_busy:
-            sends += self._have_log_written(now)
-        if timer_due_at < self.step_down_timer_work.deadline:  # its thread finds the later deadlines by itself
+        raft, proposals = self.raft, self.proposals
+        while (ready := raft.take_ready(self.monitor.monotonic())).hard_state is not None:
+            self.save_hard_state()
+        last_index = raft.log.last_index
+        self.measures.note(ready, now)
+        answers = self._route(*ready.replies) if ready.replies else []
+        for event in ready.events:
+            answers.append((self._on_event, event))
+        if ready.is_new_leadership:
+            proposals.leadership_changed(now)
+            self.write_locks.leadership_changed(now)
+            self.role_changed.notify()
             self.step_down_timer_work.notify()
-        if raft.election_deadline < self.election_timer_work.deadline:
-            self.election_timer_work.notify()
-        return sends + afterwards
-
-    def _follow_leadership(self, now: float) -> None:
-        """The role, the term or the leader has changed. Monitor: held."""
-        raft = self.raft
-        self._last_leadership = (raft.leader_id, raft.current_term, raft.role)
-        self.proposals.leadership_changed(now)
-        self.write_locks.leadership_changed(now)
-        self.role_changed.notify()
-        self.step_down_timer_work.notify()
-
-    def _answers(self, now: float) -> Afterwards:
-        """The calls that answer peers and callers, and tell events. Monitor: held."""
-        raft = self.raft
-        afterwards: Afterwards = []
-        for message in raft.take_replies():
-            self._route(message, afterwards)
-        for event in raft.take_events():
-            afterwards.append((self._on_event, event))
-        if not (self.write_locks.is_idle and self.proposals.write_locks.is_idle):
-            afterwards += self._move_write_locks(now)
-        afterwards += self.proposals.take_refused()
-        if reads := raft.take_reads():
-            afterwards += self.reads.confirmed(reads, now)
+            wake = self.peers
+        if self.write_locks.asked or not proposals.write_locks.is_idle:
+            answers += self._move_write_locks(now)
+        answers += proposals.refused
+        proposals.refused.clear()
+        if ready.reads:
+            answers += self.reads.confirmed(ready.reads, now)
+        if raft.role is Role.FOLLOWER:  # it asks only its leader for something
+            wake = (raft.leader_id,) if proposals.to_forward or self.write_locks.to_send else ()
+        afterwards = self._hand_out_work(ready, wake, now, may_write) + answers
+        if raft.log.last_index > last_index:  # proposals that had waited were appended just now, which is a new input
+            afterwards += self.settle(now)
         return afterwards
 
-    def _sends(self, peers: Iterable[str], now: float) -> Afterwards:
-        """The calls that send what the core has for these peers. Monitor: held."""
+    def _hand_out_work(self, ready: Ready, wake: Iterable[str], now: float, may_write: bool) -> Afterwards:
+        """Notify each thread that has work now. Returns this thread's part: sends, then a write. Monitor: held."""
         raft = self.raft
-        if raft.role is Role.FOLLOWER:  # it asks only its leader for something
-            asks = raft.reads_to_forward or self.proposals.has_forwards or self.write_locks.has_messages
-            peers = (raft.leader_id,) if asks else ()
-        sends: Afterwards = []
-        for peer in peers:
-            if (sender := self.peers.get(peer)) is not None:
-                sends += sender.take(now)
-        return sends
+        own: Afterwards = []
+        for peer in dict.fromkeys((*wake, *ready.peers)):
+            if peer in self.peers:
+                own += self.peers[peer].take(now)
+        if raft.log.stable_index < raft.log.last_index and not self.log_writer_busy:
+            writes = may_write and raft.role is Role.LEADER and not self.log_writer_wanted
+            if writes and (work := self.begin_log_write(now)) is not None:
+                own.append((self.write_outside, work))
+            else:
+                self.log_sync_work.notify()
+        if raft.commit_index > raft.last_applied and self.applies_at() < self.apply_work.deadline:
+            self.apply_work.notify()
+        if ready.deadline < inf:
+            self.commit_notice_at = ready.deadline
+        if min(ready.deadline, self.proposals.retry_at, self.reads.retry_at) < self.step_down_timer_work.deadline:
+            self.step_down_timer_work.notify()  # its thread finds the later deadlines by itself
+        if raft.election_deadline < self.election_timer_work.deadline:
+            self.election_timer_work.notify()
+        return own
 
-    def _have_log_written(self, now: float) -> Afterwards:
-        """The calling thread writes the log after it has sent, or the log-sync thread does. Monitor: held."""
-        if self._caller_writes and self.raft.role is Role.LEADER and not self.log_writer_wanted:
-            work = self.begin_log_write(now)
-            if work is not None:
-                return [(self._write_outside, work)]
-        self.log_sync_work.notify()
-        return []
+    def write_outside(self, work: UnstableEntries) -> bool:
+        """Carry out the work of begin_log_write(). False: the disk is full, and the log-sync thread tries again.
 
-    def _write_outside(self, work: UnstableEntries) -> None:
-        """Monitor: takes it. Raises StorageFailed, which ends the node."""
+        Monitor: takes it. Raises StorageFailed, which ends the node: no thread writes any more.
+        """
         succeeded = self.write(work)
         with self.monitor:
             self.end_log_write(work, succeeded)
             afterwards = self.settle(self.monitor.monotonic())
-            if not succeeded:
-                self.log_sync_work.notify()  # that thread tries again
         run(afterwards)
+        return succeeded
 
     def applies_at(self) -> float:
         """When the state-machine thread has something to do. inf: there is nothing to apply. Monitor: held."""
         raft = self.raft
         count = min(raft.commit_index, raft.log.stable_index) - raft.last_applied
         if count <= 0:
-            return float("inf")
-        is_awaited = self.reads.await_apply or not self.write_locks.is_idle
-        return self.apply_pace.due_at(count, len(self.proposals), is_awaited=is_awaited)
+            return inf
+        is_awaited = bool(self.reads.waiting_for_apply or self.write_locks.asked)
+        return self.apply_pace.due_at(count, len(self.proposals.waiters), is_awaited=is_awaited)
 
     def _move_write_locks(self, now: float) -> Afterwards:
         """Append the entries that no lock holds back any more, and grant the lock to the next one. Monitor: held."""
         responses, afterwards = self.proposals.move_write_locks(now)
-        for response in responses:
-            self._route(response, afterwards)
+        afterwards += self._route(*responses)
         holder = self.proposals.write_locks.grant(self.raft.log.last_index, now)
         if holder is not None and holder.node_id == self.raft.node_id:
             self.write_locks.granted(holder.key, holder.index)
         elif holder is not None:
-            self._route(self.write_locks.grant_message(holder), afterwards)
+            afterwards += self._route(self.write_locks.grant_message(holder))
         return afterwards + self.write_locks.take_ready(now)
 
     # The timer threads
@@ -402,21 +336,20 @@ class ConsensusState(LogWriter):
 
     # The state-machine thread
 
-    def applied(self, index: int, outcomes: list[Outcome], started_at: float = float("-inf")) -> None:
+    def applied(self, index: int, outcomes: list[ports.Outcome], started_at: float = -inf) -> None:
         """Entries up to `index` (inclusive) are in the database: answer their callers. Monitor: takes it.
 
         `started_at`: when the batch began, if it counts for the pace of the batches.
         """
         with self.monitor:
             now = self.monitor.monotonic()
-            if started_at > float("-inf"):
+            if started_at > -inf:
                 self.apply_pace.ended(started_at, now)
             self.raft.applied_to(index)
-            self.measures.applied(index, now)
+            self.measures.apply.passed(index, now)
             afterwards = self.proposals.resolve(outcomes, now, self.measures.total) + self.reads.applied()
-            if not self.write_locks.is_idle:
+            if self.write_locks.asked:
                 afterwards += self._move_write_locks(now)
-            self.role_changed.notify()
         run(afterwards)
 
     # Withdrawing and stopping
@@ -460,15 +393,12 @@ class ConsensusState(LogWriter):
 
     # Inside
 
-    def _look_at_clock(self, now: float) -> None:
-        """Give the core the time that answers and entries carry (consensus/clocks.py). Monitor: held."""
-        self.raft.set_wall_clock(self._wall_clock(), now)
-
     def _log_time(self, now: float) -> int:
-        self._look_at_clock(now)
+        """The time that new entries carry (consensus/clocks.py). Monitor: held."""
+        self.raft.set_wall_clock(self._wall_clock(), now)
         return self.raft.next_log_time(now)
 
-    def _route(self, message: PeerMessage, afterwards: Afterwards) -> None:
-        reply = self.reply_routes.get(message.recipient)
-        if reply is not None:
-            afterwards.append((reply, message))
+    def _route(self, *answers: PeerMessage | None) -> Afterwards:
+        """The calls that send answers to peers, each over the peer's newest connection. Monitor: held."""
+        routes = self.reply_routes
+        return [(routes[each.recipient], each) for each in answers if each is not None and each.recipient in routes]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from dataclasses import fields
 from typing import Any, Final
 
 from raftlog.consensus.events import Event
@@ -39,8 +38,8 @@ def name_of(event: type[Event]) -> str:
 def event_fields(node_id: str, event: Event) -> dict[str, object]:
     """For `extra=`. The record lacks the fields that are empty in the event. Any thread."""
     found: dict[str, Any] = log_fields(name_of(type(event)), node=node_id)
-    for attribute in fields(event):
-        name, value = FIELD_OF.get(attribute.name), getattr(event, attribute.name)
+    for attribute in event.__struct_fields__:
+        name, value = FIELD_OF.get(attribute), getattr(event, attribute)
         if name is not None and value:
             found.setdefault(f"{PREFIX}{name}", "; ".join(value) if isinstance(value, tuple) else value)
     return found

@@ -8,8 +8,8 @@ After that it tells the core which entries are durable, and the core may commit 
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 
-from raftlog.runtime.afterwards import run
 from raftlog.runtime.consensus_state import ConsensusState
 
 DISK_FULL_RETRY = 0.25  # seconds until entries that found no room are written again
@@ -23,25 +23,19 @@ def log_sync_main(state: ConsensusState, now_doing: Callable[[str], None]) -> No
                 return
             # Another thread writes or compacts the log, or is about to.
             if state.log_writer_busy or state.log_writer_wanted:
-                state.log_writer_idle.wait_until(float("inf"))
+                state.log_writer_idle.wait_until(inf)
                 continue
-            now = state.monitor.monotonic()
-            work = state.begin_log_write(now)
+            work = state.begin_log_write(state.monitor.monotonic())
             if work is None:
                 if state.stopping:
                     return
                 now_doing("waiting for entries to sync")
-                state.log_sync_work.wait_until(float("inf"))
+                state.log_sync_work.wait_until(inf)
                 continue
         now_doing("writing and syncing")
-        succeeded = state.write(work)  # if this raises, the thread dies and the node stops: no thread writes any more
-        with state.monitor:
-            state.end_log_write(work, succeeded)
-            now = state.monitor.monotonic()
-            afterwards = state.settle(now)
-            if not succeeded and not state.stopping:
+        if not state.write_outside(work):
+            with state.monitor:
+                if state.stopping:
+                    return
                 now_doing("waiting for room on the disk")
-                state.log_sync_work.wait_until(now + DISK_FULL_RETRY)
-            elif not succeeded:
-                return
-        run(afterwards)
+                state.log_sync_work.wait_until(state.monitor.monotonic() + DISK_FULL_RETRY)

@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
+from math import inf
 
 from raftlog.consensus.log import UnstableEntries
 from raftlog.consensus.messages import AppendEntries
 from raftlog.consensus.raft import Raft
 from raftlog.exceptions import DiskFull, StorageFailed
 from raftlog.log_fields import log_fields
-from raftlog.runtime.measures import Histogram
+from raftlog.runtime.measures import Measures
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.ports import PeerMessage
 from raftlog.storage.interface import LogStore
@@ -29,7 +30,7 @@ logger = logging.getLogger("raftlog.consensus")
 class LogWriter:
     """The base of ConsensusState. The monitor protects all fields, and write() changes some of them outside it."""
 
-    def __init__(self, raft: Raft, log_store: LogStore, monitor: Monitor, election_timeout: float) -> None:
+    def __init__(self, raft: Raft, log_store: LogStore, monitor: Monitor) -> None:
         self.raft = raft
         self.log_store = log_store
         self.monitor = monitor
@@ -46,12 +47,12 @@ class LogWriter:
         # True once a write or sync has failed. `log_writer_busy` then stays set, so that no thread writes any more.
         self.log_is_lost = False
         # When the write that is under way began. inf: there is none. And the words for a disk that stalls, or "".
-        self.log_write_began_at = float("inf")
+        self.log_write_began_at = inf
         self.disk_stalled = ""
         # Damage that the scrubber has found in the log, or "". A damaged node leads only if no other one can.
         self.damaged = ""
-        self.write_times = Histogram()
-        self._election_timeout = election_timeout
+        self.measures = Measures()
+        self._election_timeout = raft.settings.election_timeout
 
     def must_wait(self, messages: Iterable[PeerMessage]) -> bool:
         """Whether these messages must wait until the log-sync thread has written. Monitor: held.
@@ -67,10 +68,8 @@ class LogWriter:
 
     def take_log_work(self) -> UnstableEntries | None:
         """The next work for the log's writer. Monitor: held."""
-        if self.unwritten is not None:
-            work, self.unwritten = self.unwritten, None
-            return work
-        return self.raft.take_unstable()
+        work, self.unwritten = self.unwritten, None
+        return work or self.raft.take_unstable()
 
     def begin_log_write(self, now: float) -> UnstableEntries | None:
         """Work for a thread outside the monitor. The log has no other writer until end_log_write(). Monitor: held."""
@@ -83,7 +82,7 @@ class LogWriter:
     def end_log_write(self, work: UnstableEntries, succeeded: bool) -> None:
         """Monitor: held."""
         self.log_writer_busy = False
-        self.log_write_began_at = float("inf")
+        self.log_write_began_at = inf
         if self.disk_stalled:
             logger.error("the disk answers again", extra=log_fields("disk_answers", node=self.raft.node_id))
             self.disk_stalled = ""
@@ -93,7 +92,7 @@ class LogWriter:
     @property
     def stall_deadline(self) -> float:
         """When the write that is under way counts as stalled. inf: there is none, or it does already. Monitor: held."""
-        return float("inf") if self.disk_stalled else self.log_write_began_at + self._election_timeout
+        return inf if self.disk_stalled else self.log_write_began_at + self._election_timeout
 
     def watch_disk(self, now: float) -> None:
         """Note a disk that stalls, so that a leader hands over. Monitor: held."""
@@ -116,7 +115,7 @@ class LogWriter:
                 self.log_store.reset_to(work.reset_to)
             if work.truncate_from:
                 self.log_store.truncate_from(work.truncate_from)
-            if len(work.entries):
+            if work.entries.payloads:
                 self.log_store.append(work.entries)
                 self.log_store.sync()
         except DiskFull as error:
@@ -137,7 +136,7 @@ class LogWriter:
                 extra=log_fields("disk_has_room", node=self.raft.node_id),
             )
         self.disk_full = ""
-        self.write_times.observe(self.monitor.monotonic() - began_at, len(work.entries))
+        self.measures.sync.observe(self.monitor.monotonic() - began_at, len(work.entries.payloads))
         return True
 
     def written(self, work: UnstableEntries, succeeded: bool) -> None:
@@ -149,10 +148,5 @@ class LogWriter:
             self.raft.set_unfit(self.damaged, now, takes_entries=True)
         if not succeeded:
             self.unwritten = work
-        elif work.last_id is not None:
-            self.raft.stable_to(*work.last_id)
-
-    def write_log(self) -> None:
-        """Write a follower's log. Monitor: held."""
-        while not self.disk_full and (work := self.take_log_work()) is not None:
-            self.written(work, self.write(work))
+        elif (last_id := work.last_id) is not None:
+            self.raft.stable_to(*last_id)

@@ -11,8 +11,7 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Any, Final
 
-from raftlog.consensus.raft import Raft
-from raftlog.consensus.state import Role
+from raftlog.consensus.raft import Ready
 
 BUCKETS: Final = (*(round(m * 10.0**e, 6) for e in range(-5, 1) for m in (1, 2, 5)), 10.0)  # 10 µs … 10 s
 MAX_MARKS: Final = 65_536  # a leader that commits nothing for long forgets the oldest ones
@@ -21,26 +20,20 @@ MAX_MARKS: Final = 65_536  # a leader that commits nothing for long forgets the 
 class Histogram:
     """Counts by bucket. One thread at a time writes it. A reader may see slightly old counts."""
 
-    __slots__ = ("count", "counts", "total")
-
     def __init__(self) -> None:
         self.counts = [0] * (len(BUCKETS) + 1)
-        self.count = 0
         self.total = 0.0
 
     def observe(self, seconds: float, count: int = 1) -> None:
         self.counts[bisect_left(BUCKETS, seconds)] += count
-        self.count += count
         self.total += seconds * count
 
     def as_data(self) -> dict[str, Any]:
-        return {"counts": list(self.counts), "count": self.count, "total": self.total}
+        return {"counts": list(self.counts), "count": sum(self.counts), "total": self.total}
 
 
 class Marks:
     """The times at which indices entered a stage, until they leave it."""
-
-    __slots__ = ("_counted_to", "_marks", "histogram")
 
     def __init__(self) -> None:
         self.histogram = Histogram()
@@ -70,8 +63,7 @@ class Marks:
 class Measures:
     """The stages of one node. Monitor: held, in every method but as_data(). The log's writer changes `sync`."""
 
-    def __init__(self, raft: Raft) -> None:
-        self._raft = raft
+    def __init__(self) -> None:
         # A write of the log, with its sync.
         self.sync = Histogram()
         # From the append on this leader until the commit.
@@ -82,31 +74,15 @@ class Measures:
         self.total = Histogram()
         # From a linearizable read to its confirmation by the leader. Changes: Reads.
         self.reads = Histogram()
-        # The state at the last appended() and committed(). Term 0: this node did not lead.
-        self._last_index = raft.log.last_index
-        self._commit_index = raft.commit_index
-        self._term = 0
 
-    def appended(self, now: float) -> None:
-        """The end of the log has moved, or the leadership has changed."""
-        raft, last_index = self._raft, self._raft.log.last_index
-        term = raft.current_term if raft.role is Role.LEADER else 0
-        if term != self._term:
-            self._term = term
+    def note(self, ready: Ready, now: float) -> None:
+        if ready.is_new_leadership:
             self.commit.forget()
-        elif term and last_index > self._last_index:
-            self.commit.reached(self._last_index, last_index, now)
-        self._last_index = last_index
-
-    def committed(self, now: float) -> None:
-        """The commit index has risen."""
-        commit_index = self._raft.commit_index
-        self.apply.reached(self._commit_index, commit_index, now)
-        self._commit_index = commit_index
-        self.commit.passed(commit_index, now)
-
-    def applied(self, index: int, now: float) -> None:
-        self.apply.passed(index, now)
+        elif ready.appended:
+            self.commit.reached(ready.appended[0] - 1, ready.appended[-1], now)
+        if ready.committed:
+            self.commit.passed(ready.committed[-1], now)
+            self.apply.reached(ready.committed[0] - 1, ready.committed[-1], now)
 
     def as_data(self) -> Mapping[str, Any]:
         """Stage -> its histogram, as plain data."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from types import TracebackType
+from math import inf
 
 from raftlog.runtime import clock
 
@@ -28,9 +28,7 @@ class Monitor:
         self._owner = threading.get_ident()
         return self
 
-    def __exit__(
-        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         # Taken before the lock is released: the next thread in the monitor uses the list.
         to_wake, self._to_wake = self._to_wake, []
         self._owner = 0
@@ -55,7 +53,7 @@ class MonitorCondition:
         # A lock for each waiting thread. The thread holds it, and blocks by taking it once more.
         self._waiting: list[threading.Lock] = []
         # The waiting thread wakes by itself at this time. Do not notify it for anything that is due later.
-        self.deadline = float("-inf")
+        self.deadline = -inf
 
     def wait_until(self, deadline: float) -> None:
         """Leave the monitor until a notify() or until `deadline` (monotonic seconds, or inf). Then enter it again.
@@ -64,27 +62,20 @@ class MonitorCondition:
         """
         monitor = self._monitor
         monitor.assert_held()
-        timeout = -1.0
-        if deadline != float("inf"):
-            timeout = deadline - monitor.monotonic()
-            if timeout <= 0:
-                return
-            timeout = min(timeout, threading.TIMEOUT_MAX)
+        timeout = deadline - monitor.monotonic()
+        if timeout <= 0:
+            return
         gate = threading.Lock()
         gate.acquire()
         self._waiting.append(gate)
         self.deadline = deadline
-        monitor.__exit__(None, None, None)
+        monitor.__exit__()
         try:
-            gate.acquire(timeout=timeout)
+            gate.acquire(timeout=timeout if timeout < threading.TIMEOUT_MAX else -1)
         finally:
             monitor.__enter__()
             if gate in self._waiting:  # the deadline has passed, without a notify()
                 self._waiting.remove(gate)
-
-    @property
-    def is_waited_for(self) -> bool:
-        return bool(self._waiting)
 
     def notify(self) -> None:
         """Wake all waiting threads, once this thread leaves the monitor."""

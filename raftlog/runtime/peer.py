@@ -10,7 +10,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple
+from math import inf
+from typing import Final
 
 from raftlog.consensus.log import FetchEntries
 from raftlog.consensus.messages import AppendEntries
@@ -27,13 +28,6 @@ logger = logging.getLogger("raftlog.transport")
 MAX_MESSAGES: Final = 16  # handed to the channel at once
 FIRST_BACKOFF: Final = 0.02  # seconds between two attempts to connect
 MAX_BACKOFF: Final = 1.0
-
-
-class Due(NamedTuple):
-    """One thread sends this: the messages, then the entries that it must read from disk first."""
-
-    messages: list[PeerMessage]
-    fetch: FetchEntries | None
 
 
 class Peer:
@@ -60,9 +54,9 @@ class Peer:
         # When the next attempt to connect is due. Changes: _back_off(); retry_now().
         self._retry_at = 0.0
         self._retry = state.monitor.condition()
-        # True while a thread sends to this peer. Changes: take() inside the monitor, _look_again() outside.
-        # Invariant: no other thread sends meanwhile.
-        self._is_sending = False
+        # The messages that one thread is sending, and the entries that it must then read from disk. None: nobody sends.
+        # Changes: take() inside the monitor, _take_more() outside. Invariant: no other thread sends meanwhile.
+        self._due: tuple[list[PeerMessage], FetchEntries | None] | None = None
         # Whether the core may have more messages than those that were taken last.
         self._has_more = False
 
@@ -70,28 +64,23 @@ class Peer:
 
     def take(self, now: float) -> Afterwards:
         """The call that sends everything that is due to this peer. Make it outside the monitor. Monitor: held."""
-        due = self._take(now)
-        return [(self._send, due)] if due is not None else []
-
-    def _take(self, now: float) -> Due | None:
-        """The calling thread must send this. None: nothing is due, or another thread sends. Monitor: held."""
-        # First this field is set, then the other one is read. The thread that sends does the opposite in _next(). So
-        # one of the two threads always sees that there is more.
+        # First this field is set, then the other one is read. The thread that sends does the opposite in _take_more().
+        # So one of the two threads always sees that there is more.
         self._has_more = True
-        if self._is_sending or not self.connected:
-            return None
+        if self._due is not None or not self.connected:
+            return []
         due = self._collect(now)
-        self._is_sending = bool(due.messages) or due.fetch is not None
-        return due if self._is_sending else None
+        self._due = due if any(due) else None
+        return [(self._send,)] if self._due else []
 
-    def _collect(self, now: float) -> Due:
+    def _collect(self, now: float) -> tuple[list[PeerMessage], FetchEntries | None]:
         """Monitor: held."""
         state = self._state
         messages: list[PeerMessage] = []
         while len(messages) < MAX_MESSAGES:
             message = state.raft.next_message(self.peer, now)
             if isinstance(message, FetchEntries):
-                return Due(messages, message)
+                return messages, message
             if message is None:
                 self._has_more = False
                 break
@@ -105,30 +94,29 @@ class Peer:
             if (forward := state.proposals.take_forward(self.peer)) is not None:
                 messages.append(forward)
                 self._has_more = True
-        return Due(messages, None)
+        return messages, None
 
-    def _next(self) -> Due | None:
-        """This thread has sent what it took. Returns what it must send now. Monitor: takes it if there may be more."""
-        self._is_sending = False
+    def _take_more(self) -> bool:
+        """This thread has sent what it took. Returns whether it must send again. Monitor: takes it if there is more."""
+        self._due = None
         if not self._has_more:
-            return None
+            return False
         with self._state.monitor:
-            return self._take(self._state.monitor.monotonic())
+            return bool(self.take(self._state.monitor.monotonic()))
 
-    def _send(self, due: Due | None) -> None:
+    def _send(self) -> None:
         """Send what the socket takes at once. Leave the rest to a thread that may wait. Monitor: takes it."""
-        while due is not None:
-            rest = None
+        while self._due is not None:
+            messages, fetch = self._due
             try:
-                if due.messages:
-                    rest = self._channel.start_sending(due.messages, self._urgent)
+                rest = self._channel.start_sending(messages, self._urgent) if messages else None
             except (OSError, TransportError):
-                pass  # the connection's thread notices the end, and logs it
-            if rest is not None or due.fetch is not None:
-                main = partial(self._send_slowly, rest, due.fetch)
-                self._start_thread(f"sender-{self.peer}", main, self._channel.close)
+                rest = None  # the connection's thread notices the end, and logs it
+            if rest is not None or fetch is not None:
+                self._start_thread(f"sender-{self.peer}", partial(self._send_slowly, rest, fetch), self._channel.close)
                 return
-            due = self._next()
+            if not self._take_more():
+                return
 
     def _send_slowly(self, rest: Callable[[], None] | None, fetch: FetchEntries | None, now_doing: NowDoing) -> None:
         """Body of a thread that waits for the peer or the disk. Monitor: takes it."""
@@ -143,7 +131,8 @@ class Peer:
                     self._channel.send(messages, self._urgent)
         except (OSError, TransportError):
             pass  # the connection's thread notices the end, and logs it
-        self._send(self._next())
+        if self._take_more():
+            self._send()
 
     def _fetch(self, fetch: FetchEntries) -> list[PeerMessage]:
         state = self._state
@@ -164,8 +153,8 @@ class Peer:
 
     def next_deadline(self) -> float:
         """When take() has something without further input. Monitor: held."""
-        is_waiting = self.connected and not self._is_sending
-        return self._state.raft.next_deadline(self.peer) if is_waiting else float("inf")
+        is_waiting = self.connected and self._due is None
+        return self._state.raft.next_deadline(self.peer) if is_waiting else inf
 
     # The connection's thread
 
@@ -236,8 +225,7 @@ class Peer:
             now = state.monitor.monotonic()
             state.raft.peer_reset(self.peer)
             state.proposals.peer_lost(self.peer, now)
-            if state.raft.leader_id == self.peer:
-                state.raft.suspect_leader(self.peer, now)
+            state.raft.suspect_leader(self.peer, now)
             afterwards = state.settle(now)
         logger.info(
             "%s lost its connection to %s: %s",

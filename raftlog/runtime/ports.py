@@ -109,7 +109,6 @@ class StateMachine(Protocol):
     @property
     def last_applied(self) -> int:
         """Index of the last entry whose effects are in the database (0: none). Read from the database at the start."""
-        ...
 
     def apply(self, batch: EntryBatch) -> list[Outcome]:
         """Apply all entries of `batch` (which starts at last_applied + 1) in order, exactly once.
@@ -117,11 +116,9 @@ class StateMachine(Protocol):
         Returns an outcome for each client entry. Blocks and retries while the database is unavailable.
         Raises ApplyStopped if this node cannot apply an entry: then it has applied nothing from that entry on.
         """
-        ...
 
     def stop(self) -> None:
         """Give up waiting for an unavailable database. A blocked apply() then raises ApplyStopped."""
-        ...
 
     def close(self) -> None: ...
 
@@ -131,23 +128,22 @@ class MachineCare(Protocol):
 
     def notice_other_writers(self) -> None:
         """Called between batches. Raises DatabaseReplaced if the database is not the one that apply() wrote."""
-        ...
+        return
 
     def recover(self, error: DatabaseReplaced) -> int:
         """Open the database that is there now. Returns the index of the last entry that is applied in it.
 
         Raises ApplyStopped, IdentityMismatch.
         """
-        ...
+        raise error
 
     def caught_up(self) -> None:
         """All known committed entries are applied, for the first time since the start or since recover()."""
-        ...
+        return
 
     @property
     def has_snapshot(self) -> bool:
         """Whether a snapshot waits to be installed. Its entries are durable here, or come before this node's log."""
-        ...
 
     def install(self, keys: list[bytes]) -> tuple[int, list[Outcome]]:
         """Replace the database's contents by the snapshot's.
@@ -155,25 +151,13 @@ class MachineCare(Protocol):
         Returns the index that the database has reached, and the known outcomes of the proposals `keys`. (0, []): the
         snapshot could not be installed, and the thread that has pulled it knows.
         """
-        ...
+        return 0, []
 
 
-class NoCare:
+class NoCare(MachineCare):
     """For a state machine without a database."""
 
-    def notice_other_writers(self) -> None:
-        """No other process can write it."""
-
-    def recover(self, error: DatabaseReplaced) -> int:
-        raise error
-
-    def caught_up(self) -> None:
-        """Nothing waits for it."""
-
     has_snapshot = False
-
-    def install(self, keys: list[bytes]) -> tuple[int, list[Outcome]]:
-        return 0, []
 
 
 class PeerChannel(Protocol):
@@ -181,14 +165,12 @@ class PeerChannel(Protocol):
 
     def connect(self) -> None:
         """Connect and authenticate. Blocks at most for the connect timeout. Raises TransportError, OSError."""
-        ...
 
     def receive(self) -> Sequence[PeerMessage]:
         """Wait for answers. They may be none after a while.
 
         Raises TransportError or OSError when the connection has ended.
         """
-        ...
 
     def send(self, messages: Sequence[PeerMessage], urgent: Callable[[], Sequence[PeerMessage]]) -> None:
         """Send the messages in order, and block until the socket has taken them.
@@ -197,7 +179,6 @@ class PeerChannel(Protocol):
         returns go first (heartbeats, answers). Raises TransportError or OSError when the connection is lost. Earlier
         messages may have arrived.
         """
-        ...
 
     def start_sending(
         self, messages: Sequence[PeerMessage], urgent: Callable[[], Sequence[PeerMessage]]
@@ -207,11 +188,9 @@ class PeerChannel(Protocol):
         Else it returns a function that sends the rest, as send() does. That function must be called before anything
         else is sent.
         """
-        ...
 
     def close(self) -> None:
         """Close the connection. A blocked call then raises. Any thread, any number of times."""
-        ...
 
 
 class Sender(Protocol):
@@ -219,11 +198,9 @@ class Sender(Protocol):
 
     def take(self, now: float) -> Afterwards:
         """The call that sends everything that is due now. Make it outside the monitor. Monitor: held."""
-        ...
 
     def next_deadline(self) -> float:
         """When take() has something without further input. Monitor: held."""
-        ...
 
 
 # Peer id -> the channel to it.
@@ -243,7 +220,6 @@ class Proposer(Protocol):
         entry carries its session and sequence. `done` is called one or more times, from any thread, until each payload
         has had exactly one outcome. Raises NodeUnavailable if the node cannot be reached: nothing was sent.
         """
-        ...
 
     def read(self, timeout: float, done: Callable[[int, str], None]) -> None:
         """Ask for an index that is safe to read at. Does not wait.
@@ -252,19 +228,15 @@ class Proposer(Protocol):
         `done(index, "")` or `done(0, reason)` is called once, from any thread, perhaps during this call. Raises
         NodeUnavailable.
         """
-        ...
 
     def take_write_lock(self, key: bytes, *, is_fence: bool, timeout: float) -> bool:
         """Wait for the cluster's write lock, and until this host's node has applied everything that came before it.
 
         False: not granted in time. Raises NodeUnavailable.
         """
-        ...
 
     def renew_write_lock(self, key: bytes, *, is_fence: bool) -> None:
         """The write lock is needed for longer. Does not wait."""
-        ...
 
     def release_write_lock(self, key: bytes) -> None:
         """The write lock is no longer needed. Does not wait."""
-        ...

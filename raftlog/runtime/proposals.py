@@ -12,10 +12,9 @@ Monitor: held, in every method. The methods return the calls to make outside, an
 
 from __future__ import annotations
 
-import heapq
-import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from math import ceil, inf
 from typing import Final
 
 import msgspec
@@ -27,15 +26,7 @@ from raftlog.exceptions import CommandNotSupported, NoLeader, NotLeader, NotNow,
 from raftlog.runtime.afterwards import Afterwards
 from raftlog.runtime.known_commands import Abilities
 from raftlog.runtime.measures import Histogram
-from raftlog.runtime.ports import (
-    UNKNOWN,
-    Done,
-    ForwardProposals,
-    ForwardResponse,
-    Outcome,
-    Proposal,
-    not_proposed,
-)
+from raftlog.runtime.ports import UNKNOWN, Done, ForwardProposals, ForwardResponse, Outcome, Proposal, not_proposed
 from raftlog.runtime.write_lock_queue import WriteLockQueue
 
 MAX_FORWARD_BYTES: Final = 1 << 20  # payload bytes in one ForwardProposals. A larger payload goes alone
@@ -57,9 +48,8 @@ class Waiter:
     deadline: float
     done: Done
     came_at: float
-    # The leader that got it last, and the term. "": no leader has it.
-    placed_with: str = ""
-    placed_term: int = 0
+    # The leader that got it last, and the term. None: no leader has it.
+    placed_with: tuple[str, int] | None = None
     # Placements that may have put it into a log. Each placement adds one. A refusal takes it back.
     doubts: int = 0
 
@@ -75,17 +65,16 @@ class Proposals:
         self._max_waiting = max_waiting
         self._no_leader_timeout = no_leader_timeout
         # Key of a proposal without an outcome -> its caller. Changes: submit() adds, resolve() removes.
-        self._waiters: dict[bytes, Waiter] = {}
+        self.waiters: dict[bytes, Waiter] = {}
         # Keys that expire() places again at `retry_at` (inf: there are none, or no leader).
         self._unplaced: list[bytes] = []
-        self.retry_at = float("inf")
+        self.retry_at = inf
         # Keys that the leader's peer thread takes next; and request id -> (peer, keys) without an answer.
-        self._to_forward: list[bytes] = []
+        self.to_forward: list[bytes] = []
         self._forwarded: dict[int, tuple[str, list[bytes]]] = {}
         self._next_request_id = 1
-        # How many waiters have each deadline, and a heap of the deadlines. next_deadline drops those without waiters.
+        # Deadline -> how many waiters have it. Invariant: no count is 0.
         self._waiting_until: dict[float, int] = {}
-        self._deadlines: list[float] = []
         # Since when no leader is known. None: there is one, or no caller has needed one.
         self._leaderless_since: float | None = None
         # Why the present leader took nothing the last time. "": it took something, or was not asked.
@@ -94,15 +83,11 @@ class Proposals:
         self.write_locks = WriteLockQueue()
         # The commands that the voters can apply. None: the state machine has no commands.
         self.abilities: Abilities | None = None
-        # Calls for proposals that were refused while they were placed: take_refused().
-        self._refused: Afterwards = []
+        # Calls for proposals that were refused while they were placed. ConsensusState.settle() empties it.
+        self.refused: Afterwards = []
 
     def __len__(self) -> int:
-        return len(self._waiters)
-
-    def waiting_keys(self) -> list[bytes]:
-        """The keys of all proposals that have no outcome yet."""
-        return list(self._waiters)
+        return len(self.waiters)
 
     # From callers
 
@@ -114,9 +99,9 @@ class Proposals:
         refused: Afterwards = []
         fresh: list[bytes] = []
         for payloads, deadline, done in proposals:
-            room = max(self._max_waiting - len(self._waiters), 0)
+            room = max(self._max_waiting - len(self.waiters), 0)
             if len(payloads) > room:
-                waiting = len(self._waiters)
+                waiting = len(self.waiters)
                 text = f"{waiting} proposals wait on this node, the limit is {self._max_waiting}: try again later"
                 refused.append((done, [not_proposed(payload[KEY], Overloaded, text) for payload in payloads[room:]]))
                 payloads = payloads[:room]
@@ -126,21 +111,18 @@ class Proposals:
 
     def _add(self, payloads: list[bytes], deadline: float, done: Done, now: float) -> list[bytes]:
         """Let one caller wait. Returns the keys of the payloads that nobody has waited for yet."""
-        deadline = math.ceil(deadline * DEADLINES_PER_SECOND) / DEADLINES_PER_SECOND
+        deadline = ceil(deadline * DEADLINES_PER_SECOND) / DEADLINES_PER_SECOND
         fresh: list[bytes] = []
         for payload in payloads:
             key = payload[KEY]
-            waiting = self._waiters.get(key)
+            waiting = self.waiters.get(key)
             if waiting is None:
-                self._waiters[key] = Waiter(payload, deadline, done, now)
+                self.waiters[key] = Waiter(payload, deadline, done, now)
                 fresh.append(key)
             else:  # the same caller over a new connection
                 waiting.done = done
         if fresh:
-            if deadline not in self._waiting_until:
-                self._waiting_until[deadline] = 0
-                heapq.heappush(self._deadlines, deadline)
-            self._waiting_until[deadline] += len(fresh)
+            self._waiting_until[deadline] = self._waiting_until.get(deadline, 0) + len(fresh)
         return fresh
 
     def propose_forwarded(self, message: ForwardProposals, now: float) -> ForwardResponse | None:
@@ -167,19 +149,12 @@ class Proposals:
             return {}
         return {payload[KEY]: reason for payload in payloads if (reason := abilities.refusal(payload))}
 
-    def take_refused(self) -> Afterwards:
-        """The calls for proposals that were refused since the last time."""
-        refused, self._refused = self._refused, []
-        return refused
-
     def _divide(self, payloads: list[bytes]) -> tuple[list[bytes], list[bytes]]:
         """(the payloads that may be appended now, the payloads that the write lock holds back)"""
         write_locks = self.write_locks
         if write_locks.holder is None or self._raft.role is not Role.LEADER:
             return payloads, []
         held_back = [payload for payload in payloads if write_locks.holds_back(payload)]
-        if not held_back:
-            return payloads, []
         return [payload for payload in payloads if not write_locks.holds_back(payload)], held_back
 
     def _append_forwarded(self, peer: str, request_id: int, payloads: list[bytes], now: float) -> ForwardResponse:
@@ -201,13 +176,7 @@ class Proposals:
         return self._forward_response(peer, request_id, first_index, reason, text=text)
 
     def _forward_response(
-        self,
-        peer: str,
-        request_id: int,
-        first_index: int,
-        reason: str,
-        keys: Iterable[bytes] = (),
-        text: str = "",
+        self, peer: str, request_id: int, first_index: int, reason: str, keys: Iterable[bytes] = (), text: str = ""
     ) -> ForwardResponse:
         raft = self._raft
         return ForwardResponse(
@@ -242,11 +211,12 @@ class Proposals:
     def resolve(self, outcomes: Iterable[Outcome], now: float = 0.0, waited: Histogram | None = None) -> Afterwards:
         """Match outcomes with their callers. `waited` counts how long each caller has waited until `now`."""
         answered: dict[Done, list[Outcome]] = {}
-        pop, waiting_until = self._waiters.pop, self._waiting_until
+        pop, waiting_until = self.waiters.pop, self._waiting_until
         for outcome in outcomes:
             waiter = pop(outcome.key, None)
             if waiter is not None:
-                waiting_until[waiter.deadline] -= 1
+                if others := waiting_until.pop(waiter.deadline) - 1:
+                    waiting_until[waiter.deadline] = others
                 answered.setdefault(waiter.done, []).append(outcome)
                 if waited is not None:
                     waited.observe(now - waiter.came_at)
@@ -261,32 +231,23 @@ class Proposals:
         self.write_locks.forget()
         self._leaderless_since = None if raft.leader_id else (self._leaderless_since or now)
         place = (raft.leader_id, raft.current_term)
-        for keys in (self._to_forward, *(keys for _, keys in self._forwarded.values())):
-            for key in keys:  # not sent, or not answered: these are not placed, even if the leader is the same
-                if (waiting := self._waiters.get(key)) is not None:
-                    waiting.placed_with = ""
-        self._to_forward.clear()
+        for keys in (self.to_forward, *(keys for _, keys in self._forwarded.values())):
+            self._unplace(keys)  # not sent, or not answered: these are not placed, even if the leader is the same
+        self.to_forward.clear()
         self._forwarded.clear()
         self._unplaced.clear()
-        self._place(
-            [key for key, waiter in self._waiters.items() if (waiter.placed_with, waiter.placed_term) != place], now
-        )
-
-    @property
-    def has_forwards(self) -> bool:
-        """Whether take_forward() has something for the leader."""
-        return bool(self._to_forward)
+        self._place([key for key, waiter in self.waiters.items() if waiter.placed_with != place], now)
 
     def take_forward(self, peer: str) -> ForwardProposals | None:
         """The proposals that the thread of `peer` must send now, if that peer leads."""
         raft = self._raft
-        if not self._to_forward or raft.leader_id != peer:
+        if not self.to_forward or raft.leader_id != peer:
             return None
         keys: list[bytes] = []
         payloads: list[bytes] = []
         size = taken = 0
-        for key in self._to_forward:
-            waiter = self._waiters.get(key)
+        for key in self.to_forward:
+            waiter = self.waiters.get(key)
             if waiter is not None:
                 size += len(waiter.payload)
                 if payloads and size > MAX_FORWARD_BYTES:
@@ -295,7 +256,7 @@ class Proposals:
                 keys.append(key)
                 payloads.append(waiter.payload)
             taken += 1
-        del self._to_forward[:taken]
+        del self.to_forward[:taken]
         if not payloads:
             return None
         request_id = self._next_request_id
@@ -313,25 +274,16 @@ class Proposals:
         if response.keys:
             untouched = [key for key in keys if key not in response.keys]
             keys = [key for key in keys if key in response.keys]
-        refused: list[bytes] = []
-        for key in keys:
-            waiter = self._waiters.get(key)
-            if waiter is not None:
-                waiter.doubts -= 1
-                waiter.placed_with = ""
-                refused.append(key)
+        refused = self._unplace(keys, were_refused=True)
+        ended = [key for key in refused if not self.waiters[key].doubts]
         if response.reason == "unsupported":  # the leader has not appended the others either: place them again now
-            for key in untouched:
-                if (waiting := self._waiters.get(key)) is not None:
-                    waiting.doubts -= 1
-            ended = [key for key in refused if not self._waiters[key].doubts]
             answered = self._end(ended, CommandNotSupported, response.text)
-            self._place(untouched, now)
+            self._place(self._unplace(untouched, were_refused=True), now)
             return answered
         if response.reason == "not_now":  # the callers go on waiting
             self._not_now = response.text
         if words := _REFUSALS.get(response.reason):
-            return self._end([key for key in refused if not self._waiters[key].doubts], Overloaded, words)
+            return self._end(ended, Overloaded, words)
         self._park(refused, now)
         return []
 
@@ -339,36 +291,30 @@ class Proposals:
         """The connection to `peer` has ended: place again the proposals that were forwarded over it."""
         lost = [request_id for request_id, (to, _) in self._forwarded.items() if to == peer]
         for request_id in lost:
-            keys = [key for key in self._forwarded.pop(request_id)[1] if key in self._waiters]
-            for key in keys:
-                self._waiters[key].placed_with = ""
-            self._park(keys, now)
+            self._park(self._unplace(self._forwarded.pop(request_id)[1]), now)
 
     # From the timer
 
     @property
     def next_deadline(self) -> float:
         """When expire() has something to do."""
-        deadlines, waiting_until = self._deadlines, self._waiting_until
-        while deadlines and not waiting_until[deadlines[0]]:
-            del waiting_until[heapq.heappop(deadlines)]
-        deadline = min(self.retry_at, deadlines[0] if deadlines else float("inf"))
-        if self._leaderless_since is not None and self._waiters:
+        deadline = min([self.retry_at, *self._waiting_until])
+        if self._leaderless_since is not None and self.waiters:
             deadline = min(deadline, self._leaderless_since + self._no_leader_timeout)
         return deadline
 
     def expire(self, now: float) -> Afterwards:
         """Place refused proposals again. End those whose deadline has passed, or all if there is no leader for long."""
         if now >= self.retry_at:
-            self.retry_at = float("inf")
+            self.retry_at = inf
             unplaced, self._unplaced = self._unplaced, []
             self._place(unplaced, now)
         ended: list[bytes] = []
         text = "no answer within the time limit" + (self._not_now and f"; {self._not_now}")
-        if self._deadlines and self._deadlines[0] <= now:
-            ended = [key for key, waiter in self._waiters.items() if waiter.deadline <= now]
+        if min(self._waiting_until, default=inf) <= now:
+            ended = [key for key, waiter in self.waiters.items() if waiter.deadline <= now]
         if self._leaderless_since is not None and now >= self._leaderless_since + self._no_leader_timeout:
-            ended = list(self._waiters)
+            ended = list(self.waiters)
             self._leaderless_since = now
         if self._raft.leader_id == "":
             voters = sorted(self._raft.configuration.voters)
@@ -380,14 +326,14 @@ class Proposals:
 
     def end_all(self, error: type[NotProposed], text: str) -> Afterwards:
         """The node stops or withdraws: answer every caller."""
-        return self._end(list(self._waiters), error, text)
+        return self._end(list(self.waiters), error, text)
 
     # Inside
 
     def _end(self, keys: list[bytes], error: type[NotProposed], text: str) -> Afterwards:
         outcomes: list[Outcome] = []
         for key in keys:
-            waiter = self._waiters.get(key)
+            waiter = self.waiters.get(key)
             if waiter is None:
                 continue
             if waiter.doubts:
@@ -395,6 +341,14 @@ class Proposals:
             else:
                 outcomes.append(not_proposed(key, error, text))
         return self.resolve(outcomes)
+
+    def _unplace(self, keys: list[bytes], *, were_refused: bool = False) -> list[bytes]:
+        """No leader is known to have these. Returns those whose callers still wait."""
+        keys = [key for key in keys if key in self.waiters]
+        for key in keys:
+            self.waiters[key].placed_with = None
+            self.waiters[key].doubts -= were_refused
+        return keys
 
     def _park(self, keys: list[bytes], now: float) -> None:
         """Place these again after RETRY_INTERVAL."""
@@ -404,31 +358,30 @@ class Proposals:
 
     def _place(self, keys: list[bytes], now: float) -> None:
         raft = self._raft
-        keys = [key for key in keys if key in self._waiters]
+        keys = [key for key in keys if key in self.waiters]
         if not keys:
             return
-        if unsupported := self._unsupported([self._waiters[key].payload for key in keys]):
+        if unsupported := self._unsupported([self.waiters[key].payload for key in keys]):
             for key, reason in unsupported.items():
-                if not self._waiters[key].doubts:
-                    self._refused += self._end([key], CommandNotSupported, reason)
+                if not self.waiters[key].doubts:
+                    self.refused += self._end([key], CommandNotSupported, reason)
             keys = [key for key in keys if key not in unsupported]
         if raft.role is Role.LEADER:
             if not self._append_own(keys, now):
                 self._park(keys, now)
                 return
         elif raft.leader_id:
-            self._to_forward.extend(keys)
+            self.to_forward.extend(keys)
         else:
             self._leaderless_since = self._leaderless_since or now
             self._unplaced.extend(keys)
             return
         for key in keys:
-            waiter = self._waiters[key]
-            waiter.placed_with, waiter.placed_term = raft.leader_id, raft.current_term
+            self.waiters[key].placed_with = raft.leader_id, raft.current_term
 
     def _append_own(self, keys: list[bytes], now: float) -> bool:
         """Append the proposals, except for those that the write lock holds back. False: nothing was taken just now."""
-        passing, held_back = self._divide([self._waiters[key].payload for key in keys])
+        passing, held_back = self._divide([self.waiters[key].payload for key in keys])
         if passing:
             try:
                 self._raft.propose(passing, self._log_time(now), now)
@@ -438,7 +391,7 @@ class Proposals:
             self._not_now = ""
             self.write_locks.appended(passing)
         for payload in passing:
-            self._waiters[payload[KEY]].doubts += 1
+            self.waiters[payload[KEY]].doubts += 1
         if held_back:  # the limit for waiting callers covers these too
             self.write_locks.hold(held_back, "", 0, now)
         return True

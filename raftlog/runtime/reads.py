@@ -9,7 +9,9 @@ Monitor: held, in every method. The methods return the calls to make outside, an
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from math import inf
+from operator import itemgetter
 from typing import NamedTuple
 
 from raftlog.consensus.raft import Raft
@@ -39,9 +41,9 @@ class Reads:
         self._asked: dict[int, _Read] = {}
         # Refused reads, which expire() asks for again at `retry_at`. inf: there are none.
         self._retry: list[_Read] = []
-        self.retry_at = float("inf")
+        self.retry_at = inf
         # A heap: (index to be applied, request id, read).
-        self._waiting_for_apply: list[tuple[int, int, _Read]] = []
+        self.waiting_for_apply: list[tuple[int, int, _Read]] = []
 
     def request(self, deadline: float, done: ReadDone, now: float) -> None:
         self._ask(_Read(deadline, now, done), now)
@@ -52,8 +54,8 @@ class Reads:
         self._asked[request_id] = read
         self._raft.request_read(request_id, now)
 
-    def confirmed(self, reads: list[tuple[int, int]], now: float) -> Afterwards:
-        """`reads` comes from Raft.take_reads()."""
+    def confirmed(self, reads: Iterable[tuple[int, int]], now: float) -> Afterwards:
+        """`reads` is Ready.reads."""
         ready: Afterwards = []
         for request_id, read_index in reads:
             read = self._asked.pop(request_id, None)
@@ -67,44 +69,36 @@ class Reads:
             if read_index <= self._raft.last_applied:
                 ready.append((read.done, self._raft.last_applied, ""))
             else:
-                heapq.heappush(self._waiting_for_apply, (read_index, request_id, read))
+                heapq.heappush(self.waiting_for_apply, (read_index, request_id, read))
         return ready
 
     def applied(self) -> Afterwards:
         """More entries are applied: answer the reads that waited for them."""
         ready: Afterwards = []
-        while self._waiting_for_apply and self._waiting_for_apply[0][0] <= self._raft.last_applied:
-            ready.append((heapq.heappop(self._waiting_for_apply)[2].done, self._raft.last_applied, ""))
+        while self.waiting_for_apply and self.waiting_for_apply[0][0] <= self._raft.last_applied:
+            ready.append((heapq.heappop(self.waiting_for_apply)[2].done, self._raft.last_applied, ""))
         return ready
 
     @property
-    def await_apply(self) -> bool:
-        """Whether a read waits until an entry is applied."""
-        return bool(self._waiting_for_apply)
-
-    @property
     def next_deadline(self) -> float:
-        if not (self._asked or self._waiting_for_apply):
-            return self.retry_at
-        asked = min((read.deadline for read in self._asked.values()), default=self.retry_at)
-        applying = min((read.deadline for _, _, read in self._waiting_for_apply), default=self.retry_at)
-        return min(self.retry_at, asked, applying)
+        reads = [*self._asked.values(), *map(itemgetter(2), self.waiting_for_apply)]
+        return min([self.retry_at, *[read.deadline for read in reads]])
 
     def expire(self, now: float) -> Afterwards:
         """Ask again for the refused reads. End those whose deadline has passed."""
         ended: Afterwards = []
         for request_id in [i for i, read in self._asked.items() if read.deadline <= now]:
             ended.append((self._asked.pop(request_id).done, 0, "no leader confirmed its leadership in time"))
-        late = [waiting for waiting in self._waiting_for_apply if waiting[2].deadline <= now]
+        late = [waiting for waiting in self.waiting_for_apply if waiting[2].deadline <= now]
         if late:
-            self._waiting_for_apply = [waiting for waiting in self._waiting_for_apply if waiting[2].deadline > now]
-            heapq.heapify(self._waiting_for_apply)
+            self.waiting_for_apply = [waiting for waiting in self.waiting_for_apply if waiting[2].deadline > now]
+            heapq.heapify(self.waiting_for_apply)
             text = (
                 f"this node is behind: it has applied entry {self._raft.last_applied}, and the read needs a later one"
             )
             ended += [(read.done, 0, text) for _, _, read in late]
         if now >= self.retry_at:
-            self.retry_at = float("inf")
+            self.retry_at = inf
             retry, self._retry = self._retry, []
             for read in retry:
                 if read.deadline <= now:
@@ -115,9 +109,9 @@ class Reads:
 
     def end_all(self, reason: str) -> Afterwards:
         """The node stops or withdraws: answer every caller."""
-        waiting = [read for _, _, read in self._waiting_for_apply]
+        waiting = [read for _, _, read in self.waiting_for_apply]
         done = [read.done for read in [*self._asked.values(), *self._retry, *waiting]]
         self._asked.clear()
         self._retry.clear()
-        self._waiting_for_apply.clear()
+        self.waiting_for_apply.clear()
         return [(each, 0, reason) for each in done]

@@ -9,9 +9,11 @@ from __future__ import annotations
 import logging
 import random
 import threading
+from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from functools import partial
+from queue import SimpleQueue
 from typing import Final
 
 from raftlog.consensus.entries import CLIENT_KINDS, HEADER_BYTES, KEY
@@ -19,23 +21,14 @@ from raftlog.consensus.events import ConfigurationChanged, Event, MemberLeft
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
 from raftlog.exceptions import InvalidEntry, LogCompacted, LogTruncated, NodeDiverged, NotProposed, PayloadTooLarge
+from raftlog.runtime import ports
 from raftlog.runtime.apply import OnApplied, StateMachineThread
-from raftlog.runtime.callers import Callers
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.event_fields import event_fields
 from raftlog.runtime.log_sync import log_sync_main
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.peer import Peer
-from raftlog.runtime.ports import (
-    ChannelFactory,
-    Done,
-    MachineCare,
-    NoCare,
-    PeerMessage,
-    Proposal,
-    StateMachine,
-    not_proposed,
-)
+from raftlog.runtime.ports import PeerMessage
 from raftlog.runtime.reads import ReadDone
 from raftlog.runtime.threads import NodeThread, NowDoing
 from raftlog.runtime.timers import election_timer_main, step_down_timer_main
@@ -55,10 +48,9 @@ class RaftServer:
         raft: Raft,
         log_store: LogStore,
         hard_state_store: HardStateStore,
-        machine: StateMachine,
-        channel_factory: ChannelFactory,
+        machine: ports.StateMachine,
+        channel_factory: ports.ChannelFactory,
         *,
-        election_timeout: float,
         max_waiting_proposals: int,
         max_payload_bytes: int,
         peers: list[str],
@@ -72,7 +64,6 @@ class RaftServer:
             hard_state_store,
             Monitor(),
             max_waiting_proposals=max_waiting_proposals,
-            election_timeout=election_timeout,
             on_event=self._on_event,
         )
         self._tell_event = on_event
@@ -81,28 +72,29 @@ class RaftServer:
         self.failure = ""
         self.failed_by: BaseException | None = None
         self.machine = machine
-        self._on_applied = on_applied
         # node/snapshots.py replaces it before start(), if there is a database.
-        self.care: MachineCare = NoCare()
-        self._election_timeout = election_timeout
+        self.care: ports.MachineCare = ports.NoCare()
+        self._election_timeout = raft.settings.election_timeout
         self._max_payload_bytes = max_payload_bytes
-        self._callers = Callers(self.state)
+        # For the thread `callers`: functions to call in this order (None: it ends), and proposals. Any thread adds.
+        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._proposals: deque[ports.Proposal] = deque()
         # Every other member -> its connection. Changes: _add_peer(), _follow_members(), inside the monitor.
         self.peers: dict[str, Peer] = {}
         self.state.peers = self.peers
         self._channel_factory = channel_factory
         self._jitter = rng.random
         self._is_started = False
-        # Protects the two below. The event loop takes it, so no thread waits for the monitor while it holds it.
+        # Protects `threads`. The event loop takes it, so no thread waits for the monitor while it holds it.
         self._threads_lock = threading.Lock()
         self.threads: list[NodeThread] = []
-        # Thread of start_thread() -> the function that has it return.
-        self._wakes: dict[NodeThread, Callable[[], None]] = {}
         self.add_thread("log-sync", partial(log_sync_main, self.state))
-        self.add_thread("apply", self._apply_main)
+        self.add_thread(
+            "apply", lambda doing: StateMachineThread(self.state, machine, on_applied, self.care, doing).main()
+        )
         self.add_thread("election-timer", partial(election_timer_main, self.state))
         self.add_thread("step-down-timer", partial(step_down_timer_main, self.state))
-        self.add_thread("callers", self._callers.main)
+        self.add_thread("callers", self._callers_main)
         for peer in peers:
             self._add_peer(peer)
 
@@ -110,16 +102,10 @@ class RaftServer:
         self, name: str, main: Callable[[NowDoing], None], wake: Callable[[], None] | None = None
     ) -> NodeThread:
         """Make a thread, and keep it for stop() and the status. Forget those that have ended. Monitor: not needed."""
-        thread = NodeThread(f"raftlog-{self.state.raft.node_id}-{name}", main, self.died)
+        thread = NodeThread(f"raftlog-{self.state.raft.node_id}-{name}", main, self.died, wake)
         with self._threads_lock:
             self.threads[:] = [known for known in self.threads if known.doing != "ended"] + [thread]
-            self._wakes = {known: wake for known, wake in self._wakes.items() if known.doing != "ended"}
-            if wake is not None:
-                self._wakes[thread] = wake
         return thread
-
-    def _apply_main(self, now_doing: NowDoing) -> None:
-        StateMachineThread(self.state, self.machine, self._on_applied, self.care, now_doing).main()
 
     def start(self) -> None:
         for thread in self.threads:
@@ -152,13 +138,8 @@ class RaftServer:
 
     def _on_event(self, event: Event) -> None:
         """The thread that has just left the monitor calls this."""
-        logger.log(
-            logging.WARNING if event.is_warning else logging.INFO,
-            "%s %s",
-            self.state.raft.node_id,
-            event,
-            extra=event_fields(self.state.raft.node_id, event),
-        )
+        level, node_id = logging.WARNING if event.is_warning else logging.INFO, self.state.raft.node_id
+        logger.log(level, "%s %s", node_id, event, extra=event_fields(node_id, event))
         if isinstance(event, ConfigurationChanged | MemberLeft) and self._is_started:
             self._follow_members()
         self._tell_event(event)
@@ -173,12 +154,12 @@ class RaftServer:
         deadline = self.state.monitor.monotonic() + timeout
         if not self.failed.is_set():
             self._hand_over(min(deadline, self.state.monitor.monotonic() + 2 * self._election_timeout))
-        self._callers.stop()
+        self._calls.put(None)
         self.state.stop("the node is stopping")
         for peer in list(self.peers.values()):
             peer.close()
         with self._threads_lock:
-            wakes = list(self._wakes.values())
+            wakes = [thread.wake for thread in self.threads if thread.wake and thread.doing != "ended"]
         for wake in wakes:
             wake()
         self.machine.stop()
@@ -302,65 +283,74 @@ class RaftServer:
         """
 
         def lose(raft: Raft, now: float) -> None:
-            if raft.leader_id == peer_id:
-                raft.suspect_leader(peer_id, now)
+            raft.suspect_leader(peer_id, now)
             self.state.proposals.write_locks.node_lost(peer_id)
 
         self.state.steer(lose)
 
     # Callers: see ports.Proposer
 
-    def propose(self, payloads: list[bytes], timeout: float, done: Done) -> None:
-        self._callers.propose(self._valid([(payloads, timeout, done)]))
+    def propose(self, payloads: list[bytes], timeout: float, done: ports.Done) -> None:
+        self._proposals += self._valid([(payloads, timeout, done)])
+        self._calls.put(self._propose_waiting)
 
-    def propose_here(self, proposals: list[Proposal]) -> None:
+    def _propose_waiting(self) -> None:
+        """Propose everything that waits. The calls that were made for the later ones find nothing left."""
+        if proposals := [self._proposals.popleft() for _ in range(len(self._proposals))]:
+            self.state.propose(proposals)
+
+    def _callers_main(self, now_doing: NowDoing) -> None:
+        """Body of the thread that enters the monitor for callers in this process, so that they do not wait."""
+        now_doing("waiting for calls")
+        while (call := self._calls.get()) is not None:
+            now_doing("serving a caller")
+            call()
+            now_doing("waiting for calls")
+
+    def propose_here(self, proposals: list[ports.Proposal]) -> None:
         """As propose() for each, but the calling thread does the work: it may block, and may call `done` itself.
 
         Monitor: takes it.
         """
         self.state.propose(self._valid(proposals), may_write=True)
 
-    def _valid(self, proposals: list[Proposal]) -> list[Proposal]:
+    def _valid(self, proposals: list[ports.Proposal]) -> list[ports.Proposal]:
         """The proposals, each with a deadline instead of a timeout, and without payloads that no node could apply.
 
         The callers of those get an answer.
         """
         now = self.state.monitor.monotonic()
-        good: list[Proposal] = []
+        good: list[ports.Proposal] = []
         for payloads, timeout, done in proposals:
             taken = []
             refused = []
             for payload in payloads:
                 if len(payload) < HEADER_BYTES or payload[0] not in CLIENT_KINDS:
-                    refused.append(
-                        not_proposed(
-                            payload[KEY],
-                            InvalidEntry,
-                            "the payload has no header of a client: this is a bug in raftlog",
-                        )
-                    )
+                    text = "the payload has no header of a client: this is a bug in raftlog"
+                    refused.append(ports.not_proposed(payload[KEY], InvalidEntry, text))
                 elif len(payload) > self._max_payload_bytes:
                     text = (
                         f"the payload has {len(payload)} bytes; the limit is {self._max_payload_bytes}: "
                         "write less at once, or raise RAFTLOG['MAX_TRANSACTION_BYTES'] on all nodes"
                     )
-                    refused.append(not_proposed(payload[KEY], PayloadTooLarge, text))
+                    refused.append(ports.not_proposed(payload[KEY], PayloadTooLarge, text))
                 else:
                     taken.append(payload)
             if taken:
                 good.append((taken, now + timeout, done))
             if refused:
-                self._callers.call(partial(done, refused))
+                self._calls.put(partial(done, refused))
         return good
 
     def read(self, timeout: float, done: ReadDone) -> None:
         deadline = self.state.monitor.monotonic() + timeout
-        self._callers.call(lambda: self.state.read(deadline, done))
+        self._calls.put(lambda: self.state.read(deadline, done))
 
     def ask_write_lock(self, key: bytes, is_fence: bool, timeout: float, done: WriteLockDone) -> None:
         """As take_write_lock(), but do not wait. `done` gets whether the lock was granted."""
         deadline = self.state.monitor.monotonic() + timeout
-        self._callers.call(lambda: self.state.take_write_lock(key, is_fence, deadline, done))
+        take = partial(self.state.write_locks.take, key, is_fence, deadline, done)
+        self._calls.put(lambda: self.state.steer(lambda raft, now: take(now)))
 
     def take_write_lock(self, key: bytes, *, is_fence: bool, timeout: float) -> bool:
         """See ports.Proposer. Monitor: takes it."""
@@ -372,7 +362,7 @@ class RaftServer:
             return False
 
     def renew_write_lock(self, key: bytes, *, is_fence: bool) -> None:
-        self._callers.call(lambda: self.state.steer(lambda raft, now: self.state.write_locks.renew(key, is_fence, now)))
+        self._calls.put(lambda: self.state.steer(lambda raft, now: self.state.write_locks.renew(key, is_fence, now)))
 
     def release_write_lock(self, key: bytes) -> None:
-        self._callers.call(lambda: self.state.steer(lambda raft, now: self.state.write_locks.release(key)))
+        self._calls.put(lambda: self.state.steer(lambda raft, now: self.state.write_locks.release(key)))

@@ -7,6 +7,7 @@ replaces the log by a snapshot's base, like any other write.
 from __future__ import annotations
 
 import logging
+from math import inf
 from typing import Final
 
 from raftlog.consensus.log_base import LogBase, SnapshotWanted, Transfer
@@ -14,7 +15,6 @@ from raftlog.exceptions import DiskFull
 from raftlog.log_fields import log_fields
 from raftlog.runtime.afterwards import run
 from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.runtime.ports import Outcome
 
 logger = logging.getLogger("raftlog.snapshots")
 
@@ -39,7 +39,7 @@ def wanted(state: ConsensusState) -> SnapshotWanted | None:
 def report(state: ConsensusState, transfer: Transfer) -> None:
     """Give the leader's answers the progress of the snapshot that is being pulled. Monitor: takes it."""
     with state.monitor:
-        state.raft.report_transfer(transfer)
+        state.raft.transfer = transfer
 
 
 def restore(state: ConsensusState, base: LogBase) -> bool:
@@ -54,12 +54,6 @@ def restore(state: ConsensusState, base: LogBase) -> bool:
         return not state.stopping
 
 
-def installed(state: ConsensusState, index: int, outcomes: list[Outcome]) -> None:
-    """The database is a snapshot that ends at `index`. `outcomes` are for waiting callers. Monitor: takes it."""
-    state.applied(index, outcomes)
-    state.steer(lambda raft, now: raft.report_transfer(Transfer()))
-
-
 def compact(state: ConsensusState, index: int) -> int:
     """Remove the log's entries up to `index`, or fewer if some are still needed.
 
@@ -69,7 +63,7 @@ def compact(state: ConsensusState, index: int) -> int:
     with state.monitor:
         state.log_writer_wanted = True
         while state.log_writer_busy and not state.stopping:
-            state.log_writer_idle.wait_until(float("inf"))
+            state.log_writer_idle.wait_until(inf)
         state.log_writer_wanted = False
         raft = state.raft
         index = min(index, raft.compaction_floor(state.monitor.monotonic()), raft.log.stable_index)
@@ -79,7 +73,7 @@ def compact(state: ConsensusState, index: int) -> int:
             return 0
         base = raft.base_at(index)
         state.log_writer_busy = True
-        raft.compacted_to(base)
+        raft.log.compact_to(base)
     try:
         state.log_store.compact_to(base)
     except DiskFull as error:

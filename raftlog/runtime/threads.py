@@ -15,6 +15,7 @@ logger = logging.getLogger("raftlog.runtime")
 # A thread calls it with words for what it does from now on. They begin with one of WAITING while it waits.
 NowDoing = Callable[[str], None]
 WAITING: Final = ("wait", "not started", "ended", "died")
+OnDeath = Callable[[str, BaseException], None]
 # Starts a thread of the node: (its name, its body, a function that has it return when the node stops).
 StartThread = Callable[[str, Callable[[NowDoing], None], Callable[[], None]], None]
 
@@ -26,9 +27,10 @@ class NodeThread:
     """
 
     def __init__(
-        self, name: str, main: Callable[[NowDoing], None], on_death: Callable[[str, BaseException], None]
+        self, name: str, main: Callable[[NowDoing], None], on_death: OnDeath, wake: Callable[[], None] | None = None
     ) -> None:
         self.name = name
+        self.wake = wake  # has `main` return when the node stops
         # Changes: now_doing(), in the thread itself. Any thread may read both.
         self.doing = "not started"
         self.since = 0.0  # monotonic seconds. 0: not started

@@ -6,6 +6,7 @@ That is a heartbeat, a leader's step-down without a majority, or an answer to a 
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from typing import Final
 
 from raftlog.runtime.afterwards import Afterwards, run
@@ -24,7 +25,7 @@ def election_timer_main(state: ConsensusState, now_doing: Callable[[str], None])
     leader's messages may lie unread, because the thread that reads them waits for the disk. So this thread first looks
     for them, outside the monitor.
     """
-    looked_at = ticked_at = float("-inf")
+    looked_at = ticked_at = -inf
     while True:
         look_at = ""
         afterwards: Afterwards = []
@@ -53,7 +54,7 @@ def election_timer_main(state: ConsensusState, now_doing: Callable[[str], None])
 
 def step_down_timer_main(state: ConsensusState, now_doing: Callable[[str], None]) -> None:
     """Call ConsensusState.tick() whenever something other than an election is due. Monitor: takes it."""
-    ticked_at = float("-inf")
+    ticked_at = -inf
     while True:
         with state.monitor:
             if state.stopping:
@@ -64,7 +65,9 @@ def step_down_timer_main(state: ConsensusState, now_doing: Callable[[str], None]
                 due_at = max(due_at, now + SHORTEST_WAIT)
             if now < due_at:
                 now_doing("waiting for the next deadline")
-                state.step_down_timer_work.wait_until(min(due_at, now + LONGEST_WAIT))
+                # While entries are committed, this thread looks by itself. Else each commit would have to wake it.
+                look_at = state.commit_notice_at if state.commit_notice_at > now else inf
+                state.step_down_timer_work.wait_until(min(due_at, look_at, now + LONGEST_WAIT))
                 continue
             now_doing("doing what is due")
             afterwards = state.tick(now)

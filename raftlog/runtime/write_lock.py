@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from math import inf
 from typing import Final
 
 from raftlog.consensus.raft import Raft
@@ -44,30 +45,26 @@ class WriteLocks:
         self._raft = raft
         self._queue = queue
         # Key of a transaction that waits for the lock -> its request.
-        self._asked: dict[bytes, _Asked] = {}
+        self.asked: dict[bytes, _Asked] = {}
         # For the leader. Its peer thread takes them: take_messages().
-        self._to_send: list[WriteLockRequest | WriteLockReleased] = []
-
-    @property
-    def is_idle(self) -> bool:
-        return not self._asked and not self._to_send
+        self.to_send: list[WriteLockRequest | WriteLockReleased] = []
 
     # From callers
 
     def take(self, key: bytes, is_fence: bool, deadline: float, done: WriteLockDone, now: float) -> None:
-        asked = self._asked[key] = _Asked(is_fence, deadline, done)
+        asked = self.asked[key] = _Asked(is_fence, deadline, done)
         self._ask(key, asked, now)
 
     def renew(self, key: bytes, is_fence: bool, now: float) -> None:
         self._request(key, is_fence, True, now)
 
     def release(self, key: bytes) -> None:
-        self._asked.pop(key, None)
+        self.asked.pop(key, None)
         raft = self._raft
         if raft.role is Role.LEADER:
             self._queue.release(key)
         elif raft.leader_id:
-            self._to_send.append(WriteLockReleased(raft.current_term, raft.node_id, raft.leader_id, key))
+            self.to_send.append(WriteLockReleased(raft.current_term, raft.node_id, raft.leader_id, key))
 
     def _ask(self, key: bytes, asked: _Asked, now: float) -> None:
         asked.repeat_at = now + REPEAT
@@ -80,7 +77,7 @@ class WriteLocks:
             if has_it and self._queue.holder is not None:
                 self.granted(key, self._queue.holder.index)
         elif raft.leader_id:
-            self._to_send.append(
+            self.to_send.append(
                 WriteLockRequest(raft.current_term, raft.node_id, raft.leader_id, key, is_fence, is_renewal)
             )
 
@@ -104,27 +101,23 @@ class WriteLocks:
 
     def granted(self, key: bytes, index: int) -> None:
         """A caller of this node has the write lock. Answer it once everything up to `index` is applied here."""
-        asked = self._asked.get(key)
+        asked = self.asked.get(key)
         # Without a request, this repeats a grant, or the caller has given up and its release is on its way.
         if asked is not None:
             asked.index = index
 
     def take_messages(self, peer: str) -> list[WriteLockRequest | WriteLockReleased]:
         """The messages that the thread of `peer` must send."""
-        if not self._to_send:
+        if not self.to_send:
             return []
-        messages = [message for message in self._to_send if message.recipient == peer]
-        self._to_send = [message for message in self._to_send if message.recipient != peer]
+        messages = [message for message in self.to_send if message.recipient == peer]
+        self.to_send = [message for message in self.to_send if message.recipient != peer]
         return messages
-
-    @property
-    def has_messages(self) -> bool:
-        return bool(self._to_send)
 
     def leadership_changed(self, now: float) -> None:
         """Ask the new leader. A lock that the old one has granted is void unless its caller was answered."""
-        self._to_send.clear()
-        for key, asked in self._asked.items():
+        self.to_send.clear()
+        for key, asked in self.asked.items():
             asked.index = 0
             self._ask(key, asked, now)
 
@@ -133,14 +126,11 @@ class WriteLocks:
     def take_ready(self, now: float) -> Afterwards:
         """Answer the callers that have the lock, or whose deadline has passed. Ask again for the others."""
         ready: Afterwards = []
-        for key, asked in list(self._asked.items()):
+        for key, asked in list(self.asked.items()):
             if asked.index and asked.index <= self._raft.last_applied:
-                del self._asked[key]
+                del self.asked[key]
                 ready.append((asked.done, True))
-            elif asked.deadline <= now:
-                self.release(key)
-                ready.append((asked.done, False))
-            elif asked.repeat_at <= now and not self._raft.leader_id and not asked.is_fence:
+            elif asked.deadline <= now or (asked.repeat_at <= now and not self._raft.leader_id and not asked.is_fence):
                 # Without a leader there is no write lock. The proposal itself waits for the next leader.
                 self.release(key)
                 ready.append((asked.done, False))
@@ -150,10 +140,10 @@ class WriteLocks:
 
     @property
     def next_deadline(self) -> float:
-        return min((min(asked.deadline, asked.repeat_at) for asked in self._asked.values()), default=float("inf"))
+        return min((min(asked.deadline, asked.repeat_at) for asked in self.asked.values()), default=inf)
 
     def end_all(self) -> Afterwards:
         """The node stops or withdraws: answer every caller."""
-        ended: Afterwards = [(asked.done, False) for asked in self._asked.values()]
-        self._asked.clear()
+        ended: Afterwards = [(asked.done, False) for asked in self.asked.values()]
+        self.asked.clear()
         return ended

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
+from math import inf
 from typing import Final, NamedTuple
 
 from raftlog.consensus.entries import COMMAND, KEY, SCHEMA, TRANSACTION
@@ -70,7 +71,7 @@ class WriteLockQueue:
         self.holder: Holder | None = None
         self.waiting: dict[bytes, Waiting] = {}  # in the order in which they are served
         self.held_back: deque[HeldBack] = deque()
-        # Of all payloads in `held`.
+        # Of all payloads in `held_back`.
         self._held_count = 0
         self._held_bytes = 0
         # Keys whose write lock has ended. Their repeated requests and renewals are not new requests.
@@ -150,8 +151,7 @@ class WriteLockQueue:
         """These are in the log now. An ordinary write lock ends with its holder's entry."""
         holder = self.holder
         if holder is not None and not holder.is_fence and any(payload[KEY] == holder.key for payload in payloads):
-            self._served.append(holder.key)
-            self.holder = None
+            self.release(holder.key)
 
     def next_held_back(self) -> HeldBack | None:
         """The payloads to append next. Call taken() after that. None: there are none, or the write lock goes on."""
@@ -177,7 +177,7 @@ class WriteLockQueue:
                 deadlines.append(self.held_back[0].since + (FENCE_HOLD_LIMIT if holder.is_fence else HOLD_LIMIT))
             if self.waiting and not holder.is_fence:
                 deadlines.append(holder.granted_at + 2 * HOLD_LIMIT)
-        return min(deadlines, default=float("inf"))
+        return min(deadlines, default=inf)
 
     def expire(self, now: float) -> list[HeldBack]:
         """End the locks and requests whose time is over. Returns the payloads that a fence blocks for too long."""

@@ -65,9 +65,9 @@ def test_marks_count_every_entry_of_a_batch_once():
     marks.reached(after=10, index=13, now=1.0)  # entries 11 to 13
     marks.reached(after=13, index=14, now=2.0)
     marks.passed(index=13, now=1.5)
-    assert (marks.histogram.count, round(marks.histogram.total, 3)) == (3, 1.5)
+    assert (sum(marks.histogram.counts), round(marks.histogram.total, 3)) == (3, 1.5)
     marks.passed(index=20, now=2.25)
-    assert marks.histogram.count == 4
+    assert sum(marks.histogram.counts) == 4
 
 
 def test_entries_that_take_truncated_indices_are_counted():
@@ -77,7 +77,7 @@ def test_entries_that_take_truncated_indices_are_counted():
     marks.forget()  # leadership was lost, and the log cut to 12
     marks.reached(after=12, index=16, now=2.0)
     marks.passed(index=16, now=2.5)
-    assert marks.histogram.count == 10 + 4
+    assert sum(marks.histogram.counts) == 10 + 4
 
 
 def test_quantiles_lie_within_the_bucket():

@@ -68,11 +68,14 @@ class Chaos(Cluster):
     def after(self, node_id: str) -> None:
         """Does nothing by itself: saving, syncing and sending are steps of their own."""
         raft = self.rafts[node_id]
-        self.events[node_id] += raft.take_events()
+        self.events[node_id] += raft.events
+        raft.events = []
         self.count_reads(node_id)
 
     def count_reads(self, node_id: str) -> None:
-        for request_id, read_index in self.rafts[node_id].take_reads():
+        raft = self.rafts[node_id]
+        reads, raft.finished_reads = raft.finished_reads, []
+        for request_id, read_index in reads:
             floor = self.read_floor.pop((node_id, request_id))
             if read_index:
                 self.confirmed_reads += 1
@@ -401,7 +404,7 @@ class Shrinking(Moving):
         if received == RESTORED:
             if raft.log.stable_index >= snapshot.index:
                 del self.pulling[node_id]
-                raft.report_transfer(Transfer())
+                raft.transfer = Transfer()
                 self.disks[node_id].database = snapshot.index
                 self.do(node_id, lambda raft: raft.applied_to(snapshot.index))
                 self.restored += 1
@@ -409,12 +412,12 @@ class Shrinking(Moving):
             snapshot is not None and snapshot.index < max(wanted.minimum_index, raft.last_applied + 1)
         ):
             self.pulling.pop(node_id, None)
-            raft.report_transfer(Transfer())
+            raft.transfer = Transfer()
         elif snapshot is None:
             self.begin_pull(node_id, wanted)
         elif received < PARTS:
             self.pulling[node_id] = snapshot, received + 1
-            raft.report_transfer(Transfer(snapshot.index, received_bytes=received + 1, total_bytes=PARTS))
+            raft.transfer = Transfer(snapshot.index, received_bytes=received + 1, total_bytes=PARTS)
         elif raft.role is not Role.LEADER:
             self.pulling[node_id] = snapshot, RESTORED
             self.do(node_id, lambda raft: raft.restore_snapshot(snapshot, self.now))

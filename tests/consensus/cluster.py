@@ -15,7 +15,7 @@ from raftlog.consensus.events import Event
 from raftlog.consensus.log import FetchEntries, RaftLog, UnstableEntries
 from raftlog.consensus.log_base import NO_BASE, LogBase
 from raftlog.consensus.messages import RaftMessage
-from raftlog.consensus.raft import Raft
+from raftlog.consensus.raft import Raft, Ready
 from raftlog.consensus.settings import RaftSettings
 from raftlog.consensus.state import HardState, Role
 from tests.consensus.invariants import ClusterHistory, check_state, check_step, observe
@@ -185,6 +185,7 @@ class Cluster:
     def save(self, node_id: str) -> None:
         raft = self.rafts[node_id]
         if (hard_state := raft.unsaved_hard_state) is not None:
+            assert raft.take_ready(self.now) == Ready(hard_state)
             assert raft.take_replies() == []  # nothing leaves before the hard state is saved
             self.disks[node_id].hard_state = hard_state
             raft.hard_state_saved(hard_state)
@@ -199,7 +200,7 @@ class Cluster:
     def collect(self, node_id: str) -> None:
         """Put every message that may leave on the wire."""
         raft = self.rafts[node_id]
-        self.post(raft.take_replies())
+        self.carry_out(raft)
         for peer in self.disks:
             while peer != node_id and (message := raft.next_message(peer, self.now)) is not None:
                 if isinstance(message, FetchEntries):
@@ -208,8 +209,13 @@ class Cluster:
                     assert fetched is not None
                     message = fetched
                 self.post([message])
-        self.events[node_id] += raft.take_events()
-        self.reads[node_id] += raft.take_reads()
+        self.carry_out(raft)
+
+    def carry_out(self, raft: Raft, later: float = 0.0) -> None:
+        ready = raft.take_ready(self.now + later)
+        self.post(ready.replies)
+        self.events[raft.node_id] += ready.events
+        self.reads[raft.node_id] += ready.reads
 
     def post(self, messages: Iterable[RaftMessage]) -> None:
         for message in messages:
@@ -286,7 +292,7 @@ class Cluster:
         base = raft.base_at(floor if index is None else max(min(index, floor), raft.log.base.index))
         if base.index == raft.log.base.index:
             return base.index  # nothing new, or the log begins anew and the disk may not know it yet
-        self.do(node_id, lambda raft: raft.compacted_to(base))
+        self.do(node_id, lambda raft: raft.log.compact_to(base))
         self.disks[node_id].compact_to(base)
         return base.index
 

@@ -10,10 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from itertools import combinations, pairwise
+from math import inf
 from typing import Final, NamedTuple
 
 from raftlog.consensus.log import RaftLog
-from raftlog.consensus.server_state import INFINITY, ServerState
+from raftlog.consensus.server_state import ServerState
 from raftlog.consensus.state import HardState, Role
 
 COMPARED_PAYLOADS: Final = 8  # check_cluster compares the payloads of the newest common entries, at most this many
@@ -40,7 +41,7 @@ _STATE_RULES: Final[tuple[_Rule, ...]] = (
     (
         "the memory's window ends at the log's last entry and holds whatever is not stable",
         lambda s: (
-            s.log.window_ends_at == s.log.last_index
+            s.log.window_first + len(s.log._payloads) - 1 == s.log.last_index
             and s.log.window_first <= max(s.log.stable_index, s.log.base.index) + 1
         ),
     ),
@@ -50,7 +51,7 @@ _STATE_RULES: Final[tuple[_Rule, ...]] = (
     ),
     (
         "a server whose database is behind its log neither stands for election nor leads",
-        lambda s: not s.lacks_database or (s.role is Role.FOLLOWER and s.election_deadline == INFINITY),
+        lambda s: not s.lacks_database or (s.role is Role.FOLLOWER and s.election_deadline == inf),
     ),
     (
         "no entry has a term above current_term",
@@ -78,7 +79,7 @@ _STATE_RULES: Final[tuple[_Rule, ...]] = (
     ),
     (
         "a leader has no election deadline",
-        lambda s: s.role is not Role.LEADER or s.election_deadline == INFINITY,
+        lambda s: s.role is not Role.LEADER or s.election_deadline == inf,
     ),
     (
         "match_index < next_index and match_index <= last_index for every follower",
@@ -254,7 +255,7 @@ def last_agreement(one: RaftLog, two: RaftLog) -> int:
 
     If one begins later, both are taken to agree before that: entries that are not held are committed.
     """
-    if one.last_index == two.last_index and one._run_term == two._run_term and one._run_first == two._run_first:
+    if one.last_index == two.last_index and one._terms == two._terms:
         return one.last_index
     earlier, later = sorted((one, two), key=lambda log: log.base.index)
     agreement = min(later.base.index, earlier.last_index)

@@ -133,12 +133,12 @@ def test_the_log_is_held_for_a_follower_that_gets_on_with_its_snapshot():
     for kilobytes in range(40):
         cluster.propose("a", "more")
         transfer = Transfer(offered, received_bytes=kilobytes * 1024, total_bytes=40 * 1024)
-        cluster.do("c", lambda raft, transfer=transfer: raft.report_transfer(transfer))
+        cluster.do("c", lambda raft, transfer=transfer: setattr(raft, "transfer", transfer))
         cluster.run(1.0, step=0.05)
         cluster.apply("a")
         assert cluster.compact("a") == offered
     snapshot = LogBase(index=offered, term=cluster.rafts["a"].log.term_at(offered))
-    cluster.do("c", lambda raft: raft.report_transfer(Transfer()))
+    cluster.do("c", lambda raft: setattr(raft, "transfer", Transfer()))
     cluster.restore("c", snapshot)
     cluster.run(0.5)
     assert cluster.rafts["c"].log.last_index == cluster.rafts["a"].log.last_index

@@ -37,7 +37,7 @@ def read(cluster, node_id, request_id, later=0.0):
 
     def ask(raft):
         raft.request_read(request_id, cluster.now)
-        raft.confirm_leases(cluster.now + later)
+        cluster.carry_out(raft, later)
 
     cluster.do(node_id, ask)
 
@@ -79,8 +79,6 @@ def test_a_followers_read_costs_one_question(three):
         raft.request_read(7, three.now)
 
     three.do("b", ask)
-    three.settle()  # the question reaches the leader
-    three.do("a", lambda raft: raft.confirm_leases(three.now))
     three.settle()
     assert three.reads["b"] == [(7, three.rafts["a"].commit_index)]
     assert not [each for each in three.sent if isinstance(each, AppendEntries)]

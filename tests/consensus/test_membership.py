@@ -410,7 +410,7 @@ def test_a_learner_that_pulls_a_snapshot_makes_progress_and_is_promoted():
     index = cluster.rafts["a"].log.base.index
     for kilobytes in range(8):
         transfer = Transfer(snapshot_index=index, received_bytes=kilobytes * 1024, total_bytes=8 * 1024)
-        cluster.do("d", lambda raft, transfer=transfer: raft.report_transfer(transfer))
+        cluster.do("d", lambda raft, transfer=transfer: setattr(raft, "transfer", transfer))
         cluster.run(1.0, step=0.05)
     assert cluster.rafts["a"].configuration.goal_voters  # the change is still under way
     pulled(cluster, "d")

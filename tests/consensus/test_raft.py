@@ -1,5 +1,6 @@
 """Whole elections and replications through the public methods of Raft."""
 
+from raftlog.consensus.raft import Ready
 from raftlog.consensus.state import Role
 from tests.consensus.cluster import Cluster, command
 
@@ -40,3 +41,23 @@ def test_a_follower_takes_over_when_the_leader_falls_silent():
     cluster.restart("a")
     cluster.run(0.5)
     assert cluster.rafts["a"].commit_index == 3
+
+
+def test_ready_names_new_entries_and_their_peers_once():
+    cluster = Cluster("a", "b", "c")
+    leader = cluster.campaign("a")
+    leader.propose([command("one"), command("two")], 0, cluster.now)
+    assert leader.take_ready(cluster.now) == Ready(events=[], reads=[], peers=["b", "c"], appended=range(2, 4))
+    assert leader.take_ready(cluster.now) == Ready(events=[], reads=[])
+
+
+def test_ready_names_a_commit_with_the_peers_that_await_it_and_a_deadline_for_the_others():
+    cluster = Cluster("a", "b", "c")
+    leader = cluster.campaign("a")
+    cluster.propose("a", "one")
+    leader.expect_commit("c", 2)
+    cluster.deliver(cluster.wire.pop(0))
+    leader.step(cluster.wire.pop(), cluster.now)
+    ready = leader.take_ready(cluster.now)
+    assert (list(ready.committed), ready.peers) == ([2], ["c"])
+    assert ready.deadline == cluster.now + leader.settings.commit_delay

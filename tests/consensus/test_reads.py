@@ -170,13 +170,13 @@ def test_a_server_that_does_not_lead_refuses_reads(three):
 def test_the_next_round_of_reads_shows_in_read_round(three):
     raft = three.rafts["a"]
     read(three, "a", 1)
-    first = raft.read_round
+    first = raft.leadership.read_round
     read(three, "a", 2)
-    assert raft.read_round == first  # a round is under way
+    assert raft.leadership.read_round == first  # a round is under way
     three.settle()
-    assert raft.read_round == first + 1
+    assert raft.leadership.read_round == first + 1
     assert three.reads["a"] == [(1, 3), (2, 3)]
-    assert three.rafts["b"].read_round == 0
+    assert three.rafts["b"].leadership is None
 
 
 def test_reads_survive_lost_rounds(three):

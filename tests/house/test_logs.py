@@ -3,7 +3,6 @@
 import ast
 import logging
 import re
-from dataclasses import fields
 
 import pytest
 
@@ -66,7 +65,7 @@ def test_a_warning_and_what_is_worse_has_fields():
 
 @pytest.mark.parametrize("event", Event.__subclasses__(), ids=name_of)
 def test_what_an_event_says_goes_into_a_field_or_is_meant_to_stay_in_words(event):
-    assert {field.name for field in fields(event)} <= set(FIELD_OF) | ONLY_IN_WORDS
+    assert set(event.__struct_fields__) <= set(FIELD_OF) | ONLY_IN_WORDS
     made = event_fields("a", event(term=7))
     assert {"raftlog_event": name_of(event), "raftlog_node": "a", "raftlog_term": 7}.items() <= made.items()
 

@@ -92,7 +92,6 @@ class Cluster:
             self.hard_states[node_id],
             self.machines[node_id],
             self.network.channel_factory(node_id),
-            election_timeout=ELECTION_TIMEOUT,
             max_waiting_proposals=100_000,
             max_payload_bytes=1 << 20,
             peers=[name for name in self.ids if name != node_id],

@@ -56,7 +56,7 @@ def test_a_command_of_all_voters_is_appended_and_one_that_a_voter_lacks_is_not(p
     hear(abilities, a=NEW, c=OLD)
     proposals.submit([([payload(1), payload(2, version=2), payload(3, "shop.refund")], 10.0, done)], 0.0)
     assert raft.appended == [payload(1)]
-    answered = [outcome for _, outcomes in proposals.take_refused() for outcome in outcomes]
+    answered = [outcome for _, outcomes in proposals.refused for outcome in outcomes]
     assert [(outcome.key, outcome.status) for outcome in answered] == [
         (payload(2)[KEY], NOT_PROPOSED),
         (payload(3)[KEY], NOT_PROPOSED),
@@ -69,7 +69,7 @@ def test_a_command_of_all_voters_is_appended_and_one_that_a_voter_lacks_is_not(p
 def test_a_new_command_is_appended_once_the_last_voter_was_upgraded(proposals, abilities, raft, remembered):
     hear(abilities, a=OLD, c=OLD)
     proposals.submit([([payload(1, version=2)], 10.0, done)], 0.0)
-    assert "a and c" in str(proposals.take_refused())
+    assert "a and c" in str(proposals.refused)
     hear(abilities, a=NEW, c=NEW)
     proposals.submit([([payload(2, version=2)], 10.0, done)], 0.0)
     assert raft.appended == [payload(2, version=2)]

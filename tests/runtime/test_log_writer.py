@@ -192,7 +192,6 @@ def leader():
         MemoryHardState(),
         monitor,
         max_waiting_proposals=10,
-        election_timeout=1.0,
         on_event=lambda event: None,
     )
     with monitor:

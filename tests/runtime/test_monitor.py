@@ -101,7 +101,7 @@ def test_a_thread_that_leaves_the_monitor_wakes_only_the_threads_that_it_notifie
     waiter.start()
     while True:
         with monitor:
-            if condition.is_waited_for:
+            if condition._waiting:
                 break
         clock.sleep(0.001)
     monitor._lock = HandedOver(notify)

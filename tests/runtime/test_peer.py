@@ -37,7 +37,7 @@ def channel():
 
 @pytest.fixture
 def peer(monitor, channel):
-    core = SimpleNamespace(node_id="a", leader_id="", peer_reset=lambda peer: None)
+    core = SimpleNamespace(node_id="a", suspect_leader=lambda peer, now: None, peer_reset=lambda peer: None)
     proposals = SimpleNamespace(peer_lost=lambda peer, now: None)
     state = SimpleNamespace(
         monitor=monitor, stopping=False, raft=core, proposals=proposals, settle=lambda now, wake=(): []

@@ -54,8 +54,8 @@ def test_the_histogram_has_the_time_from_a_read_to_its_confirmation():
     reads = Reads(raft, histogram)
     reads.request(5.0, done, 1.0)
     reads.confirmed([(1, 0)], 1.5)  # index 0 is a refusal: the read is asked again
-    assert histogram.count == 0
+    assert sum(histogram.counts) == 0
     assert reads.expire(1.5 + RETRY_INTERVAL) == []
     assert raft.asked == [1, 2]
     assert reads.confirmed([(2, 10)], 2.0) == [(done, 10, "")]
-    assert (histogram.count, histogram.total) == (1, 1.0)
+    assert (sum(histogram.counts), histogram.total) == (1, 1.0)

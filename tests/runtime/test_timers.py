@@ -34,6 +34,7 @@ class State(SimpleNamespace):
     def __init__(self):
         super().__init__(monitor=ScriptedMonitor(), raft=Core(), stopping=False, leader_arrivals={})
         self.deadline = float("inf")
+        self.commit_notice_at = float("-inf")
         self.messages = []
         self.looked = 0
         self.unread = {"a": lambda: self.messages}
@@ -111,3 +112,11 @@ def test_the_step_down_timer_leaves_an_election_to_the_other_one(state):
     step_down_timer_main(state, lambda doing: None)
     assert state.raft.elections == []
     assert state.monitor.waited_for == [LONGEST_WAIT, 1.0 + SHORTEST_WAIT]
+
+
+def test_the_step_down_timer_looks_by_itself_once_after_a_commit(state):
+    """Later commits have later deadlines, so they need not wake it."""
+    state.commit_notice_at = 0.01
+    state.monitor.steps = [state.at(0.01), state.stop]
+    step_down_timer_main(state, lambda doing: None)
+    assert state.monitor.waited_for == [0.01, 0.01 + LONGEST_WAIT]

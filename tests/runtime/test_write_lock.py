@@ -38,7 +38,7 @@ def write_locks(raft):
 def test_a_request_goes_to_the_leader_again_and_again_until_it_is_answered(raft, write_locks):
     answers = []
     write_locks.take(KEY_OF_MINE, False, 9.0, answers.append, 0.0)
-    assert not write_locks.has_messages
+    assert not write_locks.to_send
     raft.follow("a", 2)
     write_locks.leadership_changed(0.1)
     request = WriteLockRequest(2, "b", "a", KEY_OF_MINE, False, False)
@@ -52,7 +52,7 @@ def test_a_request_goes_to_the_leader_again_and_again_until_it_is_answered(raft,
     assert write_locks.take_ready(0.3 + REPEAT) == []  # this node has not applied entry 5 yet
     raft.last_applied = 5
     assert write_locks.take_ready(0.4 + REPEAT) == [(answers.append, True)]
-    assert write_locks.is_idle
+    assert (write_locks.asked, write_locks.to_send) == ({}, [])
 
 
 def test_a_change_of_leader_before_the_answer_asks_the_next_one(raft, write_locks):
@@ -74,7 +74,7 @@ def test_a_request_ends_at_its_deadline_and_the_leader_hears_of_it(raft, write_l
     assert write_locks.take_ready(0.3) == [(print, False)]
     assert write_locks.take_messages("a") == [WriteLockReleased(2, "b", "a", KEY_OF_MINE)]
     write_locks.granted(KEY_OF_MINE, 5)  # the grant comes after the release was sent
-    assert write_locks.is_idle
+    assert (write_locks.asked, write_locks.to_send) == ({}, [])
 
 
 def test_a_grant_that_is_repeated_does_not_end_the_write_lock_that_is_in_use(raft, write_locks):
@@ -87,7 +87,7 @@ def test_a_grant_that_is_repeated_does_not_end_the_write_lock_that_is_in_use(raf
     for _ in range(2):
         write_locks.granted(KEY_OF_MINE, 5)
         write_locks.take_ready(REPEAT)
-    assert not write_locks.has_messages
+    assert not write_locks.to_send
 
 
 def test_without_a_leader_only_a_schema_change_waits_for_the_write_lock(raft, write_locks):

@@ -170,7 +170,7 @@ def _act(raft: Raft, action: str, message: ModelMessage | None) -> None:
     elif action == "compact":
         raft.applied_to(min(raft.commit_index, raft.log.stable_index))
         # At a later time, the leader holds the log for nobody: any follower may have made no progress.
-        raft.compacted_to(raft.base_at(raft.compaction_floor(LATER)))
+        raft.log.compact_to(raft.base_at(raft.compaction_floor(LATER)))
 
 
 def _restore(raft: Raft, base: LogBase) -> None:
@@ -226,8 +226,8 @@ def canonical_message(message: RaftMessage) -> RaftMessage:
 
 def normalise(raft: Raft) -> None:
     """Take out what depends on time, on the order of equal events, and on nothing but display."""
-    raft.take_events()
-    raft.take_reads()
+    raft.events, raft.finished_reads = [], []
+    raft._reported = ("", 0, Role.FOLLOWER), 0, 0, 0
     raft.latest_now = 0.0
     raft.last_heard_at = raft.suspected_at = -INFINITY
     raft.election_deadline = INFINITY if raft.role is Role.LEADER else 1.0

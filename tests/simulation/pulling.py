@@ -219,7 +219,7 @@ class Snapshots:
             self._give_up()
             return
         pull.offset += len(chunk.data)
-        self.node.raft.report_transfer(Transfer(pull.minimum_index, pull.offset, chunk.total))
+        self.node.raft.transfer = Transfer(pull.minimum_index, pull.offset, chunk.total)
         if is_whole:
             self._pull = None
             self._restore_file()
@@ -298,7 +298,7 @@ class Snapshots:
         node.simulation.safety.compacting(node.node_id, base.index, self.machine.durable_index)
         node.simulation.count("compactions")
         try:
-            raft.compacted_to(base)
+            raft.log.compact_to(base)
             state.log_store.compact_to(base)
         except DiskFull:
             node.simulation.count("compactions without room")

@@ -58,7 +58,10 @@ class NodeCalls:
         self._when_free(lambda: self.state.read(self.local_now() + timeout, done))
 
     def take_write_lock(self, key: bytes, is_fence: bool, timeout: float, done: WriteLockDone) -> None:
-        self._when_free(lambda: self.state.take_write_lock(key, is_fence, self.local_now() + timeout, done))
+        def take(raft: object, now: float) -> None:
+            self.state.write_locks.take(key, is_fence, now + timeout, done, now)
+
+        self._when_free(lambda: self.state.steer(take))
 
     def renew_write_lock(self, key: bytes, is_fence: bool) -> None:
         self._when_free(lambda: self.state.steer(lambda raft, now: self.state.write_locks.renew(key, is_fence, now)))

@@ -165,7 +165,6 @@ class SimulatedNode(NodeCalls):
             self.storage.hard_state,
             SimulatedMonitor(self.local_now),
             max_waiting_proposals=64,
-            election_timeout=profile.settings.election_timeout,
             on_event=self._on_event,
             wall_clock=lambda: self.wall_clock.microseconds(simulation.now),
         )
@@ -375,7 +374,7 @@ class SimulatedNode(NodeCalls):
             send(forward, waited)
         for request in self.state.write_locks.take_messages(peer):
             send(request, waited)
-        return self.state.proposals.has_forwards and peer == raft.leader_id
+        return bool(self.state.proposals.to_forward) and peer == raft.leader_id
 
     def _fetch(self, fetch: FetchEntries) -> AppendEntries | None:
         try:

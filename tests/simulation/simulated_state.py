@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from types import TracebackType
 
 from raftlog.consensus.messages import RaftMessage
 from raftlog.consensus.raft import Raft
@@ -23,10 +22,6 @@ class SimulatedCondition(MonitorCondition):
         self._monitor = monitor
         self.deadline = float("inf")  # it wakes only if it is notified
         self.notified = False
-
-    @property
-    def is_waited_for(self) -> bool:
-        return True
 
     def wait_until(self, deadline: float) -> None:
         raise WouldWait
@@ -52,9 +47,7 @@ class SimulatedMonitor(Monitor):
         self._is_held = True
         return self
 
-    def __exit__(
-        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         self._is_held = False
 
     def condition(self) -> MonitorCondition:
