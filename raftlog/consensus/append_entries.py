@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from math import inf
-from operator import attrgetter
 
 import msgspec
 
@@ -191,25 +190,25 @@ def receive_append_entries(state: ServerState, message: AppendEntries, now: floa
 
 def _store(state: ServerState, entries: EntryBatch, message: AppendEntries, now: float) -> None:
     """Entries that were compacted here are committed, so they match (Leader Completeness)."""
-    if not entries.payloads:
-        return
-    log, last_index = state.log, entries.last_index
+    log = state.log
     newest_configuration = log.configurations[-1:]
-    # 3. "If an existing entry conflicts with a new one (same index but different terms), delete the existing entry and
-    #    all that follow it (§5.3)"
-    conflict_index = log.conflict_with(entries)
-    if conflict_index <= log.last_index and conflict_index <= last_index:
-        if conflict_index <= state.commit_index:
-            raise ProtocolViolation(
-                f"{message.sender} wants to replace entry {conflict_index}, which is committed here "
-                f"(commit_index={state.commit_index}): committed entries never change (§5.4)"
-            )
-        state.events.append(LogTruncated(state.current_term, conflict_index, log.last_index))
-        log.truncate_from(conflict_index)
-        # No acknowledgement waits for a removed entry: all are of this term, whose one leader sends one log.
+    if entries.first_index <= log.last_index:
+        # 3. "If an existing entry conflicts with a new one (same index but different terms), delete the existing entry
+        #    and all that follow it (§5.3)"
+        conflict_index = log.conflict_with(entries)
+        if conflict_index <= log.last_index and conflict_index <= entries.last_index:
+            if conflict_index <= state.commit_index:
+                raise ProtocolViolation(
+                    f"{message.sender} wants to replace entry {conflict_index}, which is committed here "
+                    f"(commit_index={state.commit_index}): committed entries never change (§5.4)"
+                )
+            state.events.append(LogTruncated(state.current_term, conflict_index, log.last_index))
+            log.truncate_from(conflict_index)
+            # No acknowledgement waits for a removed entry: all are of this term, whose one leader sends one log.
+        entries = entries.slice(log.last_index + 1, entries.last_index)
     # 4. "Append any new entries not already in the log"
-    if last_index > log.last_index:
-        log.append(entries.slice(log.last_index + 1, last_index))
+    if entries.payloads:
+        log.append(entries)
     if log.configurations[-1:] != newest_configuration:
         roles.refresh_configuration(state, now)
 
@@ -262,13 +261,18 @@ def _response(
 
 def take_durable_acknowledgements(state: ServerState) -> list[AppendEntriesResponse]:
     """Acknowledgements of entries that are durable here by now, merged into one that answers the newest round."""
-    stable_index = state.log.stable_index
-    durable = [ack for index, ack in state.acks if index <= stable_index]
-    if not durable:
+    acks, state.acks = state.acks, []
+    newest = latest = None  # those with the highest match_index, and with the highest round
+    for index, ack in acks:
+        if index > state.log.stable_index:
+            state.acks.append((index, ack))
+            continue
+        if newest is None or (ack.match_index, ack.round) >= (newest.match_index, newest.round):
+            newest = ack
+        if latest is None or ack.round > latest.round:
+            latest = ack
+    if newest is None or latest is None:
         return []
-    state.acks = [(index, ack) for index, ack in state.acks if index > stable_index]
-    newest = max(reversed(durable), key=attrgetter("match_index", "round"))
-    latest = max(durable, key=attrgetter("round"))
     if latest.round > newest.round:
         newest = msgspec.structs.replace(newest, round=latest.round, clock=latest.clock)
     return [newest]

@@ -19,12 +19,11 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftlog.consensus.configuration import Configuration, decode_configuration
-from raftlog.consensus.entries import CONFIGURATION, TIME_SET_BACK_PAYLOAD, EntryBatch, EntryId, Run
+from raftlog.consensus.entries import CONFIGURATION, TIME_SET_BACK_PAYLOAD, EntryBatch, Run
 from raftlog.consensus.log_base import NO_BASE, LogBase
 from raftlog.consensus.state import TermRun
 
 kind_of: Final = itemgetter(0)  # of a payload, at the speed of C
-_first_of: Final = itemgetter(0)
 _PIECE: Final = 2048  # entries whose sizes are added up at once
 # The most runs in the window. Each takes some 250 bytes, so that small entries with many log times would take several
 # times the memory of their payloads.
@@ -46,11 +45,11 @@ class UnstableEntries(msgspec.Struct, frozen=True):
     reset_to: LogBase | None = None
 
     @property
-    def last_id(self) -> EntryId | None:
-        """The last entry that is durable once this work was carried out, for stable_to(). None if nothing new is."""
+    def last_id(self) -> tuple[int, int] | None:
+        """Index and term of the last entry that is durable after this work, for stable_to(). None if nothing new is."""
         if self.entries.payloads:
-            return EntryId(self.entries.last_index, self.entries.runs[-1].term)
-        return EntryId(self.reset_to.index, self.reset_to.term) if self.reset_to is not None else None
+            return self.entries.last_index, self.entries.runs[-1].term
+        return (self.reset_to.index, self.reset_to.term) if self.reset_to is not None else None
 
 
 class FetchEntries(NamedTuple):
@@ -119,6 +118,9 @@ class RaftLog:
         self._payloads: list[bytes] = []
         # (first index, term, log time) of each run with entries in the window. The first one may begin before it.
         self._runs: list[tuple[int, int, int]] = []
+        # The entries of the last append, and their bytes. Disk, peers and state machine mostly ask for just these.
+        # Invariant: they end at last_index. None: entries were dropped since.
+        self._newest: tuple[EntryBatch, int] | None = None
         self._log_time_before_window = max(last_log_time, base.log_time)
 
     # Its entries
@@ -226,15 +228,18 @@ class RaftLog:
         start = first_index - self.window_first
         if start < 0:
             return None
+        if self._newest is not None and last_index >= self.last_index:
+            batch, size = self._newest
+            if batch.first_index == first_index and size <= max_bytes:
+                return batch
         stop = self._fitting(start, min(last_index, self.last_index) - self.window_first + 1, max_bytes)
         runs: list[Run] = []
         end = self.window_first + stop
-        position = bisect_right(self._runs, end - 1, key=_first_of)
+        position = _row_at(self._runs, end - 1)
         while end > first_index:  # from the last run back to the first
-            position -= 1
             begin, term, log_time = self._runs[position]
             runs.append(Run(end - max(begin, first_index), term, log_time))
-            end = begin
+            end, position = begin, position - 1
         return EntryBatch(first_index, runs[::-1], self._payloads[start:stop])
 
     def _fitting(self, start: int, stop: int, max_bytes: int) -> int:
@@ -254,21 +259,18 @@ class RaftLog:
         """A leader appends (§5.3); `log_time` is raised to that of the last entry. Returns the payloads' bytes."""
         if payloads[0] != TIME_SET_BACK_PAYLOAD:  # only this entry may go back
             log_time = max(log_time, self.last_log_time)
-        return self._extend(payloads, [(len(payloads), term, log_time)])
+        return self.append(EntryBatch(self.last_index + 1, [Run(len(payloads), term, log_time)], list(payloads)))
 
-    def append(self, batch: EntryBatch) -> None:
-        """A follower appends entries that begin at last_index + 1."""
+    def append(self, batch: EntryBatch) -> int:
+        """Append entries that begin at last_index + 1. Returns the payloads' bytes."""
         if batch.first_index != self.last_index + 1:
             raise ValueError(f"entries from {batch.first_index} cannot follow a log that ends at {self.last_index}")
-        self._extend(batch.payloads, batch.runs)
-
-    def _extend(self, payloads: Sequence[bytes], runs: Sequence[tuple[int, int, int]]) -> int:
-        index = self.last_index + 1
+        index, payloads = batch.first_index, batch.payloads
         if CONFIGURATION in map(kind_of, payloads):
             for at, payload in enumerate(payloads, index):
                 if payload[0] == CONFIGURATION:
                     self.configurations.append((at, decode_configuration(payload)))
-        for count, term, log_time in runs:
+        for count, term, log_time in batch.runs:
             self._begin_term(index, term)
             if not self._runs or self._runs[-1][1:] != (term, log_time):
                 self._runs.append((index, term, log_time))
@@ -277,6 +279,7 @@ class RaftLog:
         self.last_index = index - 1
         size = sum(map(len, payloads))
         self.window_bytes += size
+        self._newest = batch, size
         self._evict()
         return size
 
@@ -355,6 +358,7 @@ class RaftLog:
     def _drop(self, start: int, stop: int) -> None:
         self.window_bytes -= sum(map(len, self._payloads[start:stop]))
         del self._payloads[start:stop]
+        self._newest = None
         if not self._payloads:
             self._runs.clear()
 
@@ -366,12 +370,11 @@ class RaftLog:
             return None
         truncate_from, self.truncate_pending = self.truncate_pending, 0
         reset_to, self.reset_pending = self.reset_pending, None
-        entries = EntryBatch(self.taken_index + 1, [], [])
-        if self.taken_index < self.last_index:
-            unstable = self.slice(self.taken_index + 1, self.last_index, max_bytes)
-            assert unstable is not None, "entries that are not stable stay in memory"
-            entries = unstable
-            self.taken_index = entries.last_index
+        first_index = self.taken_index + 1
+        has_new = first_index <= self.last_index
+        entries = self.slice(first_index, self.last_index, max_bytes) if has_new else EntryBatch(first_index, [], [])
+        assert entries is not None, "entries that are not stable stay in memory"
+        self.taken_index += len(entries.payloads)
         return UnstableEntries(self.generation, truncate_from, entries, reset_to)
 
     def stable_to(self, index: int, term: int) -> bool:
@@ -393,7 +396,7 @@ class RaftLog:
 
 def _row_at(rows: Sequence[tuple[Any, ...]], index: int) -> int:
     """Position of the last row that begins at `index` or before; -1 if there is none."""
-    return bisect_right(rows, index, key=_first_of) - 1
+    return bisect_right(rows, index, key=itemgetter(0)) - 1
 
 
 def _configuration_of(base: LogBase) -> list[tuple[int, Configuration]]:

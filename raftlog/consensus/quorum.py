@@ -32,12 +32,14 @@ def majority_value(configuration: Configuration, values: Mapping[str, Number], m
 
     Servers without a value count as `missing`, which is also the answer if there are no voters.
     """
-    reached: list[Number] = []
-    for voters in configuration.voters, configuration.outgoing:
-        if voters:
-            descending = sorted([values.get(voter, missing) for voter in voters], reverse=True)
-            reached.append(descending[majority_of(len(voters)) - 1])
-    return min(reached) if configuration.voters else missing
+    if not configuration.voters:
+        return missing
+    value = _majority_value(configuration.voters, values, missing)
+    return min(value, _majority_value(configuration.outgoing, values, missing)) if configuration.outgoing else value
+
+
+def _majority_value(voters: tuple[str, ...], values: Mapping[str, Number], missing: Number) -> Number:
+    return sorted([values.get(voter, missing) for voter in voters])[-majority_of(len(voters))]
 
 
 def vote_result(configuration: Configuration, votes: Mapping[str, bool]) -> VoteResult:

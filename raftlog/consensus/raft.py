@@ -275,11 +275,13 @@ class Raft(ServerState):
         standing = self.leader_id, self.current_term, self.role
         self._reported = standing, self.log.last_index, self.commit_index, leadership.read_round if leadership else 0
         ready.is_new_leadership = standing != standing_before
-        ready.committed = range(commit_index + 1, self.commit_index + 1)
+        if self.commit_index > commit_index:
+            ready.committed = range(commit_index + 1, self.commit_index + 1)
         if leadership is None:
             ready.peers = (self.leader_id,) if self.reads_to_forward else ()
             return ready
-        ready.appended = range(last_index + 1, self.log.last_index + 1)
+        if self.log.last_index > last_index:
+            ready.appended = range(last_index + 1, self.log.last_index + 1)
         if ready.committed and self.progress:
             ready.peers = [peer for peer, each in self.progress.items() if each.sent_commit < each.awaited_index]
             ready.deadline = now + self.settings.commit_delay

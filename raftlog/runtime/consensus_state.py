@@ -18,7 +18,7 @@ Rules about this file:
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from math import inf
 from typing import Final, TypeVar
 
@@ -224,7 +224,7 @@ class ConsensusState(LogWriter):
             self._hard_state_store.save(hard_state)
             self.raft.hard_state_saved(hard_state)
 
-    def settle(self, now: float, wake: Iterable[str] = (), *, may_write: bool = False) -> Afterwards:
+    def settle(self, now: float, wake: Container[str] = (), *, may_write: bool = False) -> Afterwards:
         """Carry out the core's answer. Returns the calls to make outside the monitor, with run(). Monitor: held.
 
         `wake`: more peers that may be due a message. `may_write`: the calling thread may write the log.
@@ -256,13 +256,13 @@ class ConsensusState(LogWriter):
             afterwards += self.settle(now)
         return afterwards
 
-    def _hand_out_work(self, ready: Ready, wake: Iterable[str], now: float, may_write: bool) -> Afterwards:
+    def _hand_out_work(self, ready: Ready, wake: Container[str], now: float, may_write: bool) -> Afterwards:
         """Notify each thread that has work now. Returns this thread's part: sends, then a write. Monitor: held."""
         raft = self.raft
         own: Afterwards = []
-        for peer in dict.fromkeys((*wake, *ready.peers)):
-            if peer in self.peers:
-                own += self.peers[peer].take(now)
+        for peer, sender in self.peers.items():
+            if peer in wake or peer in ready.peers:
+                own += sender.take(now)
         if raft.log.stable_index < raft.log.last_index and not self.log_writer_busy:
             writes = may_write and raft.role is Role.LEADER and not self.log_writer_wanted
             if writes and (work := self.begin_log_write(now)) is not None:
@@ -273,7 +273,8 @@ class ConsensusState(LogWriter):
             self.apply_work.notify()
         if ready.deadline < inf:
             self.commit_notice_at = ready.deadline
-        if min(ready.deadline, self.proposals.retry_at, self.reads.retry_at) < self.step_down_timer_work.deadline:
+        wakes_at = self.step_down_timer_work.deadline
+        if ready.deadline < wakes_at or self.proposals.retry_at < wakes_at or self.reads.retry_at < wakes_at:
             self.step_down_timer_work.notify()  # its thread finds the later deadlines by itself
         if raft.election_deadline < self.election_timer_work.deadline:
             self.election_timer_work.notify()

@@ -69,8 +69,8 @@ class Peer:
         self._has_more = True
         if self._due is not None or not self.connected:
             return []
-        due = self._collect(now)
-        self._due = due if any(due) else None
+        messages, fetch = self._collect(now)
+        self._due = (messages, fetch) if messages or fetch else None
         return [(self._send,)] if self._due else []
 
     def _collect(self, now: float) -> tuple[list[PeerMessage], FetchEntries | None]:

@@ -389,3 +389,10 @@ def test_a_log_that_is_compacted_answers_like_one_that_is_not(seed):
         if held <= log.last_index:
             assert log.slice(held, log.last_index, BIG).payloads == whole.slice(held, log.last_index, BIG).payloads
         assert (log.last_log_time, log.last_term) == (whole.last_log_time, whole.last_term)
+
+
+def test_a_slice_has_no_entry_that_was_truncated_from_the_last_append():
+    log = RaftLog()
+    log.append_new(term=1, payloads=[command("kept"), command("cut")], log_time=1)
+    log.truncate_from(2)
+    assert log.slice(1, 2, 1 << 20).payloads == [command("kept")]
