@@ -15,6 +15,7 @@ import sys
 import tempfile
 from pathlib import Path
 from statistics import median
+from subprocess import PIPE
 from typing import Any
 
 from rich.console import Console
@@ -33,10 +34,22 @@ def check_out(commit: str, folder: Path) -> None:
     (folder / "benchmarks").symlink_to(ROOT / "benchmarks")
 
 
-def measure(build: Path, seconds: float, loads: list[str]) -> list[dict[str, Any]]:
-    command = [sys.executable, "-m", "benchmarks.one_build", str(seconds), *loads]
-    output = subprocess.check_output(command, cwd=build, env=os.environ | {"PYTHONPATH": str(build)})
-    return [json.loads(line) for line in output.splitlines()]
+def start(build: Path, turns: int, loads: list[str]) -> Any:
+    command = [sys.executable, "-m", "benchmarks.one_build", str(turns), *loads]
+    environment = os.environ | {"PYTHONPATH": str(build)}
+    return subprocess.Popen(command, bufsize=0, cwd=build, env=environment, stdin=PIPE, stdout=PIPE)
+
+
+def in_turns(workers: list[Any], turns: int) -> list[list[dict[str, float]]]:
+    """The figures of the next load: for each turn, those of each build."""
+    found = []
+    for _ in range(turns):
+        if not all(worker.stdout.readline() for worker in workers):
+            raise SystemExit("a build has failed: see its error above")
+        found.append([worker.stdin.write(b"\n") and json.loads(worker.stdout.readline()) for worker in workers])
+    for worker in workers:
+        worker.stdin.write(b"\n")
+    return found
 
 
 def compare(pairs: list[tuple[float, float]]) -> dict[str, float]:
@@ -49,20 +62,17 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("commit", help="of the earlier build")
     parser.add_argument("loads", nargs="*", default=LOADS)
-    parser.add_argument("--pairs", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=3, help="of each load")
+    parser.add_argument("--pairs", type=int, default=15)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="raftlog-builds-") as folder:
         check_out(options.commit, Path(folder))
-        runs = []
-        for number in range(options.pairs):
-            print(f"pair {number + 1} of {options.pairs}", file=sys.stderr)
-            runs.append([measure(build, options.seconds, options.loads) for build in (Path(folder), ROOT)])
-    found = {
-        load: {name: compare([(old[at][name], new[at][name]) for old, new in runs]) for name in FIGURES}
-        for at, load in enumerate(options.loads)
-    }
+        found, pairs = {}, options.pairs
+        with start(Path(folder), pairs, options.loads) as earlier, start(ROOT, pairs, options.loads) as this:
+            for load in options.loads:
+                print(f"measuring {load}", file=sys.stderr)
+                turns = in_turns([earlier, this], pairs)
+                found[load] = {name: compare([(old[name], new[name]) for old, new in turns]) for name in FIGURES}
     table = Table("", *FIGURES.values(), box=None, caption=f"Python {sys.version}")
     for load, figures in found.items():
         table.add_row(load, *("{old:.0f} → {new:.0f}: {ratio:.2f} ×".format(**each) for each in figures.values()))

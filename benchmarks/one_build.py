@@ -1,6 +1,7 @@
-"""Measures the raftlog that Python finds, for builds.py: `python -m benchmarks.one_build SECONDS KIND:WRITERS ...`.
+"""Measures the raftlog that Python finds, for builds.py: `python -m benchmarks.one_build TURNS KIND:WRITERS ...`.
 
-Prints one line of JSON for each load. It uses only the parts of raftlog that earlier builds have too.
+Before each turn it prints an empty line, and waits for one. After the turn it prints a line of JSON.
+It uses only the parts of raftlog that earlier builds have too.
 """
 
 from __future__ import annotations
@@ -29,7 +30,8 @@ from raftlog.testing.processes import ProcessCluster
 SETTINGS = "benchmarks.site.settings"
 THREADS = 4  # of an application process
 WARM_UP = 20  # writes of each thread that are not counted
-TIMEOUT = 120  # seconds
+TURN = 0.7  # seconds: short, so that the machine is as fast for one build as for the other
+TIMEOUT = 600  # seconds
 VALUE = "x" * 100
 
 
@@ -61,26 +63,26 @@ def write(kind: str) -> Callable[[], object]:
     return kinds[kind]
 
 
-def application(environment: Any, kind: str, threads: int, seconds: float, start: Any, results: Any) -> None:
-    """In a process of its own. Puts the number of its writes and its CPU seconds into `results`."""
+def application(environment: Any, kind: str, threads: int, turns: int, start: Any, counts: Any) -> None:
+    """In a process of its own. Each thread puts its number of writes into `counts`: when it is warm, and each turn."""
     os.environ.update(environment)
     django.setup()
     client = application_client() if kind == "put" else None
 
-    def work(_: int) -> tuple[int, float]:
+    def work(_: int) -> None:
         once = put(client) if client else write(kind)
-        for _ in range(WARM_UP):
-            once()
+        counts.put(len([once() for _ in range(WARM_UP)]))
+        for _ in range(turns):
+            start.wait(TIMEOUT)
+            count, end = 0, time.monotonic() + TURN
+            while time.monotonic() < end:
+                once()
+                count += 1
+            counts.put(count)
         start.wait(TIMEOUT)
-        count, began, end = 0, time.process_time(), time.monotonic() + seconds
-        while time.monotonic() < end:
-            once()
-            count += 1
-        return count, began
 
     with ThreadPoolExecutor(threads) as pool:
-        counts, begins = zip(*pool.map(work, range(threads)), strict=True)
-    results.put((sum(counts), time.process_time() - min(begins)))
+        list(pool.map(work, range(threads)))
 
 
 def application_client() -> Any:
@@ -91,30 +93,40 @@ def application_client() -> Any:
     return local_proposer()
 
 
-def measure(cluster: ProcessCluster, load: str, seconds: float) -> dict[str, Any]:
-    """Writes a second, and microseconds of CPU time for each write."""
+def measure(cluster: ProcessCluster, load: str, turns: int) -> None:
+    """Print for each turn: writes a second, and microseconds of CPU time for each write."""
     kind, writers = load.split(":")[0], int(load.split(":")[1])
     leader = cluster[cluster.wait_for_leader(TIMEOUT)]
     spawn = multiprocessing.get_context("spawn")
-    start, results = spawn.Barrier(writers + 1), spawn.Queue()
+    start, counts = spawn.Barrier(writers + 1), spawn.Queue()
     shares = [min(THREADS, writers - first) for first in range(0, writers, THREADS)]
-    environment = dict(leader.environment)
-    apps = [spawn.Process(target=application, args=(environment, kind, n, seconds, start, results)) for n in shares]
+    apps = [spawn.Process(target=application, args=(leader.environment, kind, n, turns, start, counts)) for n in shares]
     for app in apps:
         app.start()
+    followers = [node for node in cluster if node is not leader]
+    groups: dict[str, list[Any]] = {"applications": apps, "leader": [leader], "followers": followers}
+
+    def used() -> dict[str, float]:
+        return {name: sum(cpu_seconds(each.pid) for each in group) for name, group in groups.items()}
+
+    for _ in range(writers):
+        counts.get(timeout=TIMEOUT)
+    for _ in range(turns):
+        input("\n")
+        before, began = used(), time.monotonic()
+        start.wait(TIMEOUT)
+        count = sum(counts.get(timeout=TIMEOUT) for _ in range(writers))
+        rate = count / (time.monotonic() - began)
+        time.sleep(0.05)  # the followers apply the last entries
+        cpu = {name: 1e6 * (after - before[name]) / count for name, after in used().items()}
+        print(json.dumps({"rate": rate, "cpu": sum(cpu.values()), **cpu}), flush=True)
+    input()  # until the other build has had its last turn
     start.wait(TIMEOUT)
-    before = {node.pid: cpu_seconds(node.pid) for node in cluster if node.pid}
-    count, in_apps = map(sum, zip(*[results.get(timeout=TIMEOUT) for _ in apps], strict=True))
-    cluster.wait_all_applied(TIMEOUT)
-    used = {pid: cpu_seconds(pid) - began for pid, began in before.items()}
     for app in apps:
         app.join()
-    cpu = {"cpu": in_apps + sum(used.values()), "applications": in_apps, "leader": used.pop(leader.pid or 0)}
-    cpu["followers"] = sum(used.values())
-    return {"load": load, "rate": count / seconds} | {name: 1e6 * value / count for name, value in cpu.items()}
 
 
-def main(seconds: float, loads: list[str]) -> None:
+def main(turns: int, loads: list[str]) -> None:
     os.environ["DJANGO_SETTINGS_MODULE"] = SETTINGS
     for is_put, some in itertools.groupby(loads, lambda load: load.startswith("put:")):
         options = {"STATE_MACHINE": "log" if is_put else "database", "PROPOSAL_TIMEOUT": TIMEOUT}
@@ -126,8 +138,8 @@ def main(seconds: float, loads: list[str]) -> None:
             if not is_put:
                 cluster[cluster.wait_for_leader(TIMEOUT)].manage("migrate", "--run-syncdb", "--verbosity=0")
             for load in some:
-                print(json.dumps(measure(cluster, load, seconds)), flush=True)
+                measure(cluster, load, turns)
 
 
 if __name__ == "__main__":
-    main(float(sys.argv[1]), sys.argv[2:])
+    main(int(sys.argv[1]), sys.argv[2:])
