@@ -24,6 +24,9 @@ from raftlog.consensus.server_state import ServerState
 from raftlog.consensus.timing import may_lead
 from raftlog.exceptions import InvalidEntry, NotNow, Overloaded, ProtocolViolation
 
+# So many entries, or so many bytes in flight, are worth a message of their own.
+FEW_ENTRIES, FEW_BYTES = 128, 32 * 1024
+
 # The leader: what it sends
 
 
@@ -71,18 +74,35 @@ def next_append_entries(
     if progress.state is ProgressState.SNAPSHOT or progress.next_index <= state.log.base.index:  # its entries are gone
         return install_snapshot.next_offer(state, peer, progress, now)
     last_index = membership.last_index_for(state, peer)
-    if not urgent and progress.next_index <= last_index and _has_room(state, progress):
+    due_at = inf if urgent else entries_due_at(state, progress, last_index)
+    if now < due_at and not heartbeats.is_heartbeat_due(state, progress, now):
+        return None
+    if due_at < inf:
         first_index, max_bytes = progress.next_index, state.settings.max_append_bytes
         last_index = min(last_index, first_index + state.settings.max_append_entries - 1)
         if (batch := state.log.slice(first_index, last_index, max_bytes)) is not None:
             return _build(state, peer, progress, batch, now)
         last_index = min(last_index, state.log.window_first - 1)
         return FetchEntries(peer, state.current_term, first_index, last_index, max_bytes)
-    if heartbeats.is_heartbeat_due(state, progress, now):
-        # A peer that is not known to have the base may have it all the same: entries that lead there are in flight.
-        prev_log_index = max(progress.match_index, state.log.base.index)
-        return _build(state, peer, progress, EntryBatch(prev_log_index + 1, [], []), now)
-    return None
+    # A peer that is not known to have the base may have it all the same: entries that lead there are in flight.
+    prev_log_index = max(progress.match_index, state.log.base.index)
+    return _build(state, peer, progress, EntryBatch(prev_log_index + 1, [], []), now)
+
+
+def entries_due_at(state: ServerState, progress: Progress, last_index: int) -> float:
+    """When a follower is due its entries up to `last_index`. inf: it has them all, or has no room.
+
+    A message and its sync cost far more than one more entry in them. So a few entries wait for others, for at most
+    batch_delay: while the follower is busy with a small message, or while a majority commits without that follower.
+    """
+    if progress.next_index > last_index or not _has_room(state, progress):
+        return inf
+    if progress.state is not ProgressState.REPLICATE or last_index - progress.next_index >= FEW_ENTRIES:
+        return -inf
+    is_needed = not progress.is_spare or progress.awaited_index >= progress.next_index
+    if progress.inflight_bytes > FEW_BYTES or (is_needed and not progress.inflight):
+        return -inf
+    return progress.last_sent_at + state.settings.batch_delay
 
 
 def _has_room(state: ServerState, progress: Progress) -> bool:
@@ -95,6 +115,8 @@ def heartbeat_deadline(state: ServerState, peer: str) -> float:
     if progress is None:
         return inf
     heartbeat = progress.last_sent_at + state.settings.heartbeat_interval
+    if state.settings.batch_delay:
+        heartbeat = min(heartbeat, entries_due_at(state, progress, membership.last_index_for(state, peer)))
     return min(heartbeat, progress.retry_at, heartbeats.commit_notice_deadline(state, progress))
 
 

@@ -20,7 +20,8 @@ def acknowledge_match(state: ServerState, progress: Progress, match_index: int, 
         progress.become_probe()  # entries that were in flight have brought it there: it needs no snapshot
     rose = progress.on_success(match_index, now, state.settings.election_timeout)
     if rose:
-        if match_index > state.commit_index:  # else the majority that has more is the same as before
+        progress.is_spare = match_index <= state.commit_index
+        if not progress.is_spare:  # else the majority that has more is the same as before
             advance_commit_index(state, now)
         if match_index >= state.commit_index:
             progress.snapshot_index = 0  # it has caught up: the leader need not keep entries for it

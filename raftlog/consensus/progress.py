@@ -72,6 +72,8 @@ class Progress:
     sent_round: int = 0
     # Index up to which callers on that follower wait to see the commit (Raft.expect_commit).
     awaited_index: int = 0
+    # Whether its last entries were committed before it had them. Changes: commit.acknowledge_match().
+    is_spare: bool = False
     # Newest round acknowledged, and when that round began: the leader counts them for check-quorum.
     acked_round: int = 0
     acked_at: float = field(init=False)

@@ -66,7 +66,7 @@ class Ready(msgspec.Struct):
     # The indices that this server has appended as the leader, and those that it has learned to be committed.
     appended: range = range(0)
     committed: range = range(0)
-    # When the peers without waiting callers are due that commit index.
+    # When the peers without waiting callers are due that commit index, or these entries.
     deadline: float = inf
 
 
@@ -285,6 +285,8 @@ class Raft(ServerState):
         if ready.committed and self.progress:
             ready.peers = [peer for peer, each in self.progress.items() if each.sent_commit < each.awaited_index]
             ready.deadline = now + self.settings.commit_delay
+        if ready.appended and self.progress and self.settings.batch_delay:
+            ready.deadline = min(ready.deadline, now + self.settings.batch_delay)
         if ready.appended or leadership.read_round != read_round:
             ready.peers = list(self.progress)
         return ready

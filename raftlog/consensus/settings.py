@@ -19,6 +19,8 @@ class RaftSettings:
     # A follower whose callers do not wait gets a newer commit_index this long after the commit. Entries may carry it
     # along earlier.
     commit_delay: float = 0.0
+    # New entries may wait so long for others, if that saves messages and syncs (append_entries.entries_due_at).
+    batch_delay: float = 0.0
     # Whether this server promises to hold its votes, and as a leader reads by such promises (leases.py).
     read_lease: bool = False
     # A server that is to become a voter is given up if it makes no progress for this time.

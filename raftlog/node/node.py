@@ -63,7 +63,7 @@ logger = logging.getLogger("raftlog.node")
 STOP_TIMEOUT = 10.0  # seconds
 POLL_INTERVAL = 0.01  # seconds between two attempts to take the folder
 PRIORITY_CALM = 10  # election timeouts: see RaftSettings.priority_calm
-COMMIT_DELAY = 0.01  # seconds: see RaftSettings.commit_delay
+COMMIT_DELAY = 0.01  # seconds: see RaftSettings.commit_delay and batch_delay
 MESSAGE_OVERHEAD = 4 << 20  # bytes of a message beside its largest entry
 
 
@@ -427,6 +427,7 @@ def raft_settings(settings: Settings) -> RaftSettings:
         heartbeat_interval=settings.heartbeat_interval,
         priority_calm=PRIORITY_CALM * settings.election_timeout,
         commit_delay=min(COMMIT_DELAY, settings.heartbeat_interval),
+        batch_delay=min(COMMIT_DELAY, settings.heartbeat_interval),
         max_uncommitted_bytes=settings.max_uncommitted_bytes,
         read_lease=settings.read_lease,
     )

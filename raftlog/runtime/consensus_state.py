@@ -96,7 +96,7 @@ class ConsensusState(LogWriter):
         self.write_locks = WriteLocks(raft, self.proposals.write_locks)
         self._hard_state_store = hard_state_store
         self._on_event = on_event
-        # When the peers are due the newest commit index. The step-down timer looks then. Changes: settle().
+        # When the peers are due what was held back. The step-down timer looks then. Changes: settle().
         self.commit_notice_at = -inf
 
     def arrived(self, message: PeerMessage, at: float) -> None:
@@ -310,6 +310,9 @@ class ConsensusState(LogWriter):
             self.write_locks.granted(holder.key, holder.index)
         elif holder is not None:
             afterwards += self._route(self.write_locks.grant_message(holder))
+            self.raft.expect_commit(holder.node_id, holder.index)  # the holder begins once its host has applied that
+            if (sender := self.peers.get(holder.node_id)) is not None:
+                afterwards += sender.take(now)
         return afterwards + self.write_locks.take_ready(now)
 
     # The timer threads

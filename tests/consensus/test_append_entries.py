@@ -10,7 +10,7 @@ from raftlog.consensus.progress import ProgressState
 from raftlog.consensus.settings import RaftSettings
 from raftlog.consensus.state import Role
 from raftlog.exceptions import InvalidEntry, NotLeader, Overloaded, ProtocolViolation
-from tests.consensus.cluster import Cluster, command
+from tests.consensus.cluster import Cluster, cluster_of, command
 from tests.consensus.messages import acknowledgement, append_entries
 
 
@@ -418,3 +418,49 @@ def test_entries_of_a_term_are_written_only_after_the_term(three):
     assert raft.take_unstable() is None
     raft.hard_state_saved(raft.unsaved_hard_state)
     assert raft.take_unstable().entries == newer
+
+
+# Entries that wait for others
+
+
+def batching():
+    """The leader has just committed entry 3 with b. The answer of c came later."""
+    cluster = cluster_of("a", "b", "c", commit_delay=0.01, batch_delay=0.01)
+    cluster.run(0.02)
+    cluster.now += 0.02
+    cluster.propose("a", "first")
+    cluster.settle()
+    return cluster
+
+
+def on_the_wire(cluster):
+    return [(message.recipient, len(message.entries.payloads)) for message in cluster.wire]
+
+
+def test_a_busy_follower_gets_the_entries_of_the_meantime_in_one_message():
+    cluster = batching()
+    for text in ("one", "two", "three"):
+        cluster.propose("a", text)
+    assert on_the_wire(cluster) == [("b", 1)]
+    for _ in ("request", "answer"):
+        cluster.deliver(cluster.wire.pop())
+    assert on_the_wire(cluster) == [("b", 2)]
+
+
+def test_a_spare_follower_takes_the_place_of_a_lost_one_after_one_delay():
+    cluster = batching()
+    cluster.crash("b")
+    cluster.propose("a", "one")
+    cluster.settle()
+    assert (cluster.leader.commit_index, cluster.leader.next_deadline("c")) == (3, cluster.now + 0.01)
+    cluster.run(0.01)
+    cluster.propose("a", "two")
+    cluster.settle()
+    assert cluster.leader.commit_index == 5
+
+
+def test_a_spare_follower_whose_callers_wait_gets_entries_at_once():
+    cluster = batching()
+    cluster.leader.expect_commit("c", 4)
+    cluster.propose("a", "one")
+    assert on_the_wire(cluster) == [("b", 1), ("c", 1)]

@@ -93,7 +93,7 @@ def draw_profile(rng: random.Random, fault_names: list[str]) -> Profile:
     """A random profile, with one kind of fault, a few kinds, or all.
 
     A value that stands twice is drawn twice as often. Limits are often so small that a few short commands reach them.
-    One more draw would give every seed another run. So `commit_delay` comes with the heartbeat's interval.
+    One more draw would give every seed another run. So the two delays come with the heartbeat's interval.
     """
     network = NetworkProfile(
         drop=rng.choice((0.0, 0.0, 0.01, 0.05, 0.15)),
@@ -108,6 +108,7 @@ def draw_profile(rng: random.Random, fault_names: list[str]) -> Profile:
         election_timeout=0.5,
         heartbeat_interval=heartbeat_interval,
         commit_delay=0.0 if heartbeat_interval == 0.15 else 0.005,
+        batch_delay=0.01 if heartbeat_interval == 0.25 else 0.0,
         max_append_bytes=rng.choice((200, 1000, 256 * 1024)),
         max_append_entries=rng.choice((2, 8, 8192)),
         max_inflight_messages=rng.choice((1, 3, 64)),
