@@ -76,9 +76,6 @@ class TransactionApplier(BaseApplier):
         self.marks.forget()
         self.is_entered = False
 
-    def rolled_back_to_savepoint(self) -> None:
-        self.is_entered = None
-
     def enter(self) -> None:
         """Set the settings under which entries are applied, until leave()."""
         if not self.is_entered:
@@ -291,7 +288,7 @@ class _Entry(TransactionEntry):
     def statement(self, step: Statement) -> None:
         self.cursor.execute(_AS_WHEN_IT_RAN)
         set_all(self.cursor, step.settings)
-        self.applier.rolled_back_to_savepoint()  # these are not the settings for entries
+        self.applier.is_entered = None  # these are not the settings for entries, but undo() brings those back
         self.cursor.execute(step.sql.encode())
         self.applier.enter()
         self.cursor.execute("SELECT raftlog.install(), set_config('raftlog.rows', '+', true)")

@@ -64,9 +64,11 @@ class ApplyPort(BaseApplyPort):
     def record(self, index: int) -> None:
         control = self._control
         control.applier.effects = b"", []
-        if not control.capture.has_changes:
-            return
         with control.internal():
+            if control.context.has_settings():  # the command's role or time zone must not hold for what follows
+                control.applier.enter()
+            if not control.capture.has_changes:
+                return
             changes, shapes = control.capture.read()
             if changes:
                 control.applier.record_captured(index, changes, shapes)

@@ -38,6 +38,9 @@ class Context:
         since = self._sent[place:]
         self._sent[place:] = since[:1] if kind is Kind.ROLLBACK_TO else [one for one in since if not one.savepoint]
 
+    def has_settings(self) -> bool:
+        return any(not one.savepoint for one in self._sent)
+
     def statements(self) -> list[tuple[str, Any]]:
         """All statements, for a new local transaction."""
         return [(one.sql, one.parameters) for one in self._sent]

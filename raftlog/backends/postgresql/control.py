@@ -60,9 +60,13 @@ class Control(Transaction):
         if info.sets_context or info.word not in ("UPDATE", "INSERT"):  # these set others only in _run_code()
             self._setting_names |= own_names(sql, parameters)
         with self.request():
-            if self.applies and self.applier.is_entered is not False and self.state is State.OPEN:
-                self.applier.leave(self._own_settings)
+            self._leave_entries()
             self._handle(Call(sql, parameters, info, cursor, send))
+
+    def _leave_entries(self) -> None:
+        """Each statement of a command runs under the connection's own settings. So its savepoints have these, too."""
+        if self.applies and self.applier.is_entered is not False and self.state is State.OPEN:
+            self.applier.leave(self._own_settings)
 
     def _handle(self, call: Call) -> None:
         match call.info.kind:
@@ -163,7 +167,7 @@ class Control(Transaction):
             self.capture.note(None)
         for name in info.sets:
             self._note_sequence(name)
-        if info.sets_context and not self.applies:
+        if info.sets_context:
             self.context.set(call.sql, call.parameters, lasts=not info.ends_with_transaction)
 
     def _before_write(self, info: StatementInfo) -> None:
@@ -235,7 +239,8 @@ class Control(Transaction):
         with self.request():
             if not self.in_autocommit or is_alone:
                 self.raise_if_dead()
-                if info.kind is Kind.WRITE:
+                self._leave_entries()
+                if info.kind is Kind.WRITE and not self.applies:
                     self._before_write(info)
                 self.ensure_open()
                 self.observed.add(info, None)
@@ -294,7 +299,6 @@ class Control(Transaction):
         self._try(call)
         self.context.savepoint(kind, savepoint_name(call.sql))
         if kind is Kind.ROLLBACK_TO:
-            self.applier.rolled_back_to_savepoint()
             self.after_rollback_to_savepoint()
 
     # The apply connection
@@ -302,6 +306,6 @@ class Control(Transaction):
     def applying(self) -> None:
         """From now on this connection applies the log."""
         self.applies = True
-        names = ", ".join(f"current_setting('{name}')" for name in CANONICAL)
-        (values,) = self.execute_internally(f"SELECT {names}")
-        self._own_settings = dict(zip(CANONICAL, values, strict=True))
+        names = (*CANONICAL, "role")
+        (values,) = self.execute_internally("SELECT " + ", ".join(f"current_setting('{name}')" for name in names))
+        self._own_settings = dict(zip(names, values, strict=True))

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 import psycopg
+from psycopg.sql import SQL
 
 from raftlog.state_machine import marks
 from raftlog.state_machine.shapes import quoted
@@ -18,8 +19,12 @@ from raftlog.state_machine.shapes import quoted
 _COLUMNS: Final = {
     "raftlog_tables": {"name": "text", **dict.fromkeys(marks.TableMarks._fields, "bigint"), "fingerprint": "bytea"},
     "raftlog_slots": {"slot": "int", "changed": "bigint"},
-    "raftlog_counters": {"name": "text", "value": "bigint"},
 }
+# A command may have set a role that can only read the counters.
+_SET_COUNTER: Final = SQL("""
+SELECT set_config('raftlog.role', current_setting('role'), true); SET LOCAL role = none;
+INSERT INTO {}raftlog_counters VALUES ({}, {}) ON CONFLICT (name) DO UPDATE SET value = excluded.value;
+SELECT set_config('role', current_setting('raftlog.role'), true)""")
 _MOVE_SEQUENCES: Final = """
 SELECT setval(q.seqrelid::regclass, given.value)
 FROM unnest(%s::text[], %s::bigint[]) AS given (name, value) JOIN pg_sequence q ON q.seqrelid = to_regclass(given.name)
@@ -47,7 +52,7 @@ class Marks(marks.Marks):
 
     def set_counter(self, name: str, value: int) -> None:
         """It is written at once, so that a savepoint undoes it with the rows."""
-        self._store("raftlog_counters", [(name, value)])
+        self._cursor.execute(_SET_COUNTER.format(SQL(self.own), name, value), prepare=False)
 
     def move_sequence(self, sequence: str, value: int) -> None:
         """Before the commit, the sequence must pass `value`. No verdict depends on sequences."""

@@ -117,11 +117,11 @@ class Transaction(BaseTransaction):
             if self.unblocker is not None:
                 self.unblocker.begun()
             self.execute_internally(_BEGIN_APPLYING)
-            self.applier.begun()
         else:
             if self.manual or self.state is State.BEGUN:
                 self.cluster.at_begin()
             self.base = self._see(*self._begin_in_snapshot())
+        self.applier.begun()
         self.state = State.OPEN
 
     def _begin_in_snapshot(self) -> Any:
@@ -164,7 +164,8 @@ class Transaction(BaseTransaction):
             if self.state is not State.OPEN:
                 sql = f"SELECT marks, tableoid FROM {self._own}raftlog_appliedindex"
                 row = self._cursor.execute(sql.encode()).fetchone()
-                assert row is not None
+                if row is None or row[0] is None:  # as where the table is missing: begin() mends that
+                    raise errors.UndefinedTable("raftlog_appliedindex has no marks")
                 self._see(*row)
             epoch = self._key_epochs.get(table)
             if epoch is None:
@@ -244,6 +245,8 @@ class Transaction(BaseTransaction):
             self.state = State.BEGUN
 
     def _abandon(self) -> None:
+        if self.applies:  # an earlier entry of the transaction may have changed the schema
+            self.schema.forget()
         try:
             if not self.connection.closed:
                 self._roll_back_locally()

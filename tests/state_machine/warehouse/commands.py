@@ -120,3 +120,27 @@ def make_child_table(ctx) -> None:
 def add_child(ctx, *, item_id: int) -> None:
     with connection.cursor() as cursor:
         cursor.execute("INSERT INTO child (item_id) VALUES (%s)", [item_id])
+
+
+@command
+def run_sql(ctx, *, sql: str):
+    with connection.cursor() as cursor:
+        cursor.execute(sql)
+        return cursor.fetchone() if cursor.description else None
+
+
+@command
+def add_item_as(ctx, *, role: str) -> list:
+    """Returns the automatic key, and PostgreSQL's role after a rollback to a savepoint."""
+    run_sql(ctx, sql=f"SET LOCAL ROLE {role}")
+    key = Item.objects.create(name=role).pk
+    get_or_add(ctx, name=role)
+    (found,) = run_sql(ctx, sql="SELECT current_user")
+    run_sql(ctx, sql="RESET ROLE")
+    return [key, found]
+
+
+@command
+def copy_item(ctx) -> None:
+    with connection.cursor() as cursor, cursor.copy("COPY public.warehouse_item (id, name, stock) FROM STDIN") as copy:
+        copy.write_row((ctx.index, "copied", 0))
