@@ -1,1 +1,1 @@
-"""The database: committed entries become rows, exactly once (paper, Figure 1)."""
+"""The state machine: committed entries become rows, exactly once (paper, Figure 1). Begin with apply.py."""

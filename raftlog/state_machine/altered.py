@@ -10,7 +10,7 @@ functions tells which statements do so. So the origin proceeds in three steps:
 A host whose table has the same sum does nothing more. Others take the values from the entry. Of a small table the entry
 carries all rows. Of a large one it carries each column that has one value in all rows, and the columns that differ.
 
-The backends implement Rows.
+The backends implement Rows. All of this runs in the thread of their connection, inside its transaction.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class Rows(Protocol):
 
 
 class KeptTable:
-    """The rows of one table as they are now, for as long as they are needed. close() it."""
+    """The rows of one table as they are now. No field changes later. The caller must close() it."""
 
     def __init__(self, rows: Rows, name: str) -> None:
         self.name = name
@@ -72,7 +72,7 @@ class KeptTable:
         self._shape = shape
         images = rows.images(shape, in_order=True) if shape is not None else ()
         self._file: IO[bytes] = tempfile.SpooledTemporaryFile(IN_MEMORY)  # noqa: SIM115  (close() is the caller's)
-        self.size = 0
+        self.size = 0  # bytes of all rows
         total = 0
         constants: dict[int, Any] | None = None
         for image in images:

@@ -1,4 +1,7 @@
-"""The content of a derived table, as its module tells it: alike on all hosts, however each of them stores it."""
+"""Reads a derived table (derived.py) through its module, so that hosts can compare it however each of them stores it.
+
+The functions have no state, and run in the thread of the caller's connection.
+"""
 
 from __future__ import annotations
 

@@ -104,9 +104,9 @@ class DatabaseStateMachine:
         self.on_unknown_entry: Callable[[str, type[NotProposed]], None] | None = None
         self._commands = commands
         self.session_count = 0  # how many sessions are open. Changes: _load(), _finish()
-        # None until it is first needed, and after close().
+        # None until _open() or reopen() first needs it, and after close().
         self._database: ApplyConnection | None = None
-        self._stopping = threading.Event()
+        self._stopping = threading.Event()  # set by stop(), and never cleared
         # A transaction whose commit has begun. It stays here if the answer is lost: _open() looks into the database.
         self._committing: Run | None = None
         # How many of the next batches begin in Mode.GUARDED. Changes: apply(), first_mode().
@@ -117,6 +117,7 @@ class DatabaseStateMachine:
         # Messages to and from the thread that compares nodes.
         self.watch = Watch(History(self._applied.index, self._applied.fingerprint), diverged)
         # Whether the database itself says that it has diverged, so that a restart knows it.
+        # Changes: notice_other_writers(), _start_over().
         self._is_marked = bool(diverged)
 
     def _load(self) -> tuple[Applied, str]:

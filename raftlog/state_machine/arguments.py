@@ -36,7 +36,7 @@ _NOT: Final[dict[type, tuple[type, ...]]] = {
 
 
 class Arguments:
-    """Names, types and defaults of a command's arguments (its first parameter, the context, left out)."""
+    """Names, types and defaults of a command's arguments (its first parameter, the context, left out). Any thread."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self._function = function
@@ -44,7 +44,7 @@ class Arguments:
         self._refuse_shape(parameters)
         self._parameters = {parameter.name: parameter for parameter in parameters[1:]}
         self.names = frozenset(self._parameters)
-        # Resolved at first use: annotations may name what is imported later.
+        # Set by the first check(), since annotations may name later imports. Two threads at once set the same.
         self._types: dict[str, tuple[type, ...]] | None = None
 
     def _refuse_shape(self, parameters: list[inspect.Parameter]) -> None:

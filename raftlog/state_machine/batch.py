@@ -39,7 +39,7 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 class Run:
-    """The effects of one transaction, kept until its commit. They are dropped after a rollback."""
+    """The effects of one transaction, kept until its commit. DatabaseStateMachine fills it; a rollback drops it."""
 
     def __init__(self, cursor: Any, applied: Applied, mode: Mode = Mode.ALONE, failed: Exception | None = None) -> None:
         self.mode = mode
@@ -47,10 +47,10 @@ class Run:
         self.failed = failed
         self.sessions = Sessions(cursor, applied.sessions)
         self.session_count = 0  # how many are open, if an entry has opened one
-        self.before = applied
+        self.before = applied  # where the database stood when the transaction began
         # Where the database stands after the entries so far. Changes: passed().
         self.applied = applied
-        self.outcomes: list[Outcome] = []
+        self.outcomes: list[Outcome] = []  # one for each entry of a client, in log order
         # The commands that were run, each with its status: APPLIED or FAILED.
         self.commands: list[tuple[CommandContext, CommandFunction, int]] = []
         # The on_commit hooks of the project.

@@ -3,10 +3,11 @@
 A transaction of apply writes this row once, whatever its entries did. Older marks (marks.py) and sessions (sessions.py)
 stand in tables, which are called the checkpoint. A reader looks into the row first, and then into the checkpoint.
 
-The entry that overfills a part of the row moves that part into the checkpoint. Batches have no say in that. So nodes
-that have applied the same entries hold the same books, and a crash leaves nothing to replay.
+The entry that overfills a part of the row moves that part into the checkpoint. Batches have no say in that. No verdict
+depends on where a mark or a session stands, and a crash leaves nothing to replay.
 
-This module has no models, since backends are imported before Django's apps are loaded. It has no state.
+This module has no models, since backends are imported before Django's apps are loaded.
+It has no state. The functions run in the thread of the connection that they get.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One command of the log: its function is found and run, and what it returned or raised becomes its result."""
+"""Finds and runs the function of one command, in the thread that applies. Its value or exception becomes the result."""
 
 from __future__ import annotations
 
@@ -102,5 +102,5 @@ def judge(
         raise error
     if whose is Blame.NODE:
         text = f"entry {entry.index}, command {command.name!r}: {type(error).__name__}: {error}"
-        raise ApplyStopped(text) from error
+        raise ApplyStopped(f"{text}. Mend that on this host, and start the node again") from error
     return Result(FAILED, entry.index, encode_failure(error, command.raises))

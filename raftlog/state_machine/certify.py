@@ -6,6 +6,7 @@ as the transaction saw them, guard against a database that has diverged.
 Foreign keys are checked by key, entry by entry. SQLite's own check waits for the commit of the whole batch. It would
 give an entry a verdict that depends on its neighbours.
 
+All of this runs in the connection's thread, inside its transaction.
 Rules: verdicts, reads before writes, certification.
 """
 
@@ -123,8 +124,9 @@ class ForeignKeyCheck:
     def __init__(self, cursor: sqlite3.Cursor, schema: Schema) -> None:
         self._cursor = cursor
         self._schema = schema
+        # The references to check, in the order of the changes. Changes: _suspect(), before_statement().
         self._suspects: dict[tuple[ForeignKey, tuple[Any, ...]], None] = {}
-        self._referring: dict[str, list[ForeignKey]] = {}
+        self._referring: dict[str, list[ForeignKey]] = {}  # answers of referring_to(), until forget()
         self._may_be_renamed = False  # a schema statement has run
 
     def forget(self) -> None:

@@ -74,11 +74,11 @@ _decoder = msgspec.msgpack.Decoder(list[EntryChanges])
 
 
 class Gatherer:
-    """Collects what one entry changes, in order."""
+    """Collects what one entry changes, in order. It belongs to one TransactionEntry, and to its thread."""
 
     def __init__(self) -> None:
         self.groups: list[Group] = []
-        self.rows = 0
+        self.rows = 0  # how many keys `groups` has. Changes: add()
 
     def add(self, operation: int, shape: TableShape, keys: list[tuple[Any, ...]], columns: Sequence[int] = ()) -> None:
         if shape.hidden_key:  # nobody can find a row by it
@@ -132,7 +132,7 @@ class FeedWriter:
     def __init__(self, bound: int) -> None:
         self.bound = bound
         self._bytes = 0  # in raftlog_change, and what was written in transactions that were rolled back since
-        self._prune_at = 0  # the index at which the feed is pruned next
+        self._prune_at = 0  # the index at which the feed is pruned next. Changes: _count()
 
     def begin(self, connection: BaseDatabaseWrapper, applied_index: int) -> None:
         """Continue the feed of the database, or begin one after `applied_index`. Opens a transaction.

@@ -34,12 +34,13 @@ class ApplyConnection:
         self.connection: BaseDatabaseWrapper = connections[alias]
         self.guard: Guard = make_guard(self.connection)
         self.driver_error: type[Exception] = self.connection.Database.Error  # type: ignore[attr-defined]
-        self.is_open = False
+        self.is_open = False  # False: open() must come before the next transaction. Changes: open(), close(), _begin()
         self.port = port_of(self.connection)
         self.transactions = TransactionPort()  # open() puts the backend's own in its place
         # Whether the open transaction is a short one. Changes: transaction().
         self._is_short = False
         # The first infrastructure failure of the current entry, even if its command caught the exception.
+        # Set by _watch(). Cleared by transaction() and call.judge().
         self.failure: BaseException | None = None
 
     def open(self) -> Applied:

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 
+# Its `command` is the CommandContext that this thread runs, or None. Changes: before and after each command.
 applying = threading.local()
 
 
@@ -27,6 +28,7 @@ class CommandContext:
     """One entry, as its command sees it. Unit tests make their own: `buy(CommandContext(index=7), item_id=3)`.
 
     Everything here follows from the entry, so it is the same on every node and on every attempt.
+    Only the thread that runs the command uses it.
     """
 
     __slots__ = ("_random", "command", "effects", "index", "log_time", "term")
@@ -42,7 +44,7 @@ class CommandContext:
         self.command = command
         # The functions given to on_leader().
         self.effects: list[Callable[[], Any]] = []
-        self._random: random.Random | None = None
+        self._random: random.Random | None = None  # made at the first use of `random`
 
     @property
     def now(self) -> datetime.datetime:

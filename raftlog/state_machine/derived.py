@@ -8,6 +8,7 @@ Two things fill them:
   trigger that has only the statements for derived tables.
 - Statements of the application. They travel between the rows, and run on each host (write_set.Derive).
 
+A Derived and a Trigger never change once they are made. Copies belong to the thread of their connection.
 Rule: derived tables.
 """
 
@@ -192,7 +193,7 @@ class Trigger:
         self._kept: list[Sequence[Token]] = []
         # Ordinary tables that it has written before the statement that is looked at.
         self._written: set[str] = set()
-        self._reason = ""
+        self._reason = ""  # the first one that _look_at() finds against a copy
         statements = list(self._statements())
         for statement in statements:
             self._look_at(statement)
@@ -257,7 +258,7 @@ class Copies:
 
     def __init__(self, cursor: sqlite3.Cursor) -> None:
         self._cursor = cursor
-        self._made = 0
+        self._made = 0  # how many TEMP triggers make() has made since the last drop()
 
     def make(self, derived: Derived, needed: Callable[[Copy], bool] = lambda copy: True) -> None:
         """Copies with one head become one trigger, since the order of TEMP triggers depends on how many there are."""

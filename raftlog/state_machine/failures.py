@@ -47,6 +47,7 @@ _VERDICTS: Final[dict[str, type[Exception]]] = {"IntegrityError": IntegrityError
 _DRIVERS: Final = ("sqlite3", "psycopg", "psycopg2")
 
 # Exceptions that commands declare, by the name under which they are recorded.
+# Only declare() adds to it, at imports. Any thread reads it, without a lock.
 _declared: dict[str, type[Exception]] = {}
 
 _ADDRESS = re.compile(r"\b0x[0-9a-f]{6,}")
@@ -139,7 +140,10 @@ def declare(kinds: Iterable[type[Exception]], where: str) -> tuple[type[Exceptio
             raise TypeError(f"{where}: raises=[…] must list subclasses of Exception, not {kind!r}")
         is_database = issubclass(kind, DatabaseError) and not issubclass(kind, (IntegrityError, DataError))
         if is_database or issubclass(kind, NOT_DECLARABLE) or kind is Exception:
-            raise TypeError(f"{where}: {kind.__qualname__} cannot be declared; it may be this node's trouble alone")
+            raise TypeError(
+                f"{where}: {kind.__qualname__} cannot be declared, since this node alone may meet it. "
+                "Take it out of raises=[…]"
+            )
         _declared[type_name(kind)] = kind
     return declared
 
@@ -198,7 +202,7 @@ def proposal_failure(outcome: Outcome) -> Exception:
     """The exception for an outcome REFUSED or NOT_PROPOSED."""
     name, text = refusal_of(outcome)
     if outcome.status == REFUSED:
-        return SessionExpired(text)
+        return SessionExpired(f"{text}. Look into the database for an earlier attempt before you propose it again")
     kind = getattr(exceptions, name, NotProposed)
     is_known = isinstance(kind, type) and issubclass(kind, NotProposed) and kind is not NotLeader
     return kind(text) if is_known else NotProposed(text)

@@ -1,7 +1,7 @@
 """The fingerprint of a table: one number for all its rows, whatever their order (rule: fingerprints).
 
 It is the sum of the hashes of the rows, modulo 2**128. Apply keeps the sum current: it subtracts the hash of an old
-row, and adds that of a new one. A scan of all rows proves it.
+row, and adds that of a new one. A scan of all rows proves it. The functions have no state, and take no lock.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ BUSY_TIMEOUT_MS: Final = 5_000  # how long SQLite waits for a lock, before apply
 class Guard(Protocol):
     """Called by the thread of the connection."""
 
-    # Whether entries may share a transaction.
+    # Whether entries may share a transaction. Changes: begin().
     can_batch: bool
 
     def connected(self) -> None:
@@ -103,7 +103,7 @@ class SqliteGuard:
         self._schema_version = -1
         self._sees_all = True  # whether the triggers notice each broken reference. Changes: connected()
         self._watches = True  # whether connected() makes the triggers. Changes: begin(), if it returns False
-        # Set by the triggers. Changes: raised by _raise_flag(), lowered by check_entry() and begin().
+        # Set by the triggers. Changes: raised by _raise_flag(), lowered by begin() and after each entry.
         self._suspect = False
 
     def connected(self) -> None:

@@ -61,7 +61,7 @@ class Watch:
         self._held: Held | None = None
         # The newest entry on which a majority has the verdict of this node. Changes: settle().
         self._settled = 0
-        self._stopping = False
+        self._stopping = False  # set by stop(), and never cleared
 
     # Called by the thread that applies
 

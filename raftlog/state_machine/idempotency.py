@@ -8,6 +8,8 @@ Only successful operations are recorded. A failed one has changed nothing, and m
 
 Keys expire by log time, and their number is limited, by constants of the code. Commands remove old rows at each 64th
 entry with a key. Transactions have one of their own for it. So the rows are removed alike on every node.
+
+The functions use the calling thread's connection, inside its transaction.
 """
 
 from __future__ import annotations

@@ -39,12 +39,14 @@ class IdempotencyName(NamedTuple):
 
 
 class _Numbered:
+    """Belongs to the context of one request, and has no lock."""
+
     def __init__(self, name: IdempotencyName) -> None:
         self._scope = name.scope
         # The number needs room, so a longer key is replaced by its digest.
         is_short = len(name.key) <= MAX_KEY_LENGTH - 10
         self._key = name.key if is_short else codec.digest(name.key).hex()
-        self._count = 0
+        self._count = 0  # how many keys next() has given
 
     def next(self) -> IdempotencyName:
         self._count += 1

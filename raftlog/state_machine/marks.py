@@ -68,6 +68,8 @@ class Marks:
 
     A reader asks the database each time. A transaction that applies entries keeps the marks in memory, from open() to
     close(). That is safe, since one connection at a time applies entries. After a rollback the caller calls forget().
+
+    A reader outside a transaction asks the row first. So a checkpoint meanwhile gives it newer marks, never older ones.
     """
 
     vendor = "sqlite"
@@ -112,7 +114,7 @@ class Marks:
 
     def newest_slot(self, slots: Sequence[int]) -> int:
         """Index of the last entry that wrote a row in any of these slots (0: none)."""
-        for newer in (self.positions().slots, self._due.slots):
+        for newer in (self.positions().slots, self._due.slots):  # each has only newer marks than the next place
             if found := newer.keys() & slots:
                 return max(newer[slot] for slot in found)
         return self._stored_slot(slots) or 0
@@ -183,7 +185,7 @@ class Marks:
 
 
 class WrittenValues:
-    """The slots of the values that an entry has written into columns with an index (shapes.Lookup)."""
+    """The slots of the values that an entry has written into columns with an index (shapes.Lookup). add() fills it."""
 
     def __init__(self) -> None:
         self.slots: set[int] = set()

@@ -27,7 +27,10 @@ class Mode(enum.Enum):
 
 
 class RunAgain(Exception):
-    """Raised inside a transaction of apply. Its changes are rolled back, and its entries are run again in `mode`."""
+    """Raised inside a transaction of apply. Its changes are rolled back, and its entries are run again in `mode`.
+
+    For Mode.ALONE the earlier entries are committed instead. So the entry that raises it must have left no change.
+    """
 
     def __init__(self, mode: Mode) -> None:
         self.mode = mode

@@ -20,6 +20,7 @@ def check_position(machine: object, log: RaftLog, cluster_id: str, *, may_be_ahe
 
     machine: its position() is that of the database. A machine without this method keeps nothing.
     may_be_ahead: the log was repaired, and the node fetches the missing entries again.
+    It only reads, in the caller's thread, and takes no lock. `raft run` adds the next steps to its errors.
     """
     position = getattr(machine, "position", None)
     if position is None:

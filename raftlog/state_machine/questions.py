@@ -1,4 +1,4 @@
-"""Two questions to a Django connection: has it a table, and is a transaction open?
+"""Two questions to the calling thread's Django connection: has it a table, and is a transaction open?
 
 This module has no models, since backends are imported before Django's apps are loaded.
 """

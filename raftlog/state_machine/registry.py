@@ -44,7 +44,7 @@ class CommandFunction:
         self.is_numbered = is_numbered
         self.arguments = Arguments(function)
         self.raises = failures.declare(raises, f"@command {function.__module__}.{function.__qualname__}")
-        self._name = name
+        self._name = name  # "" until the first use of `name`. No other field changes
         self.__name__ = function.__name__
         self.__qualname__ = function.__qualname__
         self.__module__ = function.__module__
@@ -90,7 +90,7 @@ class Registry:
     """All commands of a process, by name and version. Thread-safe."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = threading.Lock()  # held for each change of both fields; readers do without it
         self._commands: dict[tuple[str, int], CommandFunction] = {}
         # Declared before Django's apps were loaded, so that their default names are not known yet.
         self._unnamed: list[CommandFunction] = []

@@ -1,5 +1,4 @@
-"""The running hash: one value for all entries that a node has applied, kept beside the applied index (rule:
-fingerprints).
+"""The running hash: one value for all entries that a node has applied, kept in the books (rule: fingerprints).
 
     value(i) = BLAKE2b-128(msgpack [value(i - 1), index, status, essence, differences])
 
@@ -71,7 +70,7 @@ class History:
     def __init__(self, index: int, value: bytes) -> None:
         self._lock = threading.Lock()  # protects all fields
         self.first_index = self.last_index = index
-        self._links = [Link(index, value, b"")]
+        self._links = [Link(index, value, b"")]  # by rising index; the first one is at first_index
 
     def extend(self, links: list[Link], last_index: int) -> None:
         """Entries up to `last_index` were applied. `links`: those that moved the value."""

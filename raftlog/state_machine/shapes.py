@@ -1,7 +1,7 @@
 """The shape of a table, as capture and certification need it: columns, key, unique columns, foreign keys.
 
 It is read from SQLite's pragmas, inside any open transaction, and cached until `PRAGMA schema_version` changes. A
-Schema belongs to one connection.
+Schema belongs to one connection, and to its thread.
 
 The *image* of a row is the list of its stored columns in declared order, without generated columns. A table without a
 primary key is addressed by its rowid, which then stands first in the image.

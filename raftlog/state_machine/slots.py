@@ -1,6 +1,6 @@
 """Slots: into which of 65,536 marks a row falls, or a value by which rows are looked up. Every node computes the same.
 
-Rule: certification.
+The functions have no state, so any thread may call them. Rule: certification.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """SQLite's settings under which an entry is applied: pragmas as where its statements ran, and no triggers for its rows.
 
-Rule: words prove nothing.
+The functions run in the thread of the connection that they get. Rule: words prove nothing.
 """
 
 from __future__ import annotations

@@ -54,7 +54,7 @@ _STEPS.update({Derive: "derive", SequenceSet: "sequence", Reserve: "reserve"})
 
 
 class TransactionEntry:
-    """One entry on its way into the database. `applier`: a transactions.BaseApplier."""
+    """One entry on its way into the database. Only its own methods change it. `applier`: a BaseApplier."""
 
     reference_check = ForeignKeyCheck
 
@@ -137,7 +137,7 @@ class TransactionEntry:
     def certify(self) -> None:
         write_set, base = self.write_set, self.write_set.base
         if base >= self.index:
-            raise InvalidEntry(f"entry {self.index} says that it is based on entry {base}")
+            raise InvalidEntry(f"entry {self.index} says that it is based on entry {base}. Report this as a bug")
         recent = self.marks.positions()
         if max(recent.last_data, recent.last_schema) <= base:
             return  # nothing has changed since its base

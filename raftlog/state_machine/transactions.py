@@ -41,7 +41,7 @@ class BaseApplier(ABC):
     def __init__(self, cursor: Any, schema: Any, rows: Any, marks: Marks) -> None:
         self.cursor, self.connection = cursor, cursor.connection
         self.schema, self.rows, self.marks = schema, rows, marks
-        # About the last entry: see TransactionPort.take_effects() and unexplained().
+        # About the last entry: see TransactionPort.take_effects() and unexplained(). Changes: each entry.
         self.effects: tuple[bytes, list[Group]] = b"", []
         self.unexplained: Unexplained | None = None
 

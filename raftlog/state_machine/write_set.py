@@ -223,7 +223,7 @@ class StepBuilder:
     """Turns captured changes into steps. It groups neighbours, hashes old rows, and merges updates.
 
     An update is merged into an earlier change of the same row, unless it changes a column of a key or of a unique
-    index. There the order of the changes counts (rule: order of changes).
+    index. There the order of the changes counts (rule: order of changes). The thread that commits makes and uses it.
     """
 
     def __init__(self, shapes: Mapping[int, TableShape]) -> None:
@@ -235,7 +235,7 @@ class StepBuilder:
         self._mergeable: dict[tuple[Any, ...], tuple[tuple[int, ...] | None, list[Any]]] = {}
         # (table, key) of each row that this write set has changed. Its next change needs no hash of the old row.
         self._touched: set[tuple[Any, ...]] = set()
-        self.changes_anything = False
+        self.changes_anything = False  # False: all updates set the values that were there, so no entry is needed
 
     def add_all(self, captured: Iterable[Captured]) -> None:
         for change in captured:
