@@ -99,6 +99,7 @@ class DatabaseStateMachine:
         # False while the database is unavailable, and after apply has stopped. Then `last_error` has the reason.
         self.healthy = True
         self.last_error = ""
+        self._look_error: str | None = None  # a `last_error` that notice_other_writers() alone caused, and may clear
         # Called with the reason when this node's code is too old for an entry. Then apply() waits until the node stops.
         # None: apply() raises instead.
         self.on_unknown_entry: Callable[[str, type[NotProposed]], None] | None = None
@@ -142,7 +143,8 @@ class DatabaseStateMachine:
 
     def waits_for(self) -> str:
         """Which program keeps this thread from writing, in words; "" if none does. Thread-safe."""
-        return self._database.transactions.waits_for() if self._database is not None else ""
+        database = self._database  # read once: close() may set it to None meanwhile
+        return database.transactions.waits_for() if database is not None else ""
 
     @property
     def fingerprint_since(self) -> int:
@@ -399,11 +401,15 @@ class DatabaseStateMachine:
                 self._is_marked = True
             if database.was_changed_elsewhere():
                 self.watch.changed_elsewhere(self.last_applied)
+            if self.last_error == self._look_error:
+                self.healthy, self.last_error = True, ""
             self.watch.raise_if_snapshot_wanted()
         except DjangoDatabaseError as error:
             if isinstance(error, DatabaseReplaced):
                 raise
-            self._unhealthy(f"{type(error).__name__}: {error}")
+            text = f"{type(error).__name__}: {error}"
+            self._look_error = text if self.last_error in ("", self._look_error) else None
+            self._unhealthy(text)
             if self._database is not None:
                 self._database.close()
 
