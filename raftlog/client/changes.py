@@ -126,6 +126,8 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
         # Values that were read, but not returned yet. An int is an index up to which no more wanted tables changed.
         self._unread: deque[Value | int] = deque()
         self._handed_out_at = clock.monotonic()
+        # Whether a read was tried since the last value. A Progress waits for one, or it could keep all reads away.
+        self._has_read = False
         self._pause = SHORTEST_PAUSE
         # When the iteration ends if nothing changes. None: the next wait sets it.
         self._ends_at: float | None = None
@@ -172,11 +174,13 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
                 self.index = max(self.index or 0, value)
                 continue
             self.index, self._handed_out_at, self._ends_at = value.index, clock.monotonic(), None
-            self._pause = SHORTEST_PAUSE
+            self._pause, self._has_read = SHORTEST_PAUSE, False
             return value
+        if not self._has_read:
+            return None
         now = clock.monotonic()
         if self._progress is not None and self.index is not None and now >= self._handed_out_at + self._progress:
-            self._handed_out_at = now
+            self._handed_out_at, self._has_read = now, False
             return Progress(self.index)
         return None
 
@@ -200,6 +204,7 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
                 "the change feed cannot be read inside a transaction, which sees the database as it was: "
                 "leave atomic() first"
             )
+        self._has_read = True
         try:
             stretch = read_feed(connection, _NEWEST if self.index is None else self.index, CHUNK)
         except DjangoDatabaseError as error:

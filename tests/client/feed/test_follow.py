@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from functools import partial
+from itertools import islice
 
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
@@ -169,3 +170,11 @@ def test_a_reader_looks_less_often_while_nothing_changes(node, monkeypatch):
     monkeypatch.setattr(reading, "read_feed", lambda *arguments: times.append(1) or read(*arguments))
     assert list(raftlog.changes(timeout=1)) == []
     assert len(times) < 25
+
+
+def test_progress_that_is_always_due_keeps_neither_changes_nor_the_end_away(node):
+    feed = raftlog.changes(models=[Article], timeout=0, progress=0)
+    Article.objects.create(title="ale")
+    values = list(islice(feed, 10))
+    assert sum(isinstance(value, reading.Change) for value in values) == 1
+    assert len(values) < 10
