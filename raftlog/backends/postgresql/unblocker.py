@@ -56,7 +56,13 @@ class Unblocker(threading.Thread):
                     self._watch(connection)
             except psycopg.Error as error:  # also where this role may not end a transaction of another one
                 fields = log_fields("database_unusable", reason=str(error).strip())
-                logger.warning("cannot end what holds up the log, trying again: %s", str(error).strip(), extra=fields)
+                logger.warning(
+                    "cannot end what holds up the log, trying again: %s. "
+                    "If permission is denied, run `GRANT pg_signal_backend TO` the node's role. A superuser's "
+                    "transaction must be ended by hand",
+                    str(error).strip(),
+                    extra=fields,
+                )
                 self._stopping.wait(RECONNECT_AFTER)
 
     def _watch(self, connection: psycopg.Connection[Any]) -> None:
@@ -71,4 +77,6 @@ class Unblocker(threading.Thread):
                         *(pid, name or "no name", state, query),
                         extra=log_fields("apply_held_up", about=f"process {pid}", reason=state),
                     )
+            else:
+                blockers = []  # in the next transaction, each blocker is first cancelled again
             seen = self._open

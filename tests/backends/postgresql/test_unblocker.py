@@ -3,6 +3,7 @@
 import os
 import threading
 from contextlib import closing
+from unittest.mock import MagicMock
 
 from raftlog.backends.postgresql.unblocker import Unblocker
 from tests.backends import postgresql
@@ -31,3 +32,19 @@ def test_a_role_that_may_not_cancel_tries_again(caplog):
                 unblocker.join(30)
         finally:
             owner.execute(f"DROP OWNED BY {role}; DROP ROLE {role}")
+
+
+def test_a_cancelled_process_is_remembered_for_one_transaction_only():
+    connection = MagicMock()
+    connection.execute.return_value.fetchall.return_value = [(7, "shop", "active", "SELECT 1", True)]
+    unblocker = Unblocker(connection)
+
+    def pauses():
+        for _ in range(2):
+            unblocker.begun()
+            yield from [False] * 3  # it notices the transaction, cancels, and ends the connection
+        yield True
+
+    unblocker._stopping = MagicMock(**{"wait.side_effect": pauses()})
+    unblocker._watch(connection)
+    assert [call.args[1][0] for call in connection.execute.call_args_list] == [[], [7], [], [7]]
