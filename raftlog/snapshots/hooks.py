@@ -2,6 +2,10 @@
 
 A hook packs its state after the transaction of the snapshot has begun. So the state is at least as new as the rows that
 refer to it. It is unpacked before the database is replaced. After a crash in between it is unpacked again.
+
+pack() runs on the node's thread `snapshots`, on its thread `backup`, or in a verb. The thread that applies calls
+unpack(), and so does `raft restore`. No lock keeps them apart: pack() may overlap with another pack() or an unpack(). A
+class gets a new instance for each snapshot. An object is shared, so it must be thread-safe.
 """
 
 from __future__ import annotations
@@ -30,17 +34,24 @@ class Hook(Protocol):
 
 
 def load_hooks() -> dict[str, Hook]:
-    """Name -> hook. Raises SnapshotError where one cannot be imported, or lacks a method."""
+    """Name -> hook. Raises SnapshotError where one cannot be imported or made, or lacks a method."""
     found = {}
     for name, path in load_settings().snapshot_hooks.items():
-        try:
-            hook = import_string(path)
-        except ImportError as error:
-            raise SnapshotError(f"RAFTLOG['SNAPSHOT_HOOKS'][{name!r}]: {path!r} cannot be imported: {error}") from error
+        with _errors_of(name, "its import", SnapshotError):
+            try:
+                hook = import_string(path)
+            except ImportError as error:
+                raise SnapshotError(
+                    f"RAFTLOG['SNAPSHOT_HOOKS'][{name!r}]: {path!r} cannot be imported: {error}. "
+                    "Correct the path, or install its module"
+                ) from error
         if isinstance(hook, type):
-            hook = hook()
+            with _errors_of(name, "__init__()", SnapshotError):
+                hook = hook()
         if not (callable(getattr(hook, "pack", None)) and callable(getattr(hook, "unpack", None))):
-            raise SnapshotError(f"RAFTLOG['SNAPSHOT_HOOKS'][{name!r}]: {path!r} has no pack(stream) and unpack(stream)")
+            raise SnapshotError(
+                f"RAFTLOG['SNAPSHOT_HOOKS'][{name!r}]: {path!r} has no pack(stream) and unpack(stream). Define both"
+            )
         found[name] = cast(Hook, hook)
     return found
 
@@ -50,7 +61,7 @@ def pack_all(hooks: Mapping[str, Hook], file: IO[bytes]) -> list[Attachment]:
     attachments = []
     for name, hook in sorted(hooks.items()):
         offset = file.seek(0, io.SEEK_END)
-        with _errors_of(name, "pack"):
+        with _errors_of(name, "pack()", SnapshotError, OSError):
             hook.pack(cast(BinaryIO, _Writer(file)))
         attachments.append(Attachment(name, offset, file.tell() - offset))
     return attachments
@@ -66,20 +77,20 @@ def unpack_all(hooks: Mapping[str, Hook], header: SnapshotHeader, file: IO[bytes
             )
     for attachment in header.attachments:
         stream = io.BufferedReader(cast(io.RawIOBase, _Reader(file, attachment)))
-        with _errors_of(attachment.name, "unpack"):
+        with _errors_of(attachment.name, "unpack()", SnapshotError, OSError):
             hooks[attachment.name].unpack(cast(BinaryIO, stream))
 
 
 @contextlib.contextmanager
-def _errors_of(name: str, method: str) -> Iterator[None]:
-    """Turn any error of a hook into SnapshotError. Another one would end the thread that calls it, and so the node."""
+def _errors_of(name: str, step: str, *passed_on: type[Exception]) -> Iterator[None]:
+    """Turn a hook's errors, except `passed_on`, into SnapshotError. Others would end the thread, and so the node."""
     try:
         yield
-    except (SnapshotError, OSError):
+    except passed_on:
         raise
     except Exception as error:
         problem = f"{type(error).__name__}: {error}"
-        raise SnapshotError(f"RAFTLOG['SNAPSHOT_HOOKS'][{name!r}]: {method}() failed: {problem}") from error
+        raise SnapshotError(f"RAFTLOG['SNAPSHOT_HOOKS'][{name!r}]: {step} failed: {problem}. Mend the hook") from error
 
 
 class _Writer(io.RawIOBase):

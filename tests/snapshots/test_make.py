@@ -3,6 +3,7 @@
 import io
 import sqlite3
 import tarfile
+import uuid
 from pathlib import Path
 
 import pytest
@@ -289,3 +290,14 @@ def test_a_file_outside_of_media_root_is_refused(tmp_path, settings, name):
     with pytest.raises(SnapshotError, match="outside of MEDIA_ROOT"):
         MediaFiles().unpack(stream)
     assert not (tmp_path / "outside").exists()
+
+
+@pytest.mark.parametrize("error", ["KeyError", "OSError"])
+@pytest.mark.parametrize("code", ["raise {}", "class Hook:\n    def __init__(self): raise {}"], ids=["import", "init"])
+def test_an_error_while_a_hook_is_loaded_becomes_a_snapshot_error(settings, tmp_path, monkeypatch, code, error):
+    module = f"hook_{uuid.uuid4().hex}"
+    (tmp_path / f"{module}.py").write_text(code.format(error))
+    monkeypatch.syspath_prepend(tmp_path)
+    settings.RAFTLOG = {"SNAPSHOT_HOOKS": {"x": f"{module}.Hook"}}
+    with pytest.raises(SnapshotError, match=rf"\['x'\].*failed: {error}"):
+        load_hooks()
