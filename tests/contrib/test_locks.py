@@ -74,10 +74,11 @@ def waiting():
 def test_a_lock_is_held_inside_the_block_and_its_token_grows(lock_node):
     tokens = []
     for _ in range(3):
+        began = clock.monotonic()
         with raftlog.lock("x", ttl=5) as fence:
             fence.check()
             assert fence.is_valid
-            assert 4 < fence.remaining <= 5 * 0.85
+            assert 5 * 0.85 >= fence.remaining >= 5 * 0.85 - (clock.monotonic() - began)
             assert HELD.get(name="x").token == fence.token
             tokens.append(fence.token)
         assert not HELD.exists()
@@ -132,12 +133,17 @@ def test_a_waiter_that_notices_its_lock_late_renews_it_first():
     assert made.should_ask()
 
 
-def test_a_waiter_proposes_nothing_while_it_waits(lock_node):
-    first = Contender().enters()
+def test_a_waiter_proposes_nothing_while_it_waits(lock_node, monkeypatch):
+    for name in ("PATIENCE", "FRONT_PATIENCE"):  # no renewal falls due, however slow this machine is
+        monkeypatch.setattr(attempt, name, 600.0)
+    looks, look = [], attempt.Attempt.look
+    monkeypatch.setattr(attempt.Attempt, "look", lambda self, claims: looks.append(look(self, claims)))
+    first = Contender(ttl=600).enters()
     second = Contender()
     wait_until(lambda: waiting())
     before = len(lock_node.proposed)
-    clock.sleep(0.5)
+    looks.clear()
+    wait_until(lambda: len(looks) >= 10)
     assert len(lock_node.proposed) == before  # it looks at the rows only
     first.leaves()
     second.enters().leaves()
