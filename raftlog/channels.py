@@ -98,7 +98,10 @@ class Broadcast:
         except ChangeFeedOff as error:
             logger.error("browsers get no changes: %s", error, extra=log_fields("feed_ended", reason=str(error)))
         except Exception:  # no browser must wait for ever
-            logger.exception("browsers get no more changes", extra=log_fields("feed_ended"))
+            logger.exception(
+                "browsers get no more changes. Mend the error below, and start this process again",
+                extra=log_fields("feed_ended"),
+            )
         has_begun.set()
         self._put(None)
 

@@ -1,6 +1,8 @@
 """Django's system checks of raftlog: E… for mistakes that stop the project, W… for what may not work as wanted.
 
 Each is explained in docs/reference/checks.md. `conf` finds the mistakes inside RAFTLOG (E001 to E010).
+
+Checks run on the thread that asks Django for them, usually the main thread of a command.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ All are optional. Without any, the node "node1" serves ws://127.0.0.1:8000 and i
 
 Only `load_settings()` reads django.conf.settings.RAFTLOG. It collects every mistake as a `Problem`. The system checks
 show these as raftlog.E001 and so on (docs/reference/settings.md).
+
+Any thread may call load_settings(). It adds the key and a remedy to each ValueError of the parsers.
 """
 
 from __future__ import annotations

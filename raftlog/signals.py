@@ -45,7 +45,7 @@ def send_logged(signal: Signal, logger: logging.Logger, **arguments: Any) -> Non
     for receiver, answer in signal.send_robust(**arguments):
         if isinstance(answer, Exception):
             logger.error(
-                "receiver %r of a signal failed: %s",
+                "receiver %r of a signal failed: %s. Mend the receiver: this signal is not sent again",
                 *(receiver, answer),
                 exc_info=answer,
                 extra=log_fields("receiver_failed", about=repr(receiver), reason=str(answer)),

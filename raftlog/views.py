@@ -7,6 +7,8 @@ whether to send requests here: there is a leader, and the database is not far be
 
 Metrics and the texts of problems are for this host, for clients with METRICS_TOKEN, and for staff who may see the
 cluster. Others get only the name of a problem (cluster/conditions.py), since its text may hold paths and addresses.
+
+It runs on the thread that Django gives to the request's synchronous code.
 """
 
 from __future__ import annotations

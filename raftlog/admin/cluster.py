@@ -1,4 +1,7 @@
-"""The page "Cluster": a picture of the members, their problems, and the commands that mend them."""
+"""The page "Cluster": a picture of the members, their problems, and the commands that mend them.
+
+Each view runs on the thread of its request.
+"""
 
 from __future__ import annotations
 

@@ -145,7 +145,11 @@ class LinkedPages:
             return bool(ask(self._settings, "use_page_key", {"key": key}, target=address, timeout=TIMEOUT))
         except (RaftlogError, OSError) as error:
             reason = f"{made_by} does not answer: {error}"
-            logger.warning("a link is not opened: %s", reason, extra=log_fields("link_refused", reason=reason))
+            logger.warning(
+                "a link is not opened: %s. Make a new one with `manage.py raft page` on a host whose node runs",
+                reason,
+                extra=log_fields("link_refused", reason=reason),
+            )
             return False
 
     def _has_cookie(self, scope: dict[str, Any]) -> bool:

@@ -1,4 +1,7 @@
-"""The page "Members": the members of the cluster, and changes of them, with the quorum before and after."""
+"""The page "Members": the members of the cluster, and changes of them, with the quorum before and after.
+
+Each view runs on the thread of its request.
+"""
 
 from __future__ import annotations
 
@@ -214,7 +217,7 @@ def complete(row: Any, said: str) -> None:
         row.save(update_fields=["change_message"])
     except (DatabaseError, RaftlogError) as error:
         logger.warning(
-            "the history does not say how this went: %s: %s",
+            "the history does not say how this went: %s: %s. See the members with `manage.py raft members`",
             *(said, error),
             extra=log_fields("history_incomplete", about=said, reason=str(error)),
         )

@@ -1,4 +1,7 @@
-"""The page "Sessions and locks": the processes that propose, and with the battery of locks, their holders."""
+"""The page "Sessions and locks": the processes that propose, and with the battery of locks, their holders.
+
+Each view runs on the thread of its request.
+"""
 
 from __future__ import annotations
 

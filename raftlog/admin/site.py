@@ -1,4 +1,7 @@
-"""The ModelAdmin of the cluster, whose URLs are the pages."""
+"""The ModelAdmin of the cluster, whose URLs are the pages.
+
+Each view runs on the thread of its request.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@
 Hosts get new code one after the other, while a migration changes the database of all hosts at once. So older code goes
 on until its host is restarted. When it reads, it names all columns that it knows. When it inserts, it leaves out
 columns that it does not know.
+
+Checks run on the thread that asks Django for them, usually the main thread of a command.
 """
 
 from __future__ import annotations

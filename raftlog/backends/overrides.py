@@ -1,4 +1,7 @@
-"""Changes to Django's own classes that both backends make. Each mixin stands before the stock class of its vendor."""
+"""Changes to Django's own classes that both backends make. Each mixin stands before the stock class of its vendor.
+
+A compiler and its fields belong to the thread that runs its query.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,8 @@ tables of raftlog are made beside those of the project. The rows of the project 
 after that entry, as if it had been compacted. So a node that joins gets a snapshot, which has the rows from before.
 
 To leave, raftlog's own tables are dropped, with the functions and triggers that it keeps in PostgreSQL.
+
+It runs on the main thread of a verb.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 Another member that runs answers the same requests as for a comparison of rows (fingerprints/differences.py). Its
 database is read in chunks, and may change meanwhile. A row that has changed since counts as missing.
+
+It runs on the main thread of a verb.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Empties a host's folder and database, so that its node can join a cluster. The old contents are kept beside them.
 
 A folder or an SQLite file is renamed. PostgreSQL's tables are written to a file by pg_dump, and then dropped.
+
+It runs on the main thread of a verb.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 There are two kinds: rows of the database that no log holds, and entries of the log that the database has not applied.
 A verb that sets them aside first asks the user for their number (management/confirm.py).
+
+It runs on the main thread of a verb.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Makes and verifies a backup: a snapshot of the database in a file or a storage, made while the database is in use."""
+"""Makes and verifies a backup: a snapshot of the database in a file or a storage, made while the database is in use.
+
+A backup is made on the main thread of a verb, or on a thread of schedule.py.
+"""
 
 from __future__ import annotations
 

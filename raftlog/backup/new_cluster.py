@@ -6,6 +6,8 @@ id. Members of the old cluster are refused for that id, so their terms do not ma
 Three steps follow each other, and each is durable before the next. (1) `metadata` gets the new id. A node whose log has
 another id than `metadata` does not start. It asks for the same command again, which then uses the id that is there.
 (2) The hard state gets the new term, and a vote for this server. (3) The log gets the entry.
+
+It runs on the main thread of a verb.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 The survivor with the most up-to-date log becomes the only voter. All others join it with an empty folder. Several
 voters would first have to agree on the end of their logs, and for that the lost majority is missing.
+
+It runs on the main thread of a verb.
 """
 
 from __future__ import annotations

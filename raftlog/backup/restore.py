@@ -6,6 +6,8 @@ them when it starts, as it applies any log.
 
 The folder gets the new cluster's id first, and the log gets it last. A node does not start if the two differ. So a
 restore that was interrupted is never taken for complete.
+
+It runs on the main thread of a verb.
 """
 
 from __future__ import annotations

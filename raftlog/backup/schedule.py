@@ -210,5 +210,10 @@ class BackupSchedule(Part):
 
     def _failed(self, what: str, text: str) -> None:
         if self._problems[what] != text:
-            logger.warning("%s: %s", what, text, extra=log_fields("backup_failed", about=what, reason=text))
+            logger.warning(
+                "%s: %s. The leader tries again by itself",
+                what,
+                text,
+                extra=log_fields("backup_failed", about=what, reason=text),
+            )
         self._problems[what] = text

@@ -5,6 +5,8 @@
 
 The names say all that a listing must tell, because object stores list only names. A cluster that was recovered or
 restored has another id, and so a folder of its own.
+
+It runs on the main thread of a verb, or on a thread of schedule.py. No lock keeps them apart.
 """
 
 from __future__ import annotations

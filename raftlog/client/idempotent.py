@@ -2,6 +2,8 @@
 
 The transaction also writes a row for its key. So both enter the log, or neither does. If two transactions have the
 same key, certification refuses the second one. The second one then finds the row of the first.
+
+Each `with` has its own object, which belongs to the thread that enters it.
 """
 
 from __future__ import annotations

@@ -105,7 +105,7 @@ class Cluster:
         if not target.voters:
             raise ConfigurationChangeRefused("refused: nobody would be left to vote. Leave or add one voter at least")
         if target == self.configuration:
-            raise ConfigurationChangeRefused(f"it is so already: {describe(target)}")
+            raise ConfigurationChangeRefused(f"it is so already: {describe(target)}. Nothing needs to be done")
         down = [n for n in target.voters if n != self.leader_id and not self.members.get(n, {}).get("connected", True)]
         if 2 * len(down) >= len(target.voters):
             raise ConfigurationChangeRefused(

@@ -1,4 +1,7 @@
-"""Reads a log in words, for `raft log` and the admin: through a node, or from a folder without taking its lock."""
+"""Reads a log in words, for `raft log` and the admin: through a node, or from a folder without taking its lock.
+
+A source and its fields belong to the thread that made it.
+"""
 
 from __future__ import annotations
 

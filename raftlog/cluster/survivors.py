@@ -1,4 +1,7 @@
-"""Reads what `raft recover` must know of a surviving node, from its folder or from a report of that folder."""
+"""Reads what `raft recover` must know of a surviving node, from its folder or from a report of that folder.
+
+It runs on the caller's thread, and keeps no state.
+"""
 
 from __future__ import annotations
 

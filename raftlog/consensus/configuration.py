@@ -2,6 +2,8 @@
 
 A configuration is a value, and the body of a CONFIGURATION entry. §6: "a server always uses the latest configuration in
 its log", committed or not.
+
+InvalidEntry names no remedy: only its catcher knows whether the bytes came from a peer or a disk.
 """
 
 from __future__ import annotations

@@ -13,6 +13,8 @@ A payload begins with one byte of kind. For all kinds that clients propose, a he
 
 Then comes the body, whose meaning only the state machine knows. `payload[KEY]` is the pair (session, sequence). By it
 the state machine recognizes a repeat, and a waiting caller its answer.
+
+InvalidEntry names no remedy: only its catcher knows whether the bytes came from a peer or a disk.
 """
 
 from __future__ import annotations

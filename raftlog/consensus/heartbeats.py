@@ -2,6 +2,8 @@
 
 A leader sends either of them to each follower, and both belong to a round (rounds.py). Every answer says how the
 follower is, whether it is a success or a refusal.
+
+The runtime logs a ProtocolViolation with the remedy, and drops the message.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ Rules about this file:
 - The window ends at last_index, and always holds every entry that is not stable. Older entries are read from disk.
 - Indices are 1-based; ranges are inclusive.
 - Before the first entry stands the *base* (log_base.py): the entries up to it are committed, and gone.
+
+A ValueError or IndexError that no caller catches is a bug in raftlog.
 """
 
 from __future__ import annotations

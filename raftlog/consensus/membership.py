@@ -180,9 +180,11 @@ def abandon_change(state: ServerState, now: float) -> None:
     state.latest_now = now
     state.must_lead()
     if not state.configuration.goal_voters:
-        raise ConfigurationChangeRefused("no change is under way")
+        raise ConfigurationChangeRefused("no change is under way, so nothing needs to be given up")
     if state.configuration.is_joint:
-        raise ConfigurationChangeRefused("its joint configuration is in the log: it will be completed")
+        raise ConfigurationChangeRefused(
+            "its joint configuration is in the log: it will be completed. Wait for that, then change the members back"
+        )
     if not can_append(state):
         raise ConfigurationChangeRefused("its first step is not committed yet: ask again")
     _abandon(state, "it was asked to", now)

@@ -143,7 +143,7 @@ def run(main: Callable[[Fence], Any], *, name: str = DEFAULT_NAME, ttl: float = 
                 has_ended = True
         except LockLost as error:
             logger.warning(
-                "this process does not lead %r any more: %s",
+                "this process does not lead %r any more: %s. If this happens often, raise its ttl",
                 *(name, error),
                 extra=log_fields("leadership_lost", about=name, reason=str(error)),
             )

@@ -138,7 +138,10 @@ class Comparison(Part):
     def _answer_from_tables(self, name: str, arguments: dict[str, Any]) -> Any:
         reader = self.open_reader()
         if reader is None:
-            raise RaftlogError(f"the ENGINE of {self._node_id} is none of raftlog's, so its rows cannot be compared")
+            raise RaftlogError(
+                f"the ENGINE of {self._node_id} is none of raftlog's, so its rows cannot be compared. "
+                "Set an ENGINE of raftlog.backends there"
+            )
         with closing(reader):
             return ANSWERS[name](reader, arguments)
 
@@ -221,7 +224,13 @@ class Comparison(Part):
         """Note how a peer differs from the majority; "": it does not."""
         if text and peer not in self.differing:
             fields = log_fields("divergence_found", node=self._node_id, peer=peer, reason=text)
-            logger.error("%s: the database of %s has diverged: %s", self._node_id, peer, text, extra=fields)
+            logger.error(
+                "%s: the database of %s has diverged: %s. `manage.py raft status` says how to mend it",
+                self._node_id,
+                peer,
+                text,
+                extra=fields,
+            )
         if text:
             self.differing[peer] = text
         else:
@@ -336,7 +345,13 @@ class Comparison(Part):
 
     def _log_unreadable(self, text: str, error: Exception) -> None:
         fields = log_fields("scan_failed", node=self._node_id, reason=str(error))
-        logger.warning("%s: %s: %s", self._node_id, text, error, extra=fields)
+        logger.warning(
+            "%s: %s: %s. Check the database with `manage.py raft verify --database`",
+            self._node_id,
+            text,
+            error,
+            extra=fields,
+        )
 
     @property
     def _driver_error(self) -> type[Exception]:

@@ -113,7 +113,11 @@ class Digest(threading.Thread):
             self.state = ENDED
         except Exception as error:  # noqa: BLE001  (of any driver; status() reports it)
             self.state, self.error = FAILED, f"{type(error).__name__}: {error}"
-            logger.warning("a digest failed: %s", self.error, extra=log_fields("digest_failed", reason=self.error))
+            logger.warning(
+                "a digest failed: %s. Mend that, and run `manage.py raft digest` again",
+                self.error,
+                extra=log_fields("digest_failed", reason=self.error),
+            )
         finally:
             self._reader.close()
 

@@ -1,4 +1,7 @@
-"""Questions before a verb changes something, on the terminal or answered by options (rule: rows set aside)."""
+"""Questions before a verb changes something, on the terminal or answered by options (rule: rows set aside).
+
+It runs on the main thread of a verb.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,7 @@ def confirm(output: Output, question: str, options: dict[str, Any]) -> None:
     if output.as_json:
         raise CommandError(f"{question} With --json nobody is asked: say --noinput.")
     if _answer(f"{question} Type 'yes' to go on: ", f"{question} Nobody answers here: say --noinput.") != "yes":
-        raise CommandError("nothing was changed")
+        raise CommandError("nothing was changed. To go on, run it again and type 'yes'")
 
 
 def confirm_loss(output: Output, question: str, loss: Loss, options: dict[str, Any]) -> None:
@@ -59,7 +62,7 @@ def confirm_loss(output: Output, question: str, loss: Loss, options: dict[str, A
         return
     nobody = f"{question} Nobody answers here: say --set-aside {loss.count}."
     if _answer(f"{question} Type that number, {loss.count}, to go on: ", nobody).replace(",", "") != str(loss.count):
-        raise CommandError("nothing was changed")
+        raise CommandError("nothing was changed. To go on, run it again and type the number")
 
 
 def _answer(question: str, nobody: str) -> str:

@@ -105,7 +105,7 @@ class Idempotency:
             return problem(422, "This idempotency key was used for another request", str(error))
         except (NotProposed, OutcomeUnknown) as error:
             logger.warning(
-                "%s %s with idempotency key %r: %s",
+                "%s %s with idempotency key %r: %s. The client may repeat the request with the same key",
                 *(request.method, request.path, name.key, error),
                 extra=log_fields("response_not_recorded", about=name.key, reason=str(error)),
             )

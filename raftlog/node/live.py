@@ -88,7 +88,10 @@ class Live:
         try:
             await self._run()
         except Exception:
-            logger.exception("live updates have ended", extra=log_fields("live_off"))
+            logger.exception(
+                "live updates have ended. Reload the admin's pages by hand, or start the node again",
+                extra=log_fields("live_off"),
+            )
 
     async def _run(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -115,7 +118,11 @@ class Live:
             if now >= self._warn_at:
                 self._warn_at = now + LOG_INTERVAL
                 reason = f"{type(error).__name__}: {error}"
-                logger.warning("live updates are off: %s", reason, extra=log_fields("live_off", reason=reason))
+                logger.warning(
+                    "live updates are off: %s. Check CHANNEL_LAYERS; the node tries again by itself",
+                    reason,
+                    extra=log_fields("live_off", reason=reason),
+                )
 
     def _take_sample(self, now: float) -> dict[str, Any]:
         raft = self._state.raft

@@ -184,7 +184,7 @@ class Node:
         self._peers.close()  # a part may have asked a peer meanwhile
         if unfinished:
             logger.error(
-                "these threads did not end within %g s: %s",
+                "these threads did not end within %g s: %s. If the process stays, kill it: committed entries are safe",
                 *(timeout, ", ".join(unfinished)),
                 extra=log_fields("threads_left", about=", ".join(unfinished)),
             )
@@ -240,7 +240,7 @@ class Node:
         settings = self.settings
         if storage.log.torn:
             logger.warning(
-                "%s: %s",
+                "%s: %s. Nothing needs to be done",
                 *(settings.node_id, storage.log.torn),
                 extra=log_fields("torn_tail", node=settings.node_id, reason=storage.log.torn),
             )

@@ -345,7 +345,7 @@ class HostProposer:
             if isinstance(node.service.failed_by, StorageFailed):  # this process does not know what the disk holds
                 self._failure = node.failure
             logger.critical(
-                "this process is no node any more: %s",
+                "this process is no node any more: %s. Mend that, and start the process again",
                 node.failure,
                 extra=log_fields("node_stopped", reason=node.failure),
             )

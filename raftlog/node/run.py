@@ -109,7 +109,7 @@ def run_node(
     if node.failed.is_set():
         keep_last_end(settings, "ended", node.failure)
         logger.critical(
-            "the node has stopped: %s",
+            "the node has stopped: %s. `manage.py raft status` on this host says what to do",
             node.failure,
             extra=log_fields("node_stopped", node=settings.node_id, reason=node.failure),
         )
@@ -117,7 +117,8 @@ def run_node(
     if node.removed.is_set():
         keep_last_end(settings, "removed", "it was removed from the cluster")
         logger.warning(
-            "%s has stopped: it was removed from the cluster",
+            "%s has stopped: it was removed from the cluster. "
+            "`manage.py raft status` on this host says how to add it again",
             settings.node_id,
             extra=log_fields("node_stopped", node=settings.node_id, reason="removed"),
         )
@@ -187,7 +188,7 @@ def _stop_when_asked(node: Node, services: NodeServices, then: Callable[[], None
         node.stop()  # a service that waits for a proposal is answered
         if left := services.join(JOIN_TIMEOUT):
             logger.error(
-                "these services did not end: %s",
+                "these services did not end: %s. Let each service return when it is asked to stop",
                 ", ".join(left),
                 extra=log_fields("threads_left", about=", ".join(left)),
             )

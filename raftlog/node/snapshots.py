@@ -28,7 +28,11 @@ from raftlog.storage.recovery import list_segments
 
 
 class Snapshots(Part):
-    """Three threads, whose objects have their own locks. Make it before the RaftServer starts: it sets `care`."""
+    """Runs three threads: `snapshots` makes them for peers, `pull` fetches one, and `compaction` shortens the log.
+
+    The fields never change. Make this part before the RaftServer starts: it sets `service.care`, through which the
+    thread that applies installs a snapshot.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,7 @@
-"""The pause between two attempts to reach another process."""
+"""The pause between two attempts to reach another process.
+
+A Backoff belongs to the one thread that connects.
+"""
 
 from __future__ import annotations
 

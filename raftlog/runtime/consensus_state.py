@@ -169,7 +169,14 @@ class ConsensusState(LogWriter):
             self.violations += 1
             node, term, peer = self.raft.node_id, self.raft.current_term, message.sender
             fields = log_fields("message_dropped", node=node, term=term, peer=peer, reason=str(error))
-            logger.error("a %s of %s is dropped: %s", type(message).__name__, peer, error, extra=fields)
+            logger.error(
+                "a %s of %s is dropped: %s. "
+                "Check that no node runs on a copied or older folder. Otherwise this is a bug in raftlog: report it",
+                type(message).__name__,
+                peer,
+                error,
+                extra=fields,
+            )
 
     # Callers
 

@@ -100,7 +100,9 @@ class LogWriter:
             return
         self.disk_stalled = f"the disk does not answer: a write has taken over {self._election_timeout:g} s"
         logger.error(
-            "%s", self.disk_stalled, extra=log_fields("disk_stalled", node=self.raft.node_id, reason=self.disk_stalled)
+            "%s. Check this host's disk; the node goes on when it answers",
+            self.disk_stalled,
+            extra=log_fields("disk_stalled", node=self.raft.node_id, reason=self.disk_stalled),
         )
         self.raft.set_unfit(self.disk_stalled, now)
 

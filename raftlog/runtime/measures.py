@@ -2,6 +2,8 @@
 
 Each time the log grows, Marks remembers the time and the new last index. When the committed or applied index reaches
 that mark, the stage has ended for all entries up to it.
+
+The monitor protects the fields of Marks.
 """
 
 from __future__ import annotations

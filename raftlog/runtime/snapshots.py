@@ -26,7 +26,10 @@ def describe(state: ConsensusState, index: int, term: int) -> LogBase:
     with state.monitor:
         base = state.raft.base_at(index)
     if base.term != term:
-        raise ValueError(f"the database says term {term} of entry {index}, the log {base.term}")
+        raise ValueError(
+            f"the database says term {term} of entry {index}, the log {base.term}. "
+            "Stop this node, and run `manage.py raft repair --database`"
+        )
     return base
 
 

@@ -73,7 +73,7 @@ class NodeThread:
             try:
                 self.now_doing(f"died: {error}")
                 logger.critical(
-                    "thread %s died: %s",
+                    "thread %s died: %s. Mend that, and start the node again",
                     *(self.name, error),
                     exc_info=True,
                     extra=log_fields("thread_died", about=self.name, reason=str(error)),

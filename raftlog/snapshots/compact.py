@@ -80,7 +80,13 @@ class Compactor:
             except (SnapshotError, OSError) as error:
                 if str(error) != self._problem:
                     fields = log_fields("compaction_failed", node=self._state.raft.node_id, reason=str(error))
-                    logger.warning("%s: the log is not compacted: %s", self._state.raft.node_id, error, extra=fields)
+                    logger.warning(
+                        "%s: the log is not compacted: %s. "
+                        "The node tries again, and the log grows until that is mended",
+                        self._state.raft.node_id,
+                        error,
+                        extra=fields,
+                    )
                 self._problem = str(error)
             now_doing("waiting for the log to grow")
             if self._stopping.wait(INTERVAL):

@@ -7,6 +7,8 @@
 The database comes first, so `sqlite3` opens a snapshot of SQLite. A file that was cut off has no tail, and is no
 snapshot. The header holds the digest of the content. So its signature (signing.py) covers the whole file. Another
 format needs another magic.
+
+It runs on the thread that makes, checks or installs the snapshot.
 """
 
 from __future__ import annotations

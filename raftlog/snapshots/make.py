@@ -160,5 +160,7 @@ def _vendor(alias: str) -> Any:
     """The module with make(), install(), make_durable() and estimated_bytes(): see sqlite.py. Raises SnapshotError."""
     name = connections[alias].vendor
     if name not in ("sqlite", "postgresql"):
-        raise SnapshotError(f"DATABASES[{alias!r}] is {name}; there are snapshots of sqlite and postgresql")
+        raise SnapshotError(
+            f"DATABASES[{alias!r}] is {name}; there are snapshots of sqlite and postgresql. Use one of these"
+        )
     return importlib.import_module(f"raftlog.snapshots.{name}")  # only now, since psycopg need not be installed

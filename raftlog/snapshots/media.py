@@ -4,6 +4,8 @@ RAFTLOG = {"SNAPSHOT_HOOKS": {"media": "raftlog.snapshots.media.MediaFiles"}}
 
 A node that is made from a snapshot gets the files of that time. The hook does not replicate later uploads (see
 docs/howto/files.md).
+
+It takes no lock. hooks.py says which threads call it.
 """
 
 from __future__ import annotations

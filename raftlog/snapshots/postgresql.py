@@ -7,6 +7,8 @@ renamed ones at the end. Readers see the old content until the commit. They wait
 The schema `raftlog` belongs to this host (functions, sequences). It stays, and is in no snapshot.
 
 Settings of the host are left out too: owners, privileges, tablespaces, publications.
+
+It runs on the thread that makes, checks or installs the snapshot.
 """
 
 from __future__ import annotations
@@ -274,7 +276,10 @@ def _running(connection: psycopg.Connection[Any], name: str, *arguments: str) ->
         if process.returncode:
             errors.seek(0)
             words = errors.read().decode("utf-8", "replace").strip()
-            raise SnapshotError(f"{name} failed ({process.returncode}): {words}")
+            raise SnapshotError(
+                f"{name} failed ({process.returncode}): {words}. "
+                "Check that the program is as new as the server, and that the role owns the database"
+            )
 
 
 @contextlib.contextmanager
@@ -287,4 +292,4 @@ def _session(alias: str, what: str) -> Iterator[psycopg.Connection[Any]]:
         hint = "the role must own the database and what is in it (ALTER DATABASE … OWNER TO …)"
         raise SnapshotError(f"{what}: {str(error).strip()}; {hint}") from error
     except psycopg.Error as error:
-        raise SnapshotError(f"{what}: {str(error).strip()}") from error
+        raise SnapshotError(f"{what}: {str(error).strip()}. See PostgreSQL's log, and try again") from error

@@ -11,6 +11,8 @@ outside of the monitor:
 
 Received bytes survive lost connections and restarts. If a peer does not answer, the thread asks the next one. If that
 peer has another snapshot, the file is begun anew. After a crash the thread continues with the file that is there.
+
+Errors of a pull name no remedy, because the puller tries again by itself.
 """
 
 from __future__ import annotations
@@ -133,7 +135,12 @@ class Puller:
     def _has_failed(self, problem: str) -> None:
         if problem != self._problem:
             fields = log_fields("snapshot_failed", node=self._node_id, reason=problem)
-            logger.warning("%s: no snapshot yet: %s", self._node_id, problem, extra=fields)
+            logger.warning(
+                "%s: no snapshot yet: %s. The node tries again; if this stays, see the logs of its peers",
+                self._node_id,
+                problem,
+                extra=fields,
+            )
         self._problem = problem
         self._pause(PAUSE)
 

@@ -177,7 +177,9 @@ class SnapshotServer:
             if not self._stopping:
                 self._tally.ended("make", tally.FAILED, clock.monotonic() - began)
                 logger.error(
-                    "no snapshot could be made: %s", error, extra=log_fields("snapshot_failed", reason=str(error))
+                    "no snapshot could be made: %s. Mend that on this host; the peer asks again by itself",
+                    error,
+                    extra=log_fields("snapshot_failed", reason=str(error)),
                 )
             with self._lock:
                 self._failure, self._is_making = (str(error), clock.monotonic()), False

@@ -180,4 +180,6 @@ def _errors(what: str) -> Iterator[None]:
     try:
         yield
     except sqlite3.Error as error:
-        raise SnapshotError(f"{what}: {error}") from error
+        raise SnapshotError(
+            f"{what}: {error}. Check the file, its permissions and the room on its disk, and try again"
+        ) from error

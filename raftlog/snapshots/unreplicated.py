@@ -6,6 +6,8 @@ database with tables of the project, to which no entry was ever applied, is some
 The database is read without Django and raftlog. So reading changes nothing, not even SQLite's journal mode.
 
 Rule: rows set aside.
+
+It runs on the caller's thread, and keeps no state.
 """
 
 from __future__ import annotations

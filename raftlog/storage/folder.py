@@ -13,6 +13,8 @@
 
 A folder is a node's once `metadata` is in it. That file is written last. So a crash before it leaves a folder that is
 made again from the beginning, and a file that is missing later is damage.
+
+Functions run on the caller's thread. damaged() adds the remedy to each report of damage.
 """
 
 from __future__ import annotations

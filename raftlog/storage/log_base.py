@@ -9,6 +9,8 @@ decision, and recovery completes the rest. It says:
 
 A crash may tear the slot that is being written. Then the older slot is valid, and no segment has been removed yet. If a
 slot becomes invalid later, needed segments are missing by the older slot, and recovery refuses them.
+
+Only the log's writer saves it, one thread at a time.
 """
 
 from __future__ import annotations

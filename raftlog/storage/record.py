@@ -25,6 +25,8 @@ A batch's body has its runs (count 4, term 8, log_time 8 bytes each), the length
 payloads. A truncation has no body: entries from first_index on are void. segment.py describes the footer.
 
 `synced` proves that a hole is damage. If a later record was written after a sync, the sectors before it had been there.
+
+BadRecord names no remedy: its catcher decides between a torn tail and damage, and reports that.
 """
 
 from __future__ import annotations

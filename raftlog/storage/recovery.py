@@ -13,6 +13,8 @@ A crash can leave these things behind:
   are written anew and synced before anybody relies on them.
 
 Everything else is damage: LogDamaged, and nothing is changed (rule: torn or damaged).
+
+It runs on the thread that opens the log, before others can use it. folder.damaged() adds the remedy to errors.
 """
 
 from __future__ import annotations

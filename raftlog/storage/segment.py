@@ -22,6 +22,8 @@ on are void. The footer's body has these parts, with their bytes:
 - for each batch first index (8), position (4) and sectors (4), as three columns
 - for each term run first index and term (8 each)
 - for each CONFIGURATION entry its index (8)
+
+One thread at a time writes; others may read meanwhile. folder.damaged() adds the remedy to errors.
 """
 
 from __future__ import annotations

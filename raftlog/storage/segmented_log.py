@@ -11,6 +11,8 @@ Rules about this file:
    leftovers of the failed write are zeroed and synced before the next write.
 
 A ValueError is a bug of the caller. Rules: one disk writer, torn or damaged, bounded messages.
+
+A ValueError about entries means that the caller broke the log's order: that is a bug in raftlog.
 """
 
 from __future__ import annotations

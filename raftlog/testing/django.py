@@ -4,6 +4,8 @@ class BuyTest(RaftInlineTestCase):
     def test_buy(self):
         buy.propose(item_id=3)
         self.assertEqual(self.raft_inline.entries[0].command, "shop.buy")
+
+It runs on the test's thread.
 """
 
 from __future__ import annotations

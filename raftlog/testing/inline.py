@@ -103,7 +103,7 @@ class Inline:
     def travel(self, seconds: float) -> datetime.datetime:
         """Move log time forward, and return the new `now`. Raises ValueError if `seconds` is negative."""
         if seconds < 0:
-            raise ValueError(f"log time cannot travel by {seconds} s: it never goes back")
+            raise ValueError(f"log time cannot travel by {seconds} s: it never goes back. Give 0 or more")
         self._log_time += round(seconds * 1_000_000)
         return self.now
 

@@ -2,6 +2,8 @@
 
 pytest finds it by itself. It imports Django only inside the fixtures, so other projects in the same environment can
 run their tests without Django.
+
+It runs on the test's thread.
 """
 
 from __future__ import annotations

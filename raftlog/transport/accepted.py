@@ -134,7 +134,11 @@ class AcceptedConnection(FramedSocket[T]):
         except (OSError, TransportError):
             self._shut_down()  # the thread that receives notices, and ends the connection
         except Exception:  # a message that cannot be encoded, for example: the other side must not wait forever
-            logger.exception("cannot send to %s", self._name, extra=log_fields("send_failed"))
+            logger.exception(
+                "cannot send to %s. This is a bug in raftlog: report it with the traceback",
+                self._name,
+                extra=log_fields("send_failed"),
+            )
             with self._lock:
                 self._refusal = self._refusal or (INTERNAL_ERROR, "")
         if self._refusal is not None:

@@ -6,6 +6,8 @@ is being changed, the hosts trust the authorities of both.
 
 The certificates never expire: a cluster must not stop on a certain day, nor because a clock is wrong. A new secret
 makes new certificates.
+
+Functions run on the caller's thread, and take no lock.
 """
 
 from __future__ import annotations

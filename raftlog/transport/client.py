@@ -159,7 +159,9 @@ class NodeClient:
         except TimeoutError:
             with self._lock:
                 self._questions.pop(request_id, None)
-            raise NodeUnavailable(f"{self.target} gave no answer to {name!r} within {timeout:g} s") from None
+            raise NodeUnavailable(
+                f"{self.target} gave no answer to {name!r} within {timeout:g} s. See that node's log, and try again"
+            ) from None
         if answer.error == "NodeUnavailable":
             raise NodeUnavailable(answer.text)
         if answer.error:
@@ -296,6 +298,7 @@ class NodeClient:
             try:
                 connection = self._open()
             except (OSError, TransportError) as error:
+                # cluster/diagnosis.py reads the end of this text, and adds the remedy for `raft status`.
                 raise NodeUnavailable(f"the node at {self.target} cannot be reached: {error}") from error
             with self._lock:
                 if self._closed:
@@ -446,7 +449,10 @@ def _call(done: Callable[[Any], None], argument: Any) -> None:
     try:
         done(argument)
     except Exception:  # one caller's mistake must not cost the others their answers
-        logger.exception("a callback failed", extra=log_fields("callback_failed"))
+        logger.exception(
+            "a callback failed. This is a bug in raftlog: report it with the traceback",
+            extra=log_fields("callback_failed"),
+        )
 
 
 _clients: weakref.WeakSet[NodeClient] = weakref.WeakSet()

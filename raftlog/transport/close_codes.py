@@ -48,6 +48,24 @@ HINTS: Final = {
     "aside (raft recover --rejoin), start it, and raft add it there",
 }
 
+# Advice for the log of the refusing side (refusals.py).
+_SAME_VERSION: Final = "If that is a host of this cluster, give both the same version of raftlog"
+REMEDIES: Final = {
+    BAD_FRAME: _SAME_VERSION,
+    WRONG_SECRET: "Give all hosts the same SECRET_KEY, or RAFTLOG['SECRET_KEYS']",
+    WRONG_CLUSTER: "Compare RAFTLOG['CLUSTER'] of both hosts, and see `manage.py raft status`",
+    WRONG_VERSION: _SAME_VERSION,
+    UNKNOWN_NODE: "Stop that node, or take it in with `manage.py raft add`",
+    WRONG_NODE: "Check NODE_ID and MEMBERS in RAFTLOG of both hosts",
+    BAD_TAG: "If this repeats, look for a proxy or a network that changes the traffic",
+    BROWSER_ORIGIN: "Keep browsers away from this path",
+    TIMEOUT: "If this repeats, check the network and the load of both hosts",
+    WRONG_VENDOR: "Give all hosts the same ENGINE",
+    RUNS_TWICE: "Stop the copy: see `manage.py raft status`",
+    FRAME_TOO_LARGE: f"{_SAME_VERSION}, and the same limits in RAFTLOG",
+    OVERLOADED: "If this repeats, let that side send less at once",
+}
+
 MAX_REASON_BYTES: Final = 123  # RFC 6455, 5.5: a control frame holds 125 bytes, two of them for the code
 
 

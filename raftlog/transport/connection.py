@@ -35,7 +35,7 @@ class Connection(FramedSocket[T]):
     def __init__(
         self, address: str, handshake: ClientHandshake[T], client_tls: ClientTls, send_timeout: float = SEND_TIMEOUT
     ) -> None:
-        """`client_tls` is called for a wss address only. Raises ValueError if `address` is none."""
+        """`client_tls` is called for a wss address only. Raises ValueError if `address` cannot be parsed."""
         super().__init__(None, None, send_timeout, is_client=True)
         self._target = Target.parse(address)
         self._url = self._target.url(handshake.path)
@@ -55,10 +55,10 @@ class Connection(FramedSocket[T]):
                 wire.handshake(self._socket, deadline)
                 self._tls = wire
             block_by_slices(self._socket)
-            self._upgrade(self._socket, deadline)
+            self._upgrade(self._socket, deadline, timeout)
             self._send_binary(self._handshake.hello())
             while self._session is None:
-                _check(deadline)
+                self._check(deadline, timeout)
                 with self._receive_lock:
                     self._read()
                 if self._session is None and self._failure is not None:
@@ -82,16 +82,16 @@ class Connection(FramedSocket[T]):
             except OSError as failure:
                 sock.close()
                 error = failure
-        raise error or TransportError(f"{self._url} has no address")
+        raise error or TransportError(f"{self._url} has no address. Check the name of the host, and its entry in DNS")
 
-    def _upgrade(self, sock: socket.socket, deadline: float) -> None:
+    def _upgrade(self, sock: socket.socket, deadline: float, timeout: float) -> None:
         """The package websockets does the HTTP. No frame follows the response, because a node waits for the hello."""
         protocol = ClientProtocol(parse_uri(self._url), max_size=MAX_FRAME_BYTES, logger=protocol_logger)
         protocol.send_request(protocol.connect())
         request = b"".join(protocol.data_to_send())
         sock.sendall(request if self._tls is None else self._tls.wrap(request))
         while protocol.state is State.CONNECTING and protocol.handshake_exc is None:
-            _check(deadline)
+            self._check(deadline, timeout)
             with suppress(BlockingIOError):
                 if data := sock.recv(RECEIVE_BYTES):
                     protocol.receive_data(data if self._tls is None else self._tls.unwrap(data))
@@ -99,7 +99,8 @@ class Connection(FramedSocket[T]):
                     protocol.receive_eof()
         if protocol.handshake_exc is not None:
             raise TransportError(
-                f"{self._url} took no WebSocket, so it may be no node of raftlog: {protocol.handshake_exc}"
+                f"{self._url} took no WebSocket, so it may be no node of raftlog: {protocol.handshake_exc}. "
+                "Check the port, and ws:// or wss://, in the address"
             )
         with self._send_lock:
             self._may_send = True
@@ -109,7 +110,9 @@ class Connection(FramedSocket[T]):
             self._send_binary(answer)
         self._session = self._handshake.session
 
-
-def _check(deadline: float) -> None:
-    if clock.monotonic() >= deadline:
-        raise HandshakeRefused(TIMEOUT, "no answer within the time limit")
+    def _check(self, deadline: float, timeout: float) -> None:
+        if clock.monotonic() >= deadline:
+            remedy = "Check whether that node hangs, or its host is overloaded"
+            raise HandshakeRefused(
+                TIMEOUT, f"no answer within the time limit of {timeout:g} s from {self._url}. {remedy}"
+            )

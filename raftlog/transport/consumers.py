@@ -397,7 +397,8 @@ class ClientConsumer(RaftConsumer):
             if not isinstance(error, RaftlogError):
                 text += "; see the node's log"
                 logger.exception(
-                    "a request of %s failed",
+                    "a request of %s failed. "
+                    "Unless the error below names a cause on this host, this is a bug in raftlog: report it",
                     self._client,
                     extra=log_fields("request_failed", peer=str(self._client), reason=str(error)),
                 )

@@ -6,6 +6,8 @@ this order:
 
 - `_receive_lock`: the thread that reads the socket holds it.
 - `_send_lock`: a thread holds it while it sends a frame, which may block.
+
+An error ends the connection, and the side that opened it connects again. close_codes.py has the remedies.
 """
 
 from __future__ import annotations

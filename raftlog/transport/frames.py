@@ -14,6 +14,8 @@ There are two kinds:
 - CHUNK: a part of one message that is too large for a frame. It begins with the total size and the offset (8 bytes
   each, big-endian), and at most CHUNK_BYTES of the message follow. Frames with other messages may stand between two
   chunks, but no chunks of another message.
+
+An error ends the connection, and the side that opened it connects again. close_codes.py has the remedies.
 """
 
 from __future__ import annotations

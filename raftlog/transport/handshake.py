@@ -16,6 +16,9 @@ compute. The server takes the first of its own keys that the client has too.
 
 There is no I/O here: a side gets the bytes that came in, and returns the bytes to send. MAX_HANDSHAKE_BYTES limits what
 an unproved side can have decoded.
+
+A handshake and its fields belong to the thread that opens or accepts the connection. A refusal must fit a close frame,
+so close_codes.py has the remedies.
 """
 
 from __future__ import annotations
@@ -89,7 +92,9 @@ class Identity:
                 raise ValueError(f"a secret key has {len(key)} bytes; make it {MIN_SECRET_BYTES} bytes or longer")
         for name in ("node_id", "cluster", "incarnation", "address", "run"):
             if len(getattr(self, name).encode()) > MAX_NAME_BYTES:
-                raise ValueError(f"{name} has more than {MAX_NAME_BYTES} bytes: {getattr(self, name)!r}")
+                raise ValueError(
+                    f"{name} has more than {MAX_NAME_BYTES} bytes: {getattr(self, name)!r}. Shorten it in RAFTLOG"
+                )
 
 
 @dataclass(frozen=True)
@@ -213,7 +218,10 @@ def _about_frame(identity: Identity, writer: FrameWriter[Any], found_at: str) ->
     commands = {name: list(versions) for name, versions in identity.commands.items()}
     body = _encode(About(commands, identity.vendor, identity.address, identity.run, found_at))
     if len(body) > MAX_BODY_BYTES:
-        raise ValueError(f"the names of {len(commands)} commands take more than {MAX_BODY_BYTES} bytes")
+        raise ValueError(
+            f"the names of {len(commands)} commands take more than {MAX_BODY_BYTES} bytes. "
+            "Shorten them, or define fewer commands"
+        )
     return writer.seal(body, _ABOUT)
 
 

@@ -1,4 +1,7 @@
-"""The outgoing connection to one peer (runtime.ports.PeerChannel)."""
+"""The outgoing connection to one peer (runtime.ports.PeerChannel).
+
+Errors name no remedy: runtime/peer.py connects again by itself.
+"""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
-from raftlog.transport.close_codes import BAD_FRAME, BAD_TAG, FRAME_TOO_LARGE, OVERLOADED, REASONS, WRONG_NODE
+from raftlog.transport.close_codes import BAD_FRAME, BAD_TAG, FRAME_TOO_LARGE, OVERLOADED, REASONS, REMEDIES, WRONG_NODE
 
 logger = logging.getLogger("raftlog.transport")
 
@@ -46,8 +46,9 @@ class Refusals:
         more = f" (and {count - logged_count - 1} more since the last such line)" if count - logged_count > 1 else ""
         reason = REASONS.get(code, "?")
         logger.warning(
-            "refused %s: %s (close code %d)%s",
+            "refused %s: %s (close code %d)%s%s",
             *(client, detail if detail.startswith(reason) else f"{reason}: {detail}", code, more),
+            f". {REMEDIES[code]}" if code in REMEDIES else "",
             extra=log_fields("connection_refused", peer=client, reason=reason, code=code),
         )
 

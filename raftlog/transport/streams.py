@@ -103,7 +103,7 @@ class TlsWire:
 def _left(deadline: float) -> float:
     left = deadline - clock.monotonic()
     if left <= 0:
-        raise TransportError("no connection within the time limit")
+        raise TransportError("no connection within the time limit. Check the address and the firewall")
     return left
 
 

@@ -9,6 +9,7 @@ from raftlog.transport.close_codes import (
     BAD_FRAME,
     MAX_REASON_BYTES,
     OVERLOADED,
+    REMEDIES,
     WRONG_NODE,
     WRONG_SECRET,
     close_reason,
@@ -27,12 +28,12 @@ def test_the_log_gets_one_line_for_each_reason_and_interval(
         refusals.record(BAD_FRAME, "kind is 9", "10.0.0.1:5")
     refusals.record(WRONG_SECRET, "wrong secret", "10.0.0.1:6")
     assert caplog.messages == [
-        "refused 10.0.0.1:5: bad frame: kind is 9 (close code 4400)",
-        "refused 10.0.0.1:6: wrong secret (close code 4401)",
+        f"refused 10.0.0.1:5: bad frame: kind is 9 (close code 4400). {REMEDIES[4400]}",
+        f"refused 10.0.0.1:6: wrong secret (close code 4401). {REMEDIES[4401]}",
     ]
     now += LOG_INTERVAL
     refusals.record(BAD_FRAME, "kind is 8", "10.0.0.1:7")
-    assert caplog.messages[2].endswith("(close code 4400) (and 999 more since the last such line)")
+    assert caplog.messages[2].endswith(f"(close code 4400) (and 999 more since the last such line). {REMEDIES[4400]}")
     assert refusals.as_data()["connections"] == {"bad frame": 1001, "wrong secret": 1}
     refusals.record(WRONG_NODE, "not who it was", "10.0.0.1:7")
     refusals.record(OVERLOADED, "too many wait", "10.0.0.1:7", is_frame=True)

@@ -1,6 +1,8 @@
 """Finds altered tables (backends/altering.py): a table counts if PostgreSQL has another definition or file for it now.
 
 PostgreSQL also counts the rows that each transaction has changed, so that a statement that changes rows is found.
+
+The thread of the connection runs this, and owns all fields.
 """
 
 from __future__ import annotations

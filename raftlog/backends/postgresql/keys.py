@@ -3,6 +3,8 @@
 A command takes its keys from the replicated counter, alike on every node. The sequence behind a key column serves only
 raw SQL and triggers. Transactions that are rolled back move it, too, so hosts differ in it. A block must not hold a key
 that the sequence gave to an open transaction on this host. Rule: key blocks.
+
+The thread of the connection runs this, and owns all fields.
 """
 
 from __future__ import annotations

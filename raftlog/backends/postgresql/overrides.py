@@ -1,4 +1,7 @@
-"""Changes that the PostgreSQL backend makes to Django's own classes: see raftlog/backends/overrides.py."""
+"""Changes that the PostgreSQL backend makes to Django's own classes: see raftlog/backends/overrides.py.
+
+It runs on the thread that uses the connection.
+"""
 
 from django.db.backends.postgresql import compiler, creation, introspection, operations, schema
 from django.db.backends.postgresql.compiler import (

@@ -1,4 +1,7 @@
-"""See raftlog/backends/reading.py. A reader holds up nobody: a schema change that must wait for it cancels it."""
+"""See raftlog/backends/reading.py. A reader holds up nobody: a schema change that must wait for it cancels it.
+
+One thread at a time uses a reader.
+"""
 
 from __future__ import annotations
 

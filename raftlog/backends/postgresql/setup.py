@@ -9,6 +9,8 @@ Each chunk names the one before it, so the chain holds only changes that were no
 Only raftlog's own transactions have `raftlog.rows`. In any other, the triggers raise, so a replicated row cannot change
 unnoticed. While an entry is applied, session_replication_role is `replica` and these two do not fire. A superuser can
 set that, too. So the third trigger always fires, and counts changes that were neither captured nor raftlog's.
+
+It runs on the thread that uses the connection.
 """
 
 from __future__ import annotations

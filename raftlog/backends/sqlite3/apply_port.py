@@ -1,4 +1,7 @@
-"""The connection that applies the log on SQLite: see raftlog/backends/apply_port.py."""
+"""The connection that applies the log on SQLite: see raftlog/backends/apply_port.py.
+
+The thread of the connection runs this, and owns all fields.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Control decides what happens to each statement of one connection: read, capture, replay or refuse.
 
 Rules: order of changes, key blocks, schema entries, host's write lock.
+
+Errors about BEGIN, COMMIT and savepoints have SQLite's own words, as on Django's backend.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Statements of an application that write to derived tables. They go into the entry (rule: derived tables)."""
+"""Statements of an application that write to derived tables. They go into the entry (rule: derived tables).
+
+It runs on the thread that uses the connection.
+"""
 
 from __future__ import annotations
 

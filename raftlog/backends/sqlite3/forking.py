@@ -81,7 +81,8 @@ def _before_fork() -> None:
     # A thread that is outside SQLite must pass the gate to go back.
     if not _wait_for_all(list(transactions), lambda each: each.lock.is_outside or each in own or _take(each)):
         logger.warning(
-            "this process forks while a thread has used the database for %g s: the child may find it locked",
+            "this process forks while a thread has used the database for %g s: the child may find it locked. "
+            "Fork before threads use the database, or use the start method 'spawn'",
             LONGEST_WAIT,
             extra=log_fields("fork_beside_writer"),
         )

@@ -1,4 +1,7 @@
-"""Virtual tables need their module on every host. So each member is asked before a new one is proposed."""
+"""Virtual tables need their module on every host. So each member is asked before a new one is proposed.
+
+The caller's thread waits while a pool of threads asks the members.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Changes that the SQLite backend makes to Django's own classes, beside raftlog/backends/overrides.py."""
+"""Changes that the SQLite backend makes to Django's own classes, beside raftlog/backends/overrides.py.
+
+It runs on the thread that uses the connection.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""See raftlog/backends/reading.py. In WAL mode a reader's snapshots hold up no writer."""
+"""See raftlog/backends/reading.py. In WAL mode a reader's snapshots hold up no writer.
+
+One thread at a time uses a reader.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,8 @@ SQLite shows these rows to DELETE triggers only with `recursive_triggers`. That 
 triggers call themselves: the usual one that sets `changed_at` after an UPDATE would never end. So in such a schema the
 switch stays off. Instead, TEMP triggers look for rows with the unique values of the next row, before it is written. If
 it is written, it has replaced them. If it is ignored or refused, they are still there.
+
+It runs on the thread that uses the connection.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ A change is a list: ["set" | "add", key, value, ttl], ["touch", key, ttl], ["del
 or less: the key is deleted.
 
 A new kind of change needs a new version of the command, because older nodes must wait before such an entry.
+
+Commands run on each node's thread that applies the log, one at a time.
 """
 
 from __future__ import annotations

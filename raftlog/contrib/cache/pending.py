@@ -42,7 +42,7 @@ class PendingWrite:
         except RaftlogError:
             keys = sorted({str(change[1]) for change in self.changes if len(change) > 1})
             logger.exception(
-                "cache %s: not written after a commit: %s",
+                "cache %s: not written after a commit: %s. These keys may have old values: set or delete them again",
                 *(self.location, ", ".join(keys[:20])),
                 extra=log_fields("cache_not_written", about=self.location),
             )

@@ -74,11 +74,12 @@ class Wanted:
 
 @functools.lru_cache(MAX_SIGHTINGS)
 def first_seen(owner: str, renewed: int) -> float:
-    """When this process first saw a claim as the entry `renewed` left it, by clock.monotonic(). Any thread.
+    """The clock.monotonic() of the first call with these arguments: the cache remembers it. Any thread.
 
-    The lock clock stands still between two leaders. In a cluster of one voter without a node process, each process
-    leads for a moment only. So a waiter also reports claims that did not change for their whole lifetime, by its own
-    clock.
+    `renewed` is the index of the entry that last renewed the claim of `owner`. So each renewal gets a new time.
+
+    Claims expire by the lock clock, which stands still while nobody leads. With one voter and no node process, that is
+    nearly always. So a waiter times claims itself, and reports those that were not renewed for their whole lifetime.
     """
     return float(clock.monotonic())
 

@@ -94,7 +94,7 @@ class Keeper:
     def _lose(self, fence: Fence, reason: str) -> None:
         self.forget(fence)
         logger.warning(
-            "the lock %r (token %d) is lost: %s",
+            "the lock %r (token %d) is lost: %s. Stop the work under it. If this happens often, raise its ttl",
             *(fence.name, fence.token, reason),
             extra=log_fields("lock_lost", about=fence.name, reason=reason),
         )
@@ -102,7 +102,7 @@ class Keeper:
             fence.lost(reason)
         except Exception:  # the project's own callback; the other locks go on
             logger.exception(
-                "on_lost of the lock %r failed",
+                "on_lost of the lock %r failed. Mend that function: the work under the lock may still run",
                 fence.name,
                 extra=log_fields("receiver_failed", about=f"on_lost of {fence.name}"),
             )

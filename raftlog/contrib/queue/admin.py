@@ -1,4 +1,7 @@
-"""The queue in Django's admin: it shows tasks, and can try dead letters again."""
+"""The queue in Django's admin: it shows tasks, and can try dead letters again.
+
+Each view runs on the thread of its request.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@
     TASKS = {"default": {"BACKEND": "raftlog.contrib.queue.backend.RaftlogBackend", "OPTIONS": {"max_attempts": 5}}}
 
 OPTIONS are those of @raftlog.contrib.queue.task: max_attempts, backoff, visibility, keep, transactional.
+
+It runs on the caller's thread, with that thread's connection.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ completed once, however often it was tried. A late completion names an older tok
 
 Every node runs the functions of this file, inside the entry of a command. A transactional task also calls holds() and
 succeed(), inside its own transaction on its worker's host (running.py).
+
+Commands run on each node's thread that applies the log, one at a time.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """For `raft queue` and the admin: shows queues and dead letters, tries tasks again, and removes them.
 
 retry() and purge() are plain writes of rows, so they join the transaction of their caller.
+
+It runs on the caller's thread, with that thread's connection.
 """
 
 from __future__ import annotations

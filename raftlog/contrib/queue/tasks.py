@@ -1,4 +1,7 @@
-"""`@task`: functions that workers run. To enqueue one is to insert a row, so it joins the caller's transaction."""
+"""`@task`: functions that workers run. To enqueue one is to insert a row, so it joins the caller's transaction.
+
+Any thread may enqueue. A thread of a worker runs the function (worker.py).
+"""
 
 from __future__ import annotations
 

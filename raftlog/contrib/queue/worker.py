@@ -363,7 +363,7 @@ class Worker:
                 tell_finished(row)
             except Exception:  # the worker goes on if a receiver fails
                 logger.exception(
-                    "a receiver of task_finished failed for %s",
+                    "a receiver of task_finished failed for %s. Mend the receiver: it is not called again for this run",
                     row,
                     extra=log_fields("receiver_failed", about="task_finished"),
                 )
@@ -380,7 +380,13 @@ class Worker:
                 body()
             except BaseException as error:
                 fields = log_fields("thread_died", about=name, reason=str(error))
-                logger.critical("worker %s: thread %s died", self.name, name, exc_info=True, extra=fields)
+                logger.critical(
+                    "worker %s: thread %s died. Mend the error below, and start the worker again",
+                    self.name,
+                    name,
+                    exc_info=True,
+                    extra=fields,
+                )
                 with self._changed:
                     self._died = self._died or error
                     self._no_more_tasks = self._no_more_outcomes = True

@@ -1,4 +1,7 @@
-"""Jobs and their runs in Django's admin, read-only."""
+"""Jobs and their runs in Django's admin, read-only.
+
+Each view runs on the thread of its request.
+"""
 
 from __future__ import annotations
 

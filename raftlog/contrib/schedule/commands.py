@@ -2,6 +2,8 @@
 
 `fire` names the due time before, and does nothing unless the table has that one as the job's last. Several nodes may
 propose the same due time, as an old and a new leader do. One proposal gets through, and no due time is skipped.
+
+Commands run on each node's thread that applies the log, one at a time.
 """
 
 from __future__ import annotations

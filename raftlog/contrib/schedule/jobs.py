@@ -1,4 +1,7 @@
-"""`@scheduled`: jobs by name, with their due times. The leader's ticker fires them (ticker.py)."""
+"""`@scheduled`: jobs by name, with their due times. The leader's ticker fires them (ticker.py).
+
+The thread that imports a job's module registers the job. Other threads only read.
+"""
 
 from __future__ import annotations
 

@@ -94,7 +94,7 @@ def fire(job: Job, last_due: datetime.datetime, due: datetime.datetime, node_id:
         if not job.is_command:
             raise
         logger.error(
-            "job %s, due %s, failed on every node alike: %s",
+            "job %s, due %s, failed on every node alike: %s. Mend its command: this run is not repeated",
             *(job.name, due, error),
             extra=log_fields("job_failed", about=job.name, reason=str(error)),
         )

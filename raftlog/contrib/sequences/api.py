@@ -1,4 +1,7 @@
-"""Draw numbers: in the caller's transaction, as a change of one row, or inside a command."""
+"""Draw numbers: in the caller's transaction, as a change of one row, or inside a command.
+
+It runs on the caller's thread, with that thread's connection.
+"""
 
 from __future__ import annotations
 

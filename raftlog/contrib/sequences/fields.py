@@ -1,4 +1,7 @@
-"""A model field that draws a number when its row is saved for the first time."""
+"""A model field that draws a number when its row is saved for the first time.
+
+It runs on the caller's thread, with that thread's connection.
+"""
 
 from __future__ import annotations
 

@@ -33,7 +33,9 @@ def run(options: dict[str, Any], output: Output) -> None:
     try:
         make_certificates(files, settings.cluster, settings.secret_keys, names)
     except OSError as error:
-        raise CommandError(f"{files.folder} could not be written: {error}") from error
+        raise CommandError(
+            f"{files.folder} could not be written: {error}. Check the folder's owner, and the room on its disk"
+        ) from error
     output.line(f"{settings.node_id}: a certificate for {', '.join(names)} in {files.folder}", style="green")
     if settings.tls_certificate or settings.tls_key or settings.tls_ca:
         output.line("It is not used: take TLS_CERTIFICATE, TLS_KEY and TLS_CA out of RAFTLOG.", style="yellow")

@@ -119,7 +119,10 @@ def choose_store(settings: Settings, options: dict[str, Any]) -> BackupStore:
             f"{', '.join(found)} (`raft backup --storage {options['storage']} --list` shows their backups)"
         )
     if cluster_id not in found:
-        raise BackupError(f"{options['storage']} has no backup of cluster {cluster_id}, but of {', '.join(found)}")
+        raise BackupError(
+            f"{options['storage']} has no backup of cluster {cluster_id}, but of {', '.join(found)}. "
+            "Give one of these as --cluster-id"
+        )
     return found[cluster_id]
 
 

@@ -82,7 +82,7 @@ def run(options: dict[str, Any], output: Output) -> int:
         try:
             settings = dataclasses.replace(settings, bind=conf.parse_bind(options["bind"]))
         except ValueError as error:
-            raise CommandError(f"--bind {options['bind']}: {error}") from error
+            raise CommandError(f"--bind {options['bind']}: {error}. Write HOST:PORT") from error
     if settings.state_machine == "database":
         refuse_unapplied_migrations(settings.database)
 

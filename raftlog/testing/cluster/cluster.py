@@ -230,7 +230,10 @@ class Cluster:
         deadline = clock.monotonic() + timeout
         while not (result := condition()):
             if clock.monotonic() >= deadline:
-                raise TimeoutError(f"not within {timeout:g} s: {what if isinstance(what, str) else what()}")
+                raise TimeoutError(
+                    f"not within {timeout:g} s: {what if isinstance(what, str) else what()}. "
+                    "Check that a majority runs and is connected, or raise the timeout"
+                )
             clock.sleep(0.002)
         return result
 

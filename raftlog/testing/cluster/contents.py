@@ -1,4 +1,7 @@
-"""Read all rows of a SQLite database, and name the differences between two databases."""
+"""Read all rows of a SQLite database, and name the differences between two databases.
+
+It runs on the test's thread.
+"""
 
 from __future__ import annotations
 

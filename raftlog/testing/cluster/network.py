@@ -2,6 +2,8 @@
 
 Every message goes through the codec of the real wire, which refuses a message that it cannot encode. Each connection
 has a thread on the peer that serves it. So messages of one connection never overtake each other.
+
+A TransportError here stands for a broken link: the node connects again by itself.
 """
 
 from __future__ import annotations

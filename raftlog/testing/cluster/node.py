@@ -105,4 +105,7 @@ class ClusterNode:
         self.is_running = False
         self._node.stop()
         if unfinished := [thread.name for thread in self._node.threads() if not thread.join(0)]:
-            raise AssertionError(f"these threads did not end within {STOP_TIMEOUT:g} s: {', '.join(unfinished)}")
+            raise AssertionError(
+                f"these threads did not end within {STOP_TIMEOUT:g} s: {', '.join(unfinished)}. "
+                "Look for a command or a receiver that blocks"
+            )

@@ -1,4 +1,7 @@
-"""The fixture raft_determinism: check one command inside a test, on the rows of the test's database."""
+"""The fixture raft_determinism: check one command inside a test, on the rows of the test's database.
+
+It runs on the test's thread.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """A process that runs recorded commands with another clock, chance or host, to see whether their results change.
 
 checker.py starts it with a folder for task.json and answers.json. Each run has a fresh copy of its case's database.
+
+The main thread of that process runs the commands, and owns all fields.
 """
 
 from __future__ import annotations
