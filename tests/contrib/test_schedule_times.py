@@ -70,6 +70,11 @@ def test_a_wall_time_that_comes_twice_is_due_the_first_time():
     assert cron.last(at("2026-10-25T01:15")) == at("2026-10-25T00:30")  # asked within the second of the two hours
 
 
+@pytest.mark.parametrize("zone", ["Europe/Berlin", "America/Santiago"])  # Santiago jumps at midnight
+def test_each_wall_time_of_a_year_is_due_once(zone):
+    assert len(due(Cron("15 0,6,12,18 * * *", zone), "2026-01-02T00:00", "2027-01-02T00:00")) == 365 * 4
+
+
 def test_a_half_hourly_job_runs_evenly_while_clocks_change():
     cron = Cron("*/30 * * * *", "Europe/Berlin")
     assert due(cron, "2026-10-25T00:00", "2026-10-25T02:00") == ["25T00:30", "25T01:00", "25T01:30", "25T02:00"]

@@ -22,6 +22,15 @@ def test_reads_on_every_node_are_linearizable_under_partitions_and_pauses(tmp_pa
     assert report["writes"] > 10
 
 
+@pytest.mark.processes
+def test_without_the_barrier_a_stale_read_is_caught(tmp_path):
+    for attempt in range(6):  # a partition must meet a read, which on a busy machine it may not
+        report = run(tmp_path / str(attempt), seconds=5, mutation="no-barrier", registers=1, every=0.7)
+        if report["problems"]:
+            break
+    assert "cannot be placed any more" in report["problems"][0]
+
+
 def operation(action, value, invoked_at, returned_at):
     argument, output = (value, None) if action == "write" else (None, value)
     return Operation("a0", action, argument, "r0", invoked_at, returned_at, output)
