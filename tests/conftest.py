@@ -1,15 +1,28 @@
 """Without a path or `-m`, pytest leaves out tests of processes and of many seeds. Failures are printed at once."""
 
+import gc
 import os
 
 import pytest
 
 from raftlog.testing import pytest_plugin
+from tests.startup import STARTUP
+
+LONGEST = (
+    "tests/processes/test_wagtail.py",
+    "tests/processes/test_doors.py",
+    "tests/processes/test_disaster.py",
+    "tests/processes/test_failures.py",
+    "tests/processes/test_geodjango.py",
+    "tests/processes/test_torture.py",
+    "tests/simulation/test_sql.py",
+)
 
 
 def pytest_configure(config):
     # Hundreds of processes are started: each would compile all modules again.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(STARTUP)]))
     # pytest finds raftlog's plugin only if this checkout is installed, with its present entry points.
     if not config.pluginmanager.hasplugin("raftlog"):
         config.pluginmanager.register(pytest_plugin, "raftlog")
@@ -25,6 +38,18 @@ def pytest_configure(config):
 def pytest_collection_modifyitems(items):
     """The longest files come first. The short ones then fill the time that one of the workers has left."""
     items.sort(key=lambda item: (not item.get_closest_marker("seeds"), not item.get_closest_marker("processes")))
+    items.sort(key=lambda item: not item.nodeid.startswith(LONGEST))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Modules and tests stay until the end, so the garbage collector need not search them again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 class FailuresAtOnce:

@@ -6,6 +6,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from tests.startup import STARTUP
+
 SETTINGS = """
 SECRET_KEY = "x"
 INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth", "raftlog", *{apps!r}]
@@ -24,7 +26,7 @@ def run_alone(
     (folder / "lone_settings.py").write_text(own + settings)
     environment = os.environ | {
         "DJANGO_SETTINGS_MODULE": "lone_settings",
-        "PYTHONPATH": os.pathsep.join([os.getcwd(), str(folder)]),
+        "PYTHONPATH": os.pathsep.join([os.getcwd(), str(folder), str(STARTUP)]),
         "DATABASE": str(folder / "db.sqlite3"),
     }
     # Since 3.12 Python warns of forks in a process that has threads.

@@ -13,6 +13,7 @@ from django.test.utils import isolate_apps
 from raftlog import checks
 from raftlog.models import ReplicatedModel
 from raftlog.routers import ReplicatedRouter, is_replicated
+from tests.startup import STARTUP
 
 ROOT = Path(__file__).parents[1]
 SETTINGS = """
@@ -130,7 +131,7 @@ def test_a_project_with_both_kinds_migrates_both_aliases(tmp_path):
     def manage(*arguments):
         environment = {
             "PATH": "/usr/bin:/bin",
-            "PYTHONPATH": f"{tmp_path}:{ROOT}",
+            "PYTHONPATH": f"{tmp_path}:{ROOT}:{STARTUP}",
             "DJANGO_SETTINGS_MODULE": "settings",
         }
         command = [sys.executable, "-m", "django", *arguments]

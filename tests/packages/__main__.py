@@ -6,6 +6,7 @@ import argparse
 import copy
 import json
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -95,10 +96,11 @@ def install(package: Package, folder: Path) -> Path:
         return target
     wanted = [package.requirement, *package.beside, BAKERY, f"django=={django.get_version()}"]
     with tempfile.TemporaryDirectory(dir=folder) as unfinished:
-        command = [sys.executable, "-m", "pip", "install", "-q", "--target", unfinished, *wanted]
+        command = [sys.executable, "-m", "pip", "install", "-q", "--no-compile", "--target", unfinished, *wanted]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode:
             raise SystemExit(f"could not fetch {package.requirement} with pip:\n{done.stderr}")
+        shutil.rmtree(Path(unfinished, "django"))  # this environment has the same version, and has compiled it
         Path(unfinished).rename(target)
         Path(unfinished).mkdir()
     return target

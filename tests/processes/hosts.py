@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.startup import STARTUP
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -25,7 +27,7 @@ class Host:
         return [sys.executable, "manage.py", *arguments]
 
     def environment(self):
-        return {"PATH": "/usr/bin:/bin", "PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": "1"}
+        return {"PATH": "/usr/bin:/bin", "PYTHONPATH": f"{ROOT}:{STARTUP}"}
 
     def run(self, *arguments, answers="", **variables):
         """`answers`: what somebody types who is asked."""

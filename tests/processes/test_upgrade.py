@@ -12,6 +12,7 @@ import pytest
 
 from raftlog.exceptions import RaftlogError
 from raftlog.testing.processes import ProcessCluster
+from tests.startup import STARTUP
 
 pytestmark = pytest.mark.processes
 
@@ -22,7 +23,7 @@ IMPORTS = "from upgraded_shop.commands import *; from upgraded_shop.models impor
 
 def install(node, version):
     """The host's code is `version` from its next start on."""
-    node.environment["PYTHONPATH"] = os.pathsep.join([str(CODE / version), str(Path.cwd())])
+    node.environment["PYTHONPATH"] = os.pathsep.join([str(CODE / version), str(Path.cwd()), str(STARTUP)])
 
 
 def shell(node, code):

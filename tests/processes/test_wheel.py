@@ -63,9 +63,9 @@ def test_the_wheel_holds_templates_styles_and_types(wheel):
 
 
 def test_a_new_project_uses_it_in_an_empty_environment(wheel, tmp_path):
-    run(sys.executable, "-m", "venv", tmp_path / "venv", cwd=tmp_path)
+    run(sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv", cwd=tmp_path)
     python = tmp_path / "venv/bin/python"
-    run(python, "-m", "pip", "install", "-q", "--no-compile", wheel, cwd=tmp_path)
+    run(sys.executable, "-m", "pip", "--python", python, "install", "-q", "--no-compile", wheel, cwd=tmp_path)
     run(python, "-m", "django", "startproject", "mysite", ".", cwd=tmp_path)
     with (tmp_path / "mysite/settings.py").open("a") as settings:
         settings.write(SETTINGS)

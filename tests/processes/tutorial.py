@@ -21,6 +21,7 @@ from raftlog.state_machine.answers import answers
 from raftlog.state_machine.fingerprint import scan
 from raftlog.state_machine.shapes import Schema
 from raftlog.testing.processes import LAUNCHER, free_ports
+from tests.startup import STARTUP
 from tests.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
@@ -48,8 +49,7 @@ class Tutorial:
         self._looked: str | None = None  # commands that may be run again until they print what the page says
         self.environment = {
             "PATH": f"{folder}/bin:/usr/bin:/bin",
-            "PYTHONPATH": os.pathsep.join(map(str, filter(None, (installed, ROOT)))),
-            "PYTHONDONTWRITEBYTECODE": "1",
+            "PYTHONPATH": os.pathsep.join(map(str, filter(None, (installed, ROOT, STARTUP)))),
         }
         text = (ROOT / page).read_text()
         for number, port in zip(("8001", "8002", "8003"), self.ports.values(), strict=True):

@@ -18,6 +18,8 @@ from typing import Any
 
 import django
 
+from tests.startup import STARTUP
+
 ROOT = Path(__file__).parents[2]
 WORKERS = 2
 
@@ -109,7 +111,7 @@ def run(suite: Suite, engine: str, options: argparse.Namespace, folder: Path) ->
             "SUITE_FOLDER": databases,
             "SUITE_RESULT": str(result),
             "TMPDIR": databases,
-            "PYTHONPATH": os.pathsep.join(map(str, [*suite.path, ROOT / "tests" / "suites", ROOT])),
+            "PYTHONPATH": os.pathsep.join(map(str, [*suite.path, ROOT / "tests" / "suites", ROOT, STARTUP])),
         }
         command = [sys.executable, *suite.arguments]
         started = time.monotonic()

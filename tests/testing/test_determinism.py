@@ -19,6 +19,7 @@ from raftlog.testing.determinism import example
 from raftlog.testing.determinism.cases import copy_database, load, make_case, save
 from raftlog.testing.determinism.checker import DeterminismError
 from raftlog.testing.determinism.fixture import Determinism
+from tests.startup import STARTUP
 from tests.state_machine.conftest import database  # noqa: F401
 from tests.state_machine.warehouse.commands import add_item
 from tests.state_machine.warehouse.models import Item, Order
@@ -32,7 +33,7 @@ def determinism(*arguments):
     ran = subprocess.run(
         [sys.executable, "-m", "django", "raft", "determinism", *arguments],
         cwd=ROOT,
-        env={**os.environ, "DJANGO_SETTINGS_MODULE": "tests.testing.zoo_settings", "PYTHONPATH": str(ROOT)},
+        env={**os.environ, "DJANGO_SETTINGS_MODULE": "tests.testing.zoo_settings", "PYTHONPATH": f"{ROOT}:{STARTUP}"},
         capture_output=True,
         text=True,
         timeout=300,

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.startup import STARTUP
+
 pytestmark = pytest.mark.processes
 
 ROOT = Path(__file__).parents[2]
@@ -68,7 +70,7 @@ def run(folder, *arguments, **environment):
     return subprocess.run(
         [sys.executable, *arguments],
         cwd=folder,
-        env={**os.environ, "PYTHONPATH": f"{ROOT}{os.pathsep}{folder}", **environment},
+        env={**os.environ, "PYTHONPATH": f"{ROOT}:{folder}:{STARTUP}", **environment},
         capture_output=True,
         text=True,
         timeout=300,
