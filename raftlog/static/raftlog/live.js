@@ -142,7 +142,9 @@
         socket.onmessage = (event) => {
             const told = JSON.parse(event.data);
             if (told.off) say("Live updates are off: " + told.off, false);
-            if (told.samples && !samples.length) samples = told.samples.slice(-KEPT);
+            // A live sample may have come before the history.
+            const earlier = (told.samples || []).filter((each) => !samples.length || each.at < samples[0].at);
+            samples = earlier.concat(samples).slice(-KEPT);
             if (told.html) {
                 show(told.html);
                 say("Live.", true);
