@@ -89,13 +89,12 @@ class StateMachineThread:
                 return
             if last_index < first_index or state.raft.lacks_database:
                 now_doing("waiting for a snapshot" if state.raft.lacks_database else "waiting for committed entries")
-                due_at = state.apply_pace.due_at(1, 0, is_awaited=False) if self._is_busy else inf
+                due_at = state.apply_pace.due_at(1, is_awaited=False) if self._is_busy else inf
                 self._is_busy = False
                 state.apply_work.wait_until(min(self._look_at, due_at))
                 return
             due_at = state.applies_at()
-            started_at = state.monitor.monotonic()
-            if due_at > started_at:
+            if due_at > state.monitor.monotonic():
                 now_doing("gathering committed entries")
                 state.apply_work.wait_until(min(self._look_at, due_at))
                 return
@@ -110,7 +109,7 @@ class StateMachineThread:
         # After a repair, the machine may be ahead of the log. No caller of this process waits for those entries.
         outcomes = self._machine.apply(batch.slice(applied + 1, last_index)) if applied < last_index else []
         self._on_applied(last_index, outcomes)
-        state.applied(last_index, outcomes, started_at)
+        state.applied(last_index, outcomes)
         self._is_busy = last_index > first_index
 
     def _install(self) -> None:

@@ -305,8 +305,8 @@ class ConsensusState(LogWriter):
         count = min(raft.commit_index, raft.log.stable_index) - raft.last_applied
         if count <= 0:
             return inf
-        is_awaited = bool(self.reads.waiting_for_apply or self.write_locks.asked)
-        return self.apply_pace.due_at(count, len(self.proposals.waiters), is_awaited=is_awaited)
+        is_awaited = bool(self.proposals.waiters or self.reads.waiting_for_apply or self.write_locks.asked)
+        return self.apply_pace.due_at(count, is_awaited=is_awaited)
 
     def _move_write_locks(self, now: float) -> Afterwards:
         """Append the entries that no lock holds back any more, and grant the lock to the next one. Monitor: held."""
@@ -347,15 +347,10 @@ class ConsensusState(LogWriter):
 
     # The state-machine thread
 
-    def applied(self, index: int, outcomes: list[ports.Outcome], started_at: float = -inf) -> None:
-        """Entries up to `index` (inclusive) are in the database: answer their callers. Monitor: takes it.
-
-        `started_at`: when the batch began, if it counts for the pace of the batches.
-        """
+    def applied(self, index: int, outcomes: list[ports.Outcome]) -> None:
+        """Entries up to `index` (inclusive) are in the database: answer their callers. Monitor: takes it."""
         with self.monitor:
-            now = self.monitor.monotonic()
-            if started_at > -inf:
-                self.apply_pace.ended(started_at, now)
+            now = self.apply_pace.ended_at = self.monitor.monotonic()
             self.raft.applied_to(index)
             self.measures.apply.passed(index, now)
             afterwards = self.proposals.resolve(outcomes, now, self.measures.total) + self.reads.applied()

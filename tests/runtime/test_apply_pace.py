@@ -5,45 +5,37 @@ import queue
 import pytest
 
 from raftlog.runtime import apply_pace, clock
-from raftlog.runtime.apply_pace import LONGEST_REST, NOW, WITHOUT_CALLERS, ApplyPace
+from raftlog.runtime.apply_pace import NOW, WITHOUT_CALLERS, ApplyPace
 from tests.runtime.cluster import Cluster, RecordingMachine
 
 ENDED = 100.0
 
 
-def pace(took=0.002, max_entries=256):
+def pace(max_entries=256):
     found = ApplyPace()
     found.max_entries = max_entries
-    found.ended(ENDED - took, ENDED)
+    found.ended_at = ENDED
     return found
 
 
 @pytest.mark.parametrize(
-    ("count", "callers", "is_awaited", "due_at"),
+    ("count", "is_awaited", "due_at"),
     [
-        (1, 0, False, ENDED + WITHOUT_CALLERS),
-        (255, 0, False, ENDED + WITHOUT_CALLERS),
-        (256, 0, False, NOW),  # a whole batch
-        (1, 0, True, NOW),  # a read at an index, a write lock, a pin
-        (1, 1, False, NOW),  # the only caller
-        (3, 2, False, NOW),  # both callers have their entries; the third entry is another node's
-        (2, 3, False, ENDED + 0.002),  # one caller's entry is still missing: wait as long as the last batch took
-        (2, 3, True, NOW),
+        (1, False, ENDED + WITHOUT_CALLERS),
+        (255, False, ENDED + WITHOUT_CALLERS),
+        (256, False, NOW),  # a whole batch
+        (1, True, NOW),  # a proposal, a read at an index, a write lock
     ],
 )
-def test_entries_are_due_at_once_if_a_caller_waits_only_for_them(count, callers, is_awaited, due_at):
-    assert pace().due_at(count, callers, is_awaited=is_awaited) == due_at
-
-
-def test_a_long_batch_is_followed_by_a_short_rest():
-    assert pace(took=30.0).due_at(1, 2, is_awaited=False) == ENDED + LONGEST_REST
+def test_entries_are_due_at_once_if_a_caller_waits(count, is_awaited, due_at):
+    assert pace().due_at(count, is_awaited=is_awaited) == due_at
 
 
 def test_the_first_entries_are_due_at_once_and_so_are_all_if_gathering_saves_nothing():
     fresh = ApplyPace()
     fresh.max_entries = 256
-    assert fresh.due_at(1, 0, is_awaited=False) == NOW
-    assert pace(max_entries=0).due_at(1, 0, is_awaited=False) == NOW
+    assert fresh.due_at(1, is_awaited=False) == NOW
+    assert pace(max_entries=0).due_at(1, is_awaited=False) == NOW
 
 
 class GatheringMachine(RecordingMachine):
