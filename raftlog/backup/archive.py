@@ -4,6 +4,7 @@
 
 A piece is read whole, or refused. It has the term of the entry before its first. By that term and the index it is
 certain that the piece follows another one, or a snapshot (Log Matching, §5.3).
+The functions have no state, and run on the caller's thread.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ class PieceDamaged(RaftlogError):
 
 
 class Piece(msgspec.Struct, frozen=True):
-    """`batches` follow each other."""
+    """The entries of one file. Its `batches` follow each other without a gap."""
 
     cluster_id: str
     previous_term: int  # of the entry before the first

@@ -60,7 +60,7 @@ def find_member(settings: Settings) -> Member | None:
 
 @contextlib.contextmanager
 def table_reader(alias: str) -> Iterator[TableReader]:
-    """Of this host's database, with an ENGINE of raftlog's. Raises what Django raises."""
+    """A reader of this host's database, which must have an ENGINE of raftlog's. Raises what Django raises."""
     connection: Any = connections[alias]
     with connection.wrap_database_errors, contextlib.closing(connection.table_reader()) as reader:
         yield reader

@@ -64,7 +64,7 @@ def rows_that_no_log_holds(settings: Settings, storage: Storage | None = None) -
 
 
 def rows_that_no_member_has(settings: Settings) -> Loss:
-    """Rows of this host's database that the cluster lacks which this host is to join with nothing.
+    """This host is about to join a cluster with an empty database. Counts its rows that the cluster lacks.
 
     If the log of the cluster has the entry at which this database stands, only rows from elsewhere are compared.
     """

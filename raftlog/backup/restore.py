@@ -65,7 +65,7 @@ class Restored:
 def choose_snapshot(store: BackupStore, goal: Goal, name: str = "") -> StoredSnapshot:
     """The newest snapshot that is not beyond the goal. Raises BackupError.
 
-    A snapshot counts by the time at which it was made. Its newest entry is not younger. The name has whole seconds.
+    A snapshot has no entry from after its making. Its name gives that time in whole seconds, so one second is added.
     """
     snapshots = [snapshot for snapshot in store.snapshots() if not name or snapshot.name == name]
     if not snapshots:

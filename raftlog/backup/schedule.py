@@ -40,7 +40,10 @@ LOOK_INTERVAL: Final = 60.0  # seconds between two looks whether a backup is due
 
 
 class BackupSchedule(Part):
-    """Part of a node. archive() and back_up_if_due() are one round of each thread."""
+    """Part of a node. archive() and back_up_if_due() are one round of each thread.
+
+    No lock guards the fields: each change is one assignment, and any thread may read them.
+    """
 
     def __init__(
         self,
@@ -57,10 +60,10 @@ class BackupSchedule(Part):
         self._log = store
         self._describe = describe
         self._storage = open_storage_named(settings.backup_storage)
-        # The highest index that is known to be in the archive. -1: the archive was not read yet.
-        # Changes: archive thread.
+        # Archiving goes on after this index. Earlier entries are archived, in a backup, or compacted.
+        # -1: the archive was not read yet. Changes: archive thread.
         self.archived_index = -1
-        # When the last piece was stored, in microseconds since the epoch. 0: none was. Changes: archive thread.
+        # When this node last stored a piece, in microseconds since the epoch; 0: never. Changes: archive thread.
         self._archived_at = 0
         # Whether this node led, and which cluster, when archive() ran last. Changes: archive thread.
         self._led = False
@@ -187,7 +190,7 @@ class BackupSchedule(Part):
 
     def _stop_if_asked(self, done: int, total: int) -> None:
         if self.stopping.is_set():
-            raise BackupError("the node stopped before the backup was complete")
+            raise BackupError("the node stopped before the backup was complete; the next leader makes another")
 
     # Both
 

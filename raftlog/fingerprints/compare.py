@@ -48,7 +48,7 @@ HELD_INTERVAL: Final = 0.05  # the same while an entry waits for the result
 SCRUB_INTERVAL: Final = 3600.0  # seconds between two scans without a reason
 LONELY_SCAN: Final = 60.0  # seconds until the first scan of a node that has no peers
 NAMING_TIME: Final = 3.0  # seconds for finding the rows that differ
-# A scan rests for so many times as long as it works: with a reason for suspicion, without.
+# A scan rests so many times as long as it works: after a change from elsewhere, and otherwise.
 REST_SUSPICIOUS: Final = 1.0
 REST_ROUTINE: Final = 9.0
 MAX_REST: Final = 0.5  # seconds
@@ -63,7 +63,7 @@ AskPeer = Callable[[str, str, dict[str, Any]], Any]
 
 
 class Comparison(Part):
-    """The two threads of one node."""
+    """The two threads of one node. Other threads read the public fields, without a lock."""
 
     def __init__(
         self,
@@ -74,7 +74,7 @@ class Comparison(Part):
         on_death: Callable[[str, BaseException], None],
     ) -> None:
         super().__init__(service.state.raft.node_id, on_death)
-        # How this node's database differs. Set once, by _declare().
+        # How this node's database differs. None: nothing was found since the start. Set once, by _declare().
         self.divergence: Divergence | None = None
         # Peers that differ from this node and the majority, each with the reason. Changes: the compare thread.
         self.differing: dict[str, str] = {}
@@ -87,7 +87,7 @@ class Comparison(Part):
         self._watch = machine.watch
         self._ask_peer = ask_peer
         self._on_divergence = on_divergence
-        # Guards `divergence`: only the first of the two threads declares one.
+        # Guards `divergence`: only the first finding counts, of the two threads or of a caller of find_edits().
         self._declaring = threading.Lock()
         self.add_thread("compare", self._compare_main)
         self.add_thread("scan", self._scan_main)

@@ -5,6 +5,7 @@ its rows are read in one snapshot, so a scan is exact. Two nodes may stand at di
 compared. Then a difference counts only if no entry after the lower index has written the row on either node.
 
 Vendors implement TableReader. Rows are hashed alike for all. Rule: fingerprints.
+Everything here runs on the caller's thread, with the caller's reader, and takes no lock.
 """
 
 from __future__ import annotations
@@ -275,7 +276,7 @@ class Divergence(msgspec.Struct, frozen=True):
     is_exact: bool
     # "command", "transaction", "schema", BY_HAND or "unknown".
     cause: str
-    # Of a command.
+    # Name and version of the command; "" and 0 for any other cause.
     command: str
     version: int
     tables: list[str]

@@ -1,7 +1,7 @@
 """The node's side of `raft digest`: hash the rows of all replicated tables in one snapshot.
 
 Each node opens its snapshot where it stands, and hashes the rows. Then it answers questions about them until nobody
-asks any more. Nothing waits for it.
+asks any more. Apply goes on meanwhile.
 
 The sums are made like those that apply keeps, but from the rows themselves.
 """
@@ -39,13 +39,13 @@ MAX_REST: Final = 0.1  # seconds
 
 
 class PinnedReader:
-    """A TableReader that keeps its first snapshot. `lock` guards the snapshot: one thread reads it at a time."""
+    """A TableReader that keeps its first snapshot. snapshot() and close() take `lock`: one thread at a time."""
 
     def __init__(self, reader: TableReader) -> None:
         self._reader = reader
         self._stack = contextlib.ExitStack()
         self.lock = threading.Lock()
-        # None before pin() and after close().
+        # None before pin() and after close(). Only the digest's thread calls these two.
         self.pinned: Snapshot | None = None
 
     def pin(self) -> Snapshot:
@@ -74,8 +74,8 @@ class Digest(threading.Thread):
         super().__init__(name="raftlog-digest", daemon=True)
         self._reader = reader
         self._tables = tables
-        self.standing = standing  # why this node applies nothing more; "": it does
-        self.ended = threading.Event()
+        self.standing = standing  # why this node had diverged or withdrawn when the digest began; "": it had not
+        self.ended = threading.Event()  # Digests sets it to end the thread
         self._pause = pausing(self.ended, REST, MAX_REST)
         self._asked_at = clock.monotonic()  # each request sets it, from its own thread
         # The thread changes the fields below. Any thread may read them.

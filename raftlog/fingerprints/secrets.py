@@ -1,7 +1,7 @@
 """Hides secrets in rows and commands that people see: session keys, password hashes, tokens.
 
 Status, the admin and the node's log show rows to people who may not log in as the users in those rows. A table, column,
-command or argument holds a secret if its name says so.
+command or argument holds a secret if its name says so. Any thread may call the functions.
 """
 
 from __future__ import annotations

@@ -63,6 +63,7 @@ class Compactor:
     _make_durable: Callable[[], int]  # make.make_durable() for the node's database
     _stopping: threading.Event  # ends main()
     # Other parts that need the log, such as an archive. Each returns the index after which it needs entries.
+    # The node adds them before main() starts.
     floors: list[Callable[[], int]] = field(default_factory=list)
     _problem: str = ""  # why the last look() failed; "": it did not. Changes: main()
 

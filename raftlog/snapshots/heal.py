@@ -55,7 +55,7 @@ class Healing:
     # No lock is needed below, since each change is one assignment.
     # Counts the databases that were there. Changes: the state-machine thread.
     _generation: int = 0
-    # The result of _find_edits(), after the generation at which it began. Changes: edits().
+    # (the generation at which _find_edits() began, its result); -1: it has not run. Changes: edits().
     _edits: tuple[int, str] = (-1, "")
     # The snapshot to install next. The pull thread sets it, and waits until the state-machine thread has taken it.
     _snapshot: OfferedSnapshot | None = None

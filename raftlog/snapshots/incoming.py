@@ -36,7 +36,7 @@ class Incoming:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._part, self._about, self.snapshot = (directory / name for name in ("part", "about", "snapshot"))
-        self.about = NOTHING  # as the file `about` says
+        self.about = NOTHING  # the content of the file `about`. Changes: load(), begin(), drop()
 
     def load(self) -> None:
         """Find the bytes that an earlier process received."""
@@ -60,7 +60,7 @@ class Incoming:
             file.write(data)
 
     def complete(self) -> SnapshotHeader:
-        """All bytes are there: verify and sync them. Raises SnapshotError, and then removes them."""
+        """All bytes are there: verify and sync them. Damaged bytes are removed, and SnapshotError is raised."""
         try:
             header = verify_snapshot(self._part)
         except BaseException:
@@ -87,7 +87,7 @@ class RateLimit:
 
     def __init__(self, bytes_per_second: float, now: float) -> None:
         self._rate = bytes_per_second
-        # When all bytes so far would have arrived at exactly the rate.
+        # When all bytes so far would have arrived at exactly the rate. Changes: delay().
         self._paid_until = now
 
     def delay(self, size: int, now: float) -> float:

@@ -1,6 +1,6 @@
 """Making a snapshot of a database that is in use, and installing one (paper §7; docs/internals/snapshots.md).
 
-Between the two a snapshot is a file. It may be copied, sent in chunks, or kept as a backup.
+From its making to its installation a snapshot is a file. It may be copied, sent in chunks, or kept as a backup.
 """
 
 from __future__ import annotations

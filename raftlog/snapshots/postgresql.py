@@ -8,7 +8,7 @@ The schema `raftlog` belongs to this host (functions, sequences). It stays, and 
 
 Settings of the host are left out too: owners, privileges, tablespaces, publications.
 
-It runs on the thread that makes, checks or installs the snapshot.
+The functions keep no state. They run on the caller's thread, each with a connection of its own.
 """
 
 from __future__ import annotations
@@ -128,7 +128,7 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
 def make_durable(alias: str) -> int:
     """Returns the applied index that a power cut leaves. Raises SnapshotError.
 
-    The state machine commits without waiting for the disk; a transaction that does waits for all before it.
+    The state machine commits without waiting for the disk; one commit that waits makes all earlier ones durable.
     """
     with _session(alias, f"DATABASES[{alias!r}] could not be made durable") as connection:
         position = _read_position(connection, alias)
@@ -191,7 +191,7 @@ def _run_statements(connection: psycopg.Connection[Any], *restore: str) -> None:
 
 
 def _copy_data(connection: psycopg.Connection[Any], restore: Sequence[str], on_bytes: Callable[[int], None]) -> None:
-    """The same for the rows. `on_bytes` gets the number of bytes copied."""
+    """Copy the rows that pg_restore prints, in the open transaction. `on_bytes` gets the number of bytes copied."""
     done, statements = 0, list[bytes]()
     with _running(connection, "pg_restore", "--section=data", *restore) as process, connection.cursor() as cursor:
         assert process.stdout is not None

@@ -70,12 +70,12 @@ class Puller:
         self._node_id = state.raft.node_id
         self._tally = tally
         self._stopping = threading.Event()
-        # For status: the step under way ("": none), the peer, and the speed. Changes: the thread.
-        self._step = ""
-        self._source = ""
+        # Only main()'s thread changes the fields below. Other threads read them for status, without a lock.
+        self._step = ""  # the step under way. "": there is none, and the other fields are left from the last pull
+        self._source = ""  # the peer that was asked last
         self._speed = 0.0  # bytes a second since the peer was asked
         self._transfer = Transfer()  # how far the step is
-        self._reported_at = float("-inf")  # when the leader was told that last
+        self._reported_at = float("-inf")  # when `_transfer` was last reported to the leader
         self._problem = ""  # why the last attempt failed; "": data has arrived since
 
     def stop(self) -> None:

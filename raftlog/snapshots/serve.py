@@ -49,7 +49,7 @@ class Snapshot:
         self.index = header.index
         self.id = path.name
         self.bytes = path.stat().st_size
-        self.read_at = clock.monotonic()
+        self.read_at = clock.monotonic()  # when it was last opened or read, or else made
         # Nodes that opened it and have not closed it.
         self.readers: set[str] = set()
 
@@ -58,7 +58,7 @@ class Snapshot:
 
 
 class SnapshotServer:
-    """The snapshots of one node. Any thread may call requests(). main() is the body of the thread that makes snapshots.
+    """The snapshots of one node. Any thread may answer a request. main() is the body of the thread that makes them.
 
     Args:
         directory: a folder of this class alone.
@@ -80,10 +80,10 @@ class SnapshotServer:
         self._lock = threading.Condition()
         self._snapshots: dict[str, Snapshot] = {}  # by id
         self._is_making = False  # set by a request, cleared by main()
-        self._progress = (0, 0)  # of that snapshot: bytes done, bytes in all
+        self._progress = (0, 0)  # bytes done, bytes in all; it counts only while `_is_making`
         # Why the last attempt to make one failed, and when. "": it did not.
         self._failure = ("", 0.0)
-        self._stopping = False
+        self._stopping = False  # set by stop(), and never cleared
 
     def status(self) -> dict[str, Any]:
         with self._lock:
@@ -125,7 +125,7 @@ class SnapshotServer:
         with self._lock:
             snapshot = self._snapshots.get(str(arguments["snapshot"]))
             if snapshot is None:
-                raise NoSuchSnapshot(f"snapshot {arguments['snapshot']} was removed, or never was here")
+                raise NoSuchSnapshot(f"snapshot {arguments['snapshot']} was removed, or never was here: open another")
             snapshot.read_at = clock.monotonic()
             snapshot.readers.add(str(arguments["by"]))
         with snapshot.path.open("rb") as file:

@@ -2,6 +2,7 @@
 
 Without them anybody with write access to the bucket or disk of the backups could change the restored database. They
 could add an administrator, or, with PostgreSQL, let SQL run. A signature hides nothing: read access shows all rows.
+The functions have no state, so any thread may call them.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@ on reading the old content, and the next ones see the new content. After a crash
 
 The API copies pages, not rows. So the rowids of tables without a primary key stay the same. Nodes know the rows of such
 tables by them. VACUUM INTO may change them.
+
+The functions keep no state. They run on the caller's thread, with connections of their own.
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
             _copy(source, target, on_progress)
         source.execute("ROLLBACK")
         target = stack.enter_context(_connect(path, "rw"))
-        # As the source, it says that it has a WAL; but it is a file to be read, by itself.
+        # The copy has inherited the source's WAL mode. A snapshot must be readable without a second file.
         target.execute("PRAGMA synchronous = OFF")
         target.execute("PRAGMA journal_mode = DELETE").fetchall()
         for (table,) in target.execute(_NODE_LOCAL).fetchall():
@@ -147,7 +149,7 @@ def _with_pages_of(
     made.execute("ATTACH ? AS snapshot", (f"{path.absolute().as_uri()}?mode=ro",))
     schema = Schema(made)
     for table in schema.supported_tables():
-        # A search index knows rows by them, even where the table has another key.
+        # A search index knows rows by their rowids, even where the table has another key.
         is_indexed = table.watched is not None and "WITHOUT ROWID" not in schema.definition(table.name)
         if (table.hidden_key or is_indexed) and _has_other_rowids(made, table):
             raise SnapshotError(

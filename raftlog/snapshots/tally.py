@@ -16,7 +16,7 @@ class Tally:
     """The counts of one node since its start. Thread-safe."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()  # protects _steps
+        self._lock = threading.Lock()  # protects _steps, whose numbers only grow
         self._steps: dict[str, dict[str, Any]] = {
             step: dict.fromkeys(OUTCOMES, 0) | {"bytes": 0, "seconds": 0.0} for step in STEPS
         }

@@ -31,7 +31,7 @@ Query = Callable[[str], list[Any]]
 _TABLES: Final = {
     "sqlite": "SELECT 'main', name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' "
     f"AND name NOT IN ({OWN_TABLES_SQL}) AND sql NOT LIKE 'CREATE VIRTUAL TABLE%' ORDER BY name",
-    # But for those of extensions, such as PostGIS.
+    # Tables of extensions, such as PostGIS, are left out.
     "postgresql": "SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace "
     "WHERE c.relkind = 'r' AND c.relpersistence = 'p' AND n.nspname NOT IN ('raftlog', 'information_schema') "
     f"AND n.nspname NOT LIKE 'pg\\_%' AND c.relname NOT IN ({OWN_TABLES_SQL}) "
@@ -83,7 +83,7 @@ def rows_in_words(tables: int, rows: int) -> str:
 def refuse_unreplicated(settings: Settings) -> None:
     """Raises DatabaseNotAdopted if the database has tables of the project, and no log was ever applied to it.
 
-    It allows them with an ENGINE of Django's own, since each host makes its own tables then.
+    Such tables are allowed with an ENGINE of Django's own, since each host makes its own tables then.
     """
     alias = settings.database
     if settings.state_machine != "database" or not port_of(connections[alias]).captures:

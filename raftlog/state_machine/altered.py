@@ -1,4 +1,4 @@
-"""After a schema entry all hosts hold the rows of the host that the entry comes from (rule: the origin's rows).
+"""Gives all hosts, after a schema entry, the rows of the host that the entry comes from (rule: the origin's rows).
 
 A statement may compute values: the time, chance, numbers for old rows. Each host would compute others, and no list of
 functions tells which statements do so. So the origin proceeds in three steps:
@@ -48,7 +48,7 @@ class Rows(Protocol):
         """All rows; `in_order`: of their keys."""
 
     def keeps_sum(self, shape: Any) -> bool:
-        """Whether its rows come from entries alone, so that a sum of them is kept."""
+        """Whether the table's rows come from entries alone, so that a sum of them is kept."""
 
     def old_rows_may_stay(self, shape: Any) -> AbstractContextManager[None]:
         """Inside, rows can be written again that break a constraint which holds for new rows only."""

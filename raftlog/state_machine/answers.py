@@ -12,7 +12,7 @@ from typing import Any, Final
 from raftlog.state_machine.derived import Derived
 from raftlog.state_machine.shapes import quoted
 
-# Module -> the one that lists the words of its index, and what else that one must be told.
+# Module of a search index -> the module that lists the words of such an index, and its further arguments.
 _VOCABULARIES: Final = {"fts5": ("fts5vocab", ", 'instance'"), "fts4": ("fts4aux", ""), "fts3": ("fts4aux", "")}
 _VOCABULARY: Final = "raftlog_words"
 

@@ -73,7 +73,7 @@ from raftlog.state_machine.tables import ensure_tables, read_diverged, write_div
 __all__ = ["DatabaseStateMachine", "is_applying"]
 logger = logging.getLogger("raftlog.apply")
 
-FIRST_RETRY: Final = 0.05  # seconds until an unavailable database is tried again; doubled up to
+FIRST_RETRY: Final = 0.05  # seconds until an unavailable database is tried again; doubled up to LAST_RETRY
 LAST_RETRY: Final = 2.0
 GUARDED_BATCHES: Final = 8  # how many batches are guarded from the start after one had a failure
 MAKE_ANEW: Final = (
@@ -84,8 +84,8 @@ MAKE_ANEW: Final = (
 class DatabaseStateMachine:
     """Implements ports.StateMachine over `connections[alias]`.
 
-    Any thread may make it, and read `last_applied`, `session_count`, `healthy` and `last_error`. All other methods
-    belong to the thread that applies, unless they say otherwise.
+    Any thread may make it, and read `last_applied`, `fingerprint_since`, `session_count`, `healthy`, `last_error` and
+    `watch`, without a lock. Only the thread that applies changes fields and calls methods, unless these say otherwise.
     """
 
     max_entries = 256  # one transaction of about 25 to 250 ms
@@ -96,12 +96,12 @@ class DatabaseStateMachine:
     ) -> None:
         self.alias = alias
         self.is_leader = is_leader
-        # False while the database is unavailable, and after apply has stopped. Then `last_error` has the reason.
+        # False while the database is unavailable, an entry is held, or apply has stopped. `last_error` says why.
         self.healthy = True
         self.last_error = ""
         self._look_error: str | None = None  # a `last_error` that notice_other_writers() alone caused, and may clear
         # Called with the reason when this node's code is too old for an entry. Then apply() waits until the node stops.
-        # None: apply() raises instead.
+        # None: apply() raises instead. The node sets it once, before apply starts.
         self.on_unknown_entry: Callable[[str, type[NotProposed]], None] | None = None
         self._commands = commands
         self.session_count = 0  # how many sessions are open. Changes: _load(), _finish()
@@ -167,15 +167,15 @@ class DatabaseStateMachine:
         """A snapshot was installed: go on from what it holds. Called by the thread that applies."""
         self._start_over()
         database, _ = self._open()
-        database.was_changed_elsewhere()  # from here on: the installation is no change by somebody else
+        database.was_changed_elsewhere()  # asked once, so that the next look does not blame another program for this
 
     def outcomes(self, keys: list[bytes]) -> list[Outcome]:
-        """The outcomes of those of these proposals that were applied, also by a snapshot."""
+        """The outcome of each proposal in `keys` that the database has applied, also before it came as a snapshot."""
         with read_sessions(self._open()[0].connection) as sessions:
             return list(filter(None, map(sessions.outcome, keys)))
 
     def stop(self) -> None:
-        """End every wait: apply() raises ApplyStopped. Thread-safe."""
+        """End every wait. apply() raises ApplyStopped, which a stopping node drops: it needs no remedy. Thread-safe."""
         self._stopping.set()
         self.watch.stop()
 
@@ -189,7 +189,9 @@ class DatabaseStateMachine:
     def apply(self, batch: EntryBatch) -> list[Outcome]:
         """See ports.StateMachine. Raises ValueError where `batch` does not start at last_applied + 1."""
         if batch.first_index != self.last_applied + 1:
-            raise ValueError(f"entries from {batch.first_index} on given, {self.last_applied} was applied last")
+            raise ValueError(
+                f"entries from {batch.first_index} on given, {self.last_applied} was applied last: a bug in raftlog"
+            )
         self._stop_if_diverged()
         outcomes: list[Outcome] = []
         mode = self.first_mode()
@@ -344,7 +346,7 @@ class DatabaseStateMachine:
             run.schema_index = entry.index
         if cause is not None and status == APPLIED:
             if self.watch.has_peers():
-                raise NeedsSnapshot(entry.index, f"entry {entry.index}: {cause.reason}; a snapshot of a peer has them")
+                raise NeedsSnapshot(entry.index, f"entry {entry.index}: {cause.reason}; this node pulls a snapshot")
         elif cause is not None and self.watch.must_hold(entry.index):
             if mode is not Mode.ALONE:
                 raise RunAgain(Mode.ALONE)
@@ -430,9 +432,9 @@ class DatabaseStateMachine:
     # The database, when it is not there
 
     def _open(self) -> tuple[ApplyConnection, Run | None]:
-        """The apply connection, opened where it is closed.
+        """Return the apply connection, and open it first if it is closed.
 
-        Also a transaction that turns out to be committed, although the answer to its commit was lost.
+        The second value is a transaction that turns out to be committed, although the answer to its commit was lost.
         """
         database = self._database = self._database or ApplyConnection(self.alias)
         if database.is_open:
@@ -480,7 +482,7 @@ class DatabaseStateMachine:
         self._unhealthy(text)
         database = self._database
         if database is None or not is_infrastructure(error, database.driver_error):
-            raise ApplyStopped(text) from error
+            raise ApplyStopped(f"{text}. Mend that in this host's database, and start the node again") from error
         database.close()
         if self._stopping.wait(delay):
             raise ApplyStopped(f"stopped while the database was unavailable; {text}") from error

@@ -46,9 +46,9 @@ class Run:
         # The error of an earlier commit that held this entry alone. So it is the verdict on the entry.
         self.failed = failed
         self.sessions = Sessions(cursor, applied.sessions)
-        self.session_count = 0  # how many are open, if an entry has opened one
+        self.session_count = 0  # how many sessions are open; 0: no entry has opened one, so the number is unchanged
         self.before = applied  # where the database stood when the transaction began
-        # Where the database stands after the entries so far. Changes: passed().
+        # Where the database stands after the entries so far. Changes: passed(), and apply's _adopt_cluster().
         self.applied = applied
         self.outcomes: list[Outcome] = []  # one for each entry of a client, in log order
         # The commands that were run, each with its status: APPLIED or FAILED.
@@ -62,7 +62,7 @@ class Run:
         # The running hash after the entries so far, and what each of them did to it. Changes: fold(), passed().
         self.running_hash = applied.fingerprint
         self.links: list[Link] = []
-        # The changes of the entries, for the change feed.
+        # The changes of the entries, for the change feed. Changes: changed(), feed_begins().
         self.changes: list[EntryChanges] = []
         # The change feed begins anew after this index. 0: it goes on.
         self._feed_begins_after = 0
@@ -111,7 +111,7 @@ def entries(batch: EntryBatch) -> Iterator[Entry]:
 
 
 def after_commit(run: Run, is_leader: Callable[[], bool], sender: type) -> None:
-    """Run on_commit hooks and effects on the leader, then send signals from `sender`.
+    """Run the on_commit hooks, and on the leader the effects too. Then send signals from `sender`.
 
     Their exceptions are logged only, since the entries are applied.
     """
@@ -130,7 +130,8 @@ def after_commit(run: Run, is_leader: Callable[[], bool], sender: type) -> None:
             try:
                 effect()
             except Exception:  # code of the project
-                logger.exception("%s failed", what, extra=log_fields("receiver_failed", about=what))
+                fields = log_fields("receiver_failed", about=what)
+                logger.exception("%s failed. Mend that code: it is not called again for this", what, extra=fields)
         if signals.entry_applied.receivers:
             _send_signals(run, sender)
     finally:
@@ -145,7 +146,7 @@ def _send_signals(run: Run, sender: type) -> None:
         for receiver, answer in answers:
             if isinstance(answer, Exception):
                 logger.error(
-                    "entry_applied receiver %r failed at entry %d",
+                    "entry_applied receiver %r failed at entry %d. Mend the receiver: the entry stays applied",
                     *(receiver, context.index),
                     exc_info=answer,
                     extra=log_fields("receiver_failed", index=context.index, about=repr(receiver)),

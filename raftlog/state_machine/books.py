@@ -3,7 +3,7 @@
 A transaction of apply writes this row once, whatever its entries did. Older marks (marks.py) and sessions (sessions.py)
 stand in tables, which are called the checkpoint. A reader looks into the row first, and then into the checkpoint.
 
-The entry that overfills a part of the row moves that part into the checkpoint. Batches have no say in that. No verdict
+The entry that overfills a part of the row moves that part into the checkpoint, however batches are cut. No verdict
 depends on where a mark or a session stands, and a crash leaves nothing to replay.
 
 This module has no models, since backends are imported before Django's apps are loaded.
@@ -54,7 +54,7 @@ class Applied(msgspec.Struct, frozen=True):
 
 
 def read_applied(connection: Any) -> Applied:
-    """Through one of Django's connections. Raises ApplyStopped where the row is missing."""
+    """Read the row through one of Django's connections. Raises ApplyStopped where the row is missing."""
     with connection.cursor() as cursor:
         cursor.execute(
             "SELECT cluster_id, applied_index, applied_term, log_time, fingerprint, fingerprint_since, sessions"

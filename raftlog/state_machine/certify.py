@@ -74,7 +74,7 @@ class Unexplained(NamedTuple):
 
 
 class Refused(Exception):
-    """Ends an entry with a verdict. `row`: (table, key) of a row that has changed."""
+    """Ends an entry with a verdict. The applier catches it. `row`: (table, key) of a row that has changed."""
 
     def __init__(self, kind: VerdictKind, reason: str, row: tuple[str, tuple[Any, ...]] | None = None) -> None:
         self.verdict = Verdict(kind, reason)
@@ -115,7 +115,7 @@ def _by_table(rows: Iterable[tuple[str, tuple[Any, ...]]]) -> dict[str, list[tup
 
 
 class ForeignKeyCheck:
-    """Collects the references that an entry may have broken, and checks them at its end.
+    """Collects the references that an entry may have broken, and checks them at its end. One entry owns it.
 
     A reference dangles if a child has its values and no parent does. Both a written child and a removed parent are a
     reason to check.
@@ -127,7 +127,7 @@ class ForeignKeyCheck:
         # The references to check, in the order of the changes. Changes: _suspect(), before_statement().
         self._suspects: dict[tuple[ForeignKey, tuple[Any, ...]], None] = {}
         self._referring: dict[str, list[ForeignKey]] = {}  # answers of referring_to(), until forget()
-        self._may_be_renamed = False  # a schema statement has run
+        self._may_be_renamed = False  # whether a schema statement has run. Changes: before_statement()
 
     def forget(self) -> None:
         self._referring.clear()

@@ -77,7 +77,7 @@ class Gatherer:
     """Collects what one entry changes, in order. It belongs to one TransactionEntry, and to its thread."""
 
     def __init__(self) -> None:
-        self.groups: list[Group] = []
+        self.groups: list[Group] = []  # in the order of the changes. Changes: add(), finish()
         self.rows = 0  # how many keys `groups` has. Changes: add()
 
     def add(self, operation: int, shape: TableShape, keys: list[tuple[Any, ...]], columns: Sequence[int] = ()) -> None:
@@ -93,7 +93,7 @@ class Gatherer:
         self.groups.append(Group(operation, shape.name, names, keys))
 
     def update(self, shape: TableShape, old: Sequence[Any], new: Sequence[Any], columns: Sequence[int]) -> None:
-        """A row after `columns` of it changed; a row whose key changed is another one."""
+        """Add an update of `columns`. A change of the key counts as a delete and an insert."""
         before, after = shape.key_of(old), shape.key_of(new)
         if before == after:
             self.add(UPDATE, shape, [before], columns)
@@ -102,7 +102,7 @@ class Gatherer:
             self.add(INSERT, shape, [after])
 
     def captured(self, shape: TableShape, operation: int, values: Sequence[Any]) -> None:
-        """As capture gives it: see write_set.RowChange."""
+        """Add a change in the form that capture gives: see write_set.RowChange."""
         if operation != UPDATE:
             self.add(operation, shape, [shape.key_of(values)])
             return
@@ -124,14 +124,14 @@ class Gatherer:
 
 
 class FeedWriter:
-    """Writes the feed of one database. Thread-safety: the thread that applies.
+    """Writes the feed of one database. Only the thread that applies uses it, so it has no lock.
 
-    bound: how many entries the feed goes back, about; 0: there is none.
+    bound: about how many entries the feed goes back. 0: there is no feed. Apply sets 0 for Django's own engines.
     """
 
     def __init__(self, bound: int) -> None:
         self.bound = bound
-        self._bytes = 0  # in raftlog_change, and what was written in transactions that were rolled back since
+        self._bytes = 0  # about the size of raftlog_change: a rollback is not noticed. Changes: write(), _count()
         self._prune_at = 0  # the index at which the feed is pruned next. Changes: _count()
 
     def begin(self, connection: BaseDatabaseWrapper, applied_index: int) -> None:

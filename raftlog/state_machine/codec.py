@@ -4,7 +4,8 @@
 - Containers: list, and dict with keys of these types.
 - Kept by value: an aware datetime comes back in UTC, a tuple as a list, a member of an Enum as its value.
 
-Everything else is refused. A set is, because its order differs between nodes. Any thread may call the functions.
+Everything else is refused. That includes a set, whose order differs between nodes. Any thread may call the functions.
+A DecodeError says only what is wrong. Apply adds the remedy (call.py).
 """
 
 from __future__ import annotations

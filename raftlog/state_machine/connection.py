@@ -27,7 +27,7 @@ NOT_WHOLE: Final = (
 
 
 class ApplyConnection:
-    """`connections[alias]` of the thread that made it, since Django's connections belong to threads."""
+    """Wraps `connections[alias]` of the thread that makes it. Only that thread uses it, so it has no lock."""
 
     def __init__(self, alias: str) -> None:
         self.alias = alias
@@ -37,7 +37,7 @@ class ApplyConnection:
         self.is_open = False  # False: open() must come before the next transaction. Changes: open(), close(), _begin()
         self.port = port_of(self.connection)
         self.transactions = TransactionPort()  # open() puts the backend's own in its place
-        # Whether the open transaction is a short one. Changes: transaction().
+        # Whether the newest transaction is a short one. Changes: transaction().
         self._is_short = False
         # The first infrastructure failure of the current entry, even if its command caught the exception.
         # Set by _watch(). Cleared by transaction() and call.judge().
@@ -57,7 +57,10 @@ class ApplyConnection:
         with self.connection.wrap_database_errors:
             self.guard.connected()
         if not has_tables(self.connection):
-            raise DatabaseReplaced(f"DATABASES[{self.alias!r}] has lost the tables of raftlog: it is another one now")
+            raise DatabaseReplaced(
+                f"DATABASES[{self.alias!r}] has lost the tables of raftlog: it is another one now. "
+                "The node fills it again by itself"
+            )
         applied = read_applied(self.connection)
         self.is_open = True
         return applied

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 
-# Its `command` is the CommandContext that this thread runs, or None. Changes: before and after each command.
+# Its `command` is the CommandContext that this thread runs, or None. Changes: around each command and its hooks.
 applying = threading.local()
 
 
@@ -38,11 +38,11 @@ class CommandContext:
         self.index = index
         # Term of the leader that took the entry in.
         self.term = term
-        # Microseconds since the epoch, from the leader's clock. Invariant: never goes back from entry to entry.
+        # Microseconds since the epoch, from the leader's clock. It goes back only after `raft time`.
         self.log_time = log_time
         # Name of the command.
         self.command = command
-        # The functions given to on_leader().
+        # The functions given to on_leader(). Apply clears the list if the command fails.
         self.effects: list[Callable[[], Any]] = []
         self._random: random.Random | None = None  # made at the first use of `random`
 

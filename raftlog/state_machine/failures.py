@@ -5,6 +5,8 @@
   comes through the log: lacks_schema().
 - Infrastructure: the database is locked, full or gone. Apply tries again until it works.
 - Node: MemoryError, OSError, RecursionError, ImportError, SystemExit and the like. Apply stops on this node.
+
+Any thread may call the functions. They take no lock.
 """
 
 from __future__ import annotations
@@ -192,7 +194,7 @@ REFUSED_OTHERWISE: Final = "Refused"
 
 
 def refusal_of(outcome: Outcome) -> tuple[str, str]:
-    """(name, text) in an outcome REFUSED, NOT_PROPOSED or UNKNOWN; texts of our own where it holds none."""
+    """(name, text) in an outcome REFUSED, NOT_PROPOSED or UNKNOWN; defaults where the outcome has none."""
     if not outcome.result:
         return SESSION_EXPIRED if outcome.status == REFUSED else "", "no reason was given"
     return _decoder.decode(outcome.result)

@@ -31,7 +31,7 @@ BUSY_TIMEOUT_MS: Final = 5_000  # how long SQLite waits for a lock, before apply
 
 
 class Guard(Protocol):
-    """Called by the thread of the connection."""
+    """Watches the deferred constraints of one connection. Only that connection's thread calls it, without a lock."""
 
     # Whether entries may share a transaction. Changes: begin().
     can_batch: bool
@@ -98,7 +98,7 @@ class SqliteGuard:
     def __init__(self, connection: BaseDatabaseWrapper) -> None:
         self._connection = connection
         self.can_batch = True
-        # The driver's connection, and the schema_version for which its triggers were made. Changes: connected().
+        # The driver's connection, and the schema_version for which triggers were made last. Changes: connected().
         self._raw: sqlite3.Connection
         self._schema_version = -1
         self._sees_all = True  # whether the triggers notice each broken reference. Changes: connected()

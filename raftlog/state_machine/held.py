@@ -40,26 +40,27 @@ class Watch:
     """
 
     def __init__(self, history: History, diverged: str) -> None:
-        self.history = history
+        self.history = history  # start_over() replaces it
         # Whether a thread compares this node with others, and so judges held entries. Set once, before apply starts.
         self.has_judge = False
-        # Whether the cluster has other members. Set with has_judge.
+        # Whether the cluster has other voters. Set with has_judge.
         self.has_peers: Callable[[], bool] = lambda: False
-        # A schema entry that was applied here, and whose caller waits for the other nodes. 0: there is none.
+        # A schema entry that was applied here, and whose caller waits for the other nodes; 0: none. Changes: confirm().
         self.unconfirmed = 0
         # (index, reason) of a schema entry whose effects only a snapshot can bring. None: there is none.
+        # Changes: want_snapshot(), raise_if_snapshot_wanted(), start_over().
         self._snapshot_wanted: tuple[int, str] | None = None
         # How this database differs from the majority's; "": no difference is known. Changes: diverge(), start_over().
         self.diverged = diverged
-        # How often commits of another connection were noticed, and the applied index at the first of them since the
-        # last take_changed_at().
+        # How often changed_elsewhere() has noted commits of another connection.
         self.changes = 0
+        # The applied index at the first of them; 0: none since take_changed_at() or start_over().
         self.changed_at = 0
         # Its lock is taken wherever a field changes, except has_judge and has_peers. A single field is read without it.
         self._condition = threading.Condition()
-        # The newest held entry, which may be applied by now: see `held`.
+        # The newest held entry, which may be applied by now: see `held`. Changes: hold(), start_over().
         self._held: Held | None = None
-        # The newest entry on which a majority has the verdict of this node. Changes: settle().
+        # The last entry on which this node's verdict was allowed to stand. Changes: settle().
         self._settled = 0
         self._stopping = False  # set by stop(), and never cleared
 
@@ -137,7 +138,7 @@ class Watch:
         return self.history.value_at(index)
 
     def settle(self, index: int) -> None:
-        """This node's own verdict on entry `index` is that of a majority."""
+        """This node's verdict on entry `index` stands: a majority has it, or none refuses an unconfirmed entry."""
         with self._condition:
             self._settled = index
             self._condition.notify_all()

@@ -6,8 +6,8 @@ with one key, certification refuses the second. So either the database has both 
 
 Only successful operations are recorded. A failed one has changed nothing, and may be tried again under the same key.
 
-Keys expire by log time, and their number is limited, by constants of the code. Commands remove old rows at each 64th
-entry with a key. Transactions have one of their own for it. So the rows are removed alike on every node.
+Keys expire by log time, and their number is limited, by constants of the code. A command with a key removes old rows
+if its index is a multiple of 64. Clients remove them in a separate transaction. So every node removes the same rows.
 
 The functions use the calling thread's connection, inside its transaction.
 """
@@ -26,7 +26,7 @@ from raftlog.state_machine.tables import IdempotencyKey
 KEY_TTL: Final = 24 * 3600 * 1_000_000  # microseconds of log time after which a key may be used anew
 MAX_KEYS: Final = 100_000  # one more, and the oldest are forgotten
 FORGET_EVERY: Final = 64  # one in so many uses of a key removes what has expired
-FORGOTTEN_AT_ONCE: Final = 1_000  # about: all of one log time go together
+FORGOTTEN_AT_ONCE: Final = 1_000  # keys, or a few more: all keys of one log time go together
 
 
 class Recorded(NamedTuple):

@@ -13,12 +13,12 @@ from raftlog.state_machine.codec import Keyed
 
 MAX_KEY_LENGTH: Final = 200  # characters, of a key and of a scope
 
-# Raised at the caller of propose() as what it is.
+# So the caller of propose() gets this very class, and no CommandFailed.
 failures.declare([IdempotencyKeyReused], "raftlog")
 
 
 class IdempotencyName(NamedTuple):
-    """A key, and the scope in which it is one."""
+    """A key, and the scope within which it must be unique."""
 
     scope: str
     key: str

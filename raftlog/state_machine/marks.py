@@ -24,7 +24,7 @@ from raftlog.state_machine.slots import SLOTS, slots_of
 MAX_MARKED_ROWS: Final = 4_096
 # A write set with more old and new rows of one table than this marks one slot for all values of the table's lookups.
 MAX_MARKED_IMAGES: Final = 64
-# More recent slots go into the checkpoint. A table counts as ten of them. So they take about 1 KB of the books' row.
+# The books' row holds at most so many slots, about 1 KB, before they go into the checkpoint. A table counts as ten.
 MAX_RECENT: Final = 120
 
 _CHECKPOINT: Final = (
@@ -48,7 +48,7 @@ NO_MARKS: Final = TableMarks(0, 0, 0, 0, EMPTY)
 
 
 class Recent(msgspec.Struct, array_like=True):
-    """The marks in the books' row. The numbers are indices of entries."""
+    """The marks in the books' row. The numbers are indices of entries. Changes: Marks, and callers of Marks.open()."""
 
     applied: int = 0  # the last one that was applied, by a node or inline
     last_data: int = 0  # the last one that changed rows
@@ -81,7 +81,8 @@ class Marks:
         self.forget()
 
     def forget(self) -> None:
-        # The recent marks as this transaction will write them. None: it has applied nothing. Changes: open().
+        """Drop all marks that are kept in memory."""
+        # The recent marks that this transaction will write. None: it has applied nothing. Changes: open(), restore().
         self._open: Recent | None = None
         # Marks for close() to write: newer than the checkpoint, and older than the recent ones. Changes: end_entry().
         self._due = Recent()
@@ -140,7 +141,7 @@ class Marks:
         self.open().tables[name] = marks
 
     def savepoint(self) -> Recent:
-        """For restore(), where an entry is undone."""
+        """A copy of the recent marks, which restore() puts back if the entry is undone."""
         recent = self.open()
         return msgspec.structs.replace(recent, tables=dict(recent.tables), slots=dict(recent.slots))
 

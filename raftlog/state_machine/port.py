@@ -1,7 +1,7 @@
 """The port between raftlog and a database backend: all that raftlog asks of one beyond Django's own interface.
 
-Both classes are the implementation for Django's own engines, which capture nothing. The backends in `raftlog.backends`
-override what they can do. `port_of(connection)` gives the port of any connection.
+TransactionPort and BackendPort are the implementation for Django's own engines, which capture nothing.
+The backends in `raftlog.backends` override what they can do. `port_of(connection)` gives any connection's port.
 
 This module has no models, since backends are imported before Django's apps are loaded.
 """

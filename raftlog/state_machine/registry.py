@@ -44,7 +44,7 @@ class CommandFunction:
         self.is_numbered = is_numbered
         self.arguments = Arguments(function)
         self.raises = failures.declare(raises, f"@command {function.__module__}.{function.__qualname__}")
-        self._name = name  # "" until the first use of `name`. No other field changes
+        self._name = name  # if "", the first use of `name` sets it, alike in any thread. No other field changes
         self.__name__ = function.__name__
         self.__qualname__ = function.__qualname__
         self.__module__ = function.__module__

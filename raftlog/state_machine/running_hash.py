@@ -68,7 +68,7 @@ class History:
     """The running hash at each index from `first_index` to `last_index`. One thread extends it, any thread reads it."""
 
     def __init__(self, index: int, value: bytes) -> None:
-        self._lock = threading.Lock()  # protects all fields
+        self._lock = threading.Lock()  # held for each change, and to read `_links`; the indices are read without it
         self.first_index = self.last_index = index
         self._links = [Link(index, value, b"")]  # by rising index; the first one is at first_index
 

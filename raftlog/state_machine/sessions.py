@@ -26,7 +26,7 @@ SESSION_TTL: Final = 24 * 3600 * 1_000_000  # microseconds of log time without a
 MAX_SESSIONS: Final = 16_384  # one more, and the one that was idle for longest is forgotten
 MAX_SEQUENCE: Final = 2**63 - 1  # what the databases can store
 MAX_RESULTS: Final = 65_536  # stored results of one session. Its client acknowledges those that it has received
-MAX_RECENT_BYTES: Final = 2_500  # more go into the checkpoint, so that the books' row fits into one page
+MAX_RECENT_BYTES: Final = 2_500  # beyond it, recent sessions go into the checkpoint: the row must fit into one page
 
 NONE_RESULT: Final = msgspec.msgpack.encode(None)
 # Each open session has a row. `opened_by` names its program and host, for people.
@@ -69,7 +69,7 @@ class Sessions:
 
     def __init__(self, cursor: Any, encoded: bytes) -> None:
         self._cursor = cursor
-        # The sessions with an entry since the checkpoint, and always their encoding. Changes: once(), _checkpoint().
+        # The sessions with an entry since the checkpoint. `encoded` mirrors them. Changes: once(), _checkpoint().
         self.recent = _decode(encoded) if encoded else {}
         self.encoded = encoded
 
@@ -104,7 +104,7 @@ class Sessions:
         return result
 
     def open(self, session_id: bytes, index: int, log_time: int, program: bytes = b"") -> Result:
-        """An OPEN_SESSION entry. A session that is open already gets younger only.
+        """Apply an OPEN_SESSION entry. If the session is open already, only its `last_log_time` moves.
 
         Expired sessions are removed here too. That happens at an entry, and so alike on every node.
         """
@@ -197,6 +197,7 @@ def read_sessions(connection: Any) -> Iterator[Sessions]:
 
 
 def refused(text: str, name: str = REFUSED_OTHERWISE) -> Result:
+    """The proposing process adds the remedy to `text`: see failures.proposal_failure()."""
     return Result(REFUSED, 0, msgspec.msgpack.encode((name, text)))
 
 

@@ -198,7 +198,7 @@ class Schema:
         self._has_triggers: bool | None = None
         self._triggered: set[str] | None = None
         self._derived: Derived | None = None
-        # Whether fixed() is open, so that refresh() has nothing to do.
+        # Whether refresh() has nothing to do: from the start of fixed() until its end, or until forget().
         self._is_fixed = False
 
     def refresh(self) -> bool:
@@ -360,7 +360,10 @@ class Schema:
 
     def _check_supported(self, name: str, sql: str) -> None:
         if name in self.derived:
-            raise UnsupportedTable(f"table {name!r} is a derived one, or part of one: each host keeps its own rows.")
+            raise UnsupportedTable(
+                f"table {name!r} is a derived one, or part of one: each host keeps its own rows. "
+                "Write to the virtual table itself, or to the tables that fill it."
+            )
         if reason := self.derived.refused.get(name):
             raise UnsupportedTable(f"{reason}, so other hosts cannot follow it. {FILL_OTHERWISE}")
         if match := _ON_CONFLICT.search(sql):

@@ -1,4 +1,4 @@
-"""SQLite's settings under which an entry is applied: pragmas as where its statements ran, and no triggers for its rows.
+"""Sets SQLite up for an entry: its statements get the pragmas of their origin, and its rows fire no triggers.
 
 The functions run in the thread of the connection that they get. Rule: words prove nothing.
 """
@@ -25,14 +25,14 @@ _QUESTIONS: Final = {"case_sensitive_like": "SELECT 'a' NOT LIKE 'A'"}  # for pr
 
 
 def read_pragmas(cursor: sqlite3.Cursor) -> dict[str, str]:
-    """Those that are not what SQLite begins with."""
+    """The pragmas of _DEFAULTS that have another value on this connection."""
     found = {name: str(cursor.execute(_QUESTIONS.get(name, f"PRAGMA {name}")).fetchone()[0]) for name in _DEFAULTS}
     return {name: value for name, value in found.items() if value != _DEFAULTS[name]}
 
 
 @contextmanager
 def pragmas_set(cursor: sqlite3.Cursor, settings: Mapping[str, str]) -> Iterator[None]:
-    """Inside, they are as they were where the statement ran."""
+    """Inside, the pragmas have the values that they had where the statement ran."""
     wanted = _DEFAULTS | {name: value for name, value in settings.items() if name in _DEFAULTS}
     before = _DEFAULTS | read_pragmas(cursor)
     changed = [name for name in _DEFAULTS if wanted[name] != before[name]]
@@ -83,7 +83,7 @@ def _configure(connection: sqlite3.Connection, option: int, *, on: bool) -> None
 
 @lru_cache(maxsize=1)
 def can_switch_triggers_off() -> bool:
-    """Whether it works here. It needs SQLite 3.35 too, where TEMP triggers fire all the same."""
+    """Whether switch_triggers() works here. It needs SQLite 3.35 too, where TEMP triggers fire all the same."""
     if sqlite3.sqlite_version_info < (3, 35):
         return False
     if sys.version_info >= (3, 12):

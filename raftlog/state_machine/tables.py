@@ -34,7 +34,7 @@ class AppliedIndex(models.Model):
 
     # Always 1. Replicated.
     id: models.SmallIntegerField[int, int] = models.SmallIntegerField(primary_key=True)
-    # Version of raftlog's tables. Node-local: a node changes it when it starts with newer code.
+    # Version of raftlog's tables. It never changes: a node refuses tables of another version.
     schema_version: models.IntegerField[int, int] = models.IntegerField()
     # The cluster whose log this is, 32 hex digits; "" before the first configuration entry. Replicated.
     cluster_id: models.CharField[str, str] = models.CharField(max_length=32)
@@ -80,7 +80,7 @@ class IdempotencyKey(models.Model):
     index: models.BigIntegerField[int, int] = models.BigIntegerField(db_column="entry_index")
     # Log time, microseconds since the epoch: of the command, or of the state that the transaction saw.
     log_time: models.BigIntegerField[int, int] = models.BigIntegerField(db_index=True)
-    # Encoded.
+    # The result of the operation, encoded.
     result: models.BinaryField[bytes, bytes] = models.BinaryField()
 
     class Meta:

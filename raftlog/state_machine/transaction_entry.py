@@ -1,7 +1,9 @@
 """One transaction or schema change on its way into a SQLite database: certified, then applied step by step.
 
-An applier makes one for each entry, in its own thread, and undoes the changes if run() raises. PostgreSQL's inherits
-from it (backends/postgresql/apply.py). Rule: order of changes.
+An applier makes one for each entry, in its own thread, and undoes the changes if run() raises. A subclass serves
+PostgreSQL (backends/postgresql/apply.py). Rule: order of changes.
+
+A Refused names no remedy: it becomes a verdict, from which the origin's backend makes the application's error.
 """
 
 from __future__ import annotations
@@ -66,7 +68,7 @@ class TransactionEntry:
         self.schema: Schema = applier.schema
         self.marks: Marks = applier.marks
         self.cursor: sqlite3.Cursor = applier.cursor
-        # They stand in for the schema's own triggers. None: those are on. Changes: switch_triggers().
+        # TEMP triggers in place of the schema's own. None: the schema's own are on. Changes: switch_triggers().
         self.copies: Copies | None = None
         self.references = self.reference_check(self.cursor, self.schema)
         self.checks_references = not write_set.foreign_keys_off
@@ -76,15 +78,15 @@ class TransactionEntry:
         self.values = WrittenValues()
         # The result, unless a step raises Refused. Changes: reserve(), which adds the keys.
         self.verdict = APPLIED
-        # Tables whose counter of automatic keys was set back.
+        # Tables whose counter of automatic keys was set back. Changes: sequence().
         self.set_back: set[str] = set()
-        # Table -> its fingerprint, for altered tables. It was computed from all rows.
+        # Table -> its fingerprint, for altered tables, computed from all rows. Changes: record_schema().
         self.counted: dict[str, bytes] = {}
-        # Altered tables that do not have the rows of the origin, although the entry carries them.
+        # Altered tables that do not have the rows of the origin, although the entry carries them. Changes: the same.
         self.unlike_origin: list[str] = []
         # Whether certify() let the entry pass, so that a later refusal is about the rows.
         self.is_certified = False
-        self.changes = Gatherer()
+        self.changes = Gatherer()  # for the change feed
         # Whether old rows must be as the transaction saw them. In a schema entry, rows may differ until they are
         # compared with those of the origin. There certify() has seen that nothing else has changed since its base.
         self.compares_old = not self.is_schema

@@ -7,7 +7,7 @@ nothing.
 SQLite's connection has isolation_level None. Its `foreign_keys` are OFF, or ON if the caller checks enforcement().
 Triggers of the schema are off while rows are applied, since the entry has their changes too.
 
-One thread at a time, as the connection.
+An applier has no lock. Only the thread that has its connection uses it.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ class BaseApplier(ABC):
     def __init__(self, cursor: Any, schema: Any, rows: Any, marks: Marks) -> None:
         self.cursor, self.connection = cursor, cursor.connection
         self.schema, self.rows, self.marks = schema, rows, marks
-        # About the last entry: see TransactionPort.take_effects() and unexplained(). Changes: each entry.
+        # About the last entry: see TransactionPort.take_effects() and unexplained().
+        # apply() sets both. record_captured() sets `effects`, and the backend's port empties it.
         self.effects: tuple[bytes, list[Group]] = b"", []
         self.unexplained: Unexplained | None = None
 

@@ -52,7 +52,7 @@ class RowChange(NamedTuple):
 class Assigned(tuple[Any, ...]):
     """Both images of an update that has set some of TableShape.watched, perhaps to the values that they had."""
 
-    columns: set[int]
+    columns: set[int]  # the watched positions that the update has set. Capture sets it once
 
 
 INSERT: Final = 0

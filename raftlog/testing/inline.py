@@ -63,7 +63,7 @@ class Proposed(NamedTuple):
 class Inline:
     """A context manager around a test. A process has one at a time, used by one thread at a time.
 
-    `entries` lists the commands that were proposed. Log time (`ctx.now`) is `now`, and only travel() changes it.
+    `entries` lists the commands that were proposed. Log time (`ctx.now`) is `now`, and travel() and reset() change it.
 
     Args:
         alias: of the replicated database. The default is RAFTLOG["DATABASE"].
@@ -75,7 +75,7 @@ class Inline:
         # Functions that are called before each command, with its arguments and its context.
         self.observers: list[Callable[[CommandFunction, dict[str, Any], CommandContext], None]] = []
         self._log_time = self._began_at = clock.wall_microseconds()
-        self._last_index = 0  # of the last command that was applied; 0: none was
+        self._last_index = 0  # of the last command that was begun; 0: none was. reset() keeps it, and `_results`
         self._results: dict[bytes, Outcome] = {}  # by the key of the proposal
         # Failures for the next proposals: the exception, and whether the command is applied all the same.
         self._failures: list[tuple[Exception, bool]] = []
@@ -250,7 +250,7 @@ class CommitWatch:
     def __init__(self, alias: str) -> None:
         self.alias = alias
         self.failures: list[Exception] = []  # of the next commits, in order
-        self._has_written = False  # since the last commit
+        self._has_written = False  # since the last release of an outermost savepoint, or the last failed commit
         # The savepoint whose release has failed. "": none. Django rolls back to it and releases it again, which must
         # succeed.
         self._failed = ""

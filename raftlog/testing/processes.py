@@ -61,7 +61,7 @@ def free_ports(count: int) -> list[int]:
     shuffled = secrets.SystemRandom().sample(PORTS, min(200 * count, len(PORTS)))
     chosen = list(itertools.islice(filter(_is_free, shuffled), count))
     if len(chosen) < count:
-        raise OSError(f"found only {len(chosen)} of {count} free ports in {PORTS.start} to {PORTS.stop - 1}")
+        raise OSError(f"found only {len(chosen)} of {count} free ports in {PORTS.start} to {PORTS.stop - 1}: free some")
     return chosen
 
 
@@ -102,10 +102,10 @@ class NodeProcess:
             "PYTHONUNBUFFERED": "1",
         }
         self.process: subprocess.Popen[bytes] | None = None  # None: it was never started
-        self.is_paused = False  # between pause() and resume()
+        self.is_paused = False  # from pause() until resume() or start()
         # Whether the node was started, and not stopped or killed since. If its process ends then, it has failed.
         self._should_run = False
-        self._client: NodeClient | None = None
+        self._client: NodeClient | None = None  # client() makes it, close() drops it
 
     def __repr__(self) -> str:
         return f"<NodeProcess {self.node_id} {self.address} pid={self.pid}>"
@@ -259,7 +259,7 @@ class ProcessCluster:
         variables = dict(os.environ) | {"DJANGO_SETTINGS_MODULE": settings_module} | dict(environment or {})
         variables["PYTHONPATH"] = os.pathsep.join(filter(None, [str(Path.cwd()), os.environ.get("PYTHONPATH")]))
         self.directory = directory
-        self.nodes: dict[str, NodeProcess] = {}
+        self.nodes: dict[str, NodeProcess] = {}  # by id, whether they run or not. new_node() adds to it
         for name in names:
             folder = directory / name
             raw = {**shared, "NODE_ID": name, "DATA_DIR": str(folder / "raft"), **(node_options or {}).get(name, {})}
@@ -389,7 +389,7 @@ class ProcessCluster:
             else:
                 state = "does not answer" if node.is_running else "is not running"
                 lines.append(f"{node.node_id}: {state}; it printed last:\n{node.output(15)}")
-        return "\n".join(lines)
+        return "\n".join([*lines, f"For the cause, read each node.log under {self.directory}"])
 
 
 def leader_of(statuses: Mapping[str, Any], other_than: Sequence[str] = ()) -> str | None:

@@ -70,7 +70,7 @@ def test_a_failure_of_a_command_is_recorded_and_its_changes_are_undone(replicate
         assert (last.status, value_or_failure(last)) == (APPLIED, Item.objects.get().pk)
 
 
-def test_nodes_whose_batches_fall_differently_agree_on_it(replicated_sqlite):
+def test_nodes_whose_batches_fall_differently_agree_on_the_failure(replicated_sqlite):
     """The running hashes of the two nodes are equal."""
     found = []
     for sizes in ((), [1] * 20, [4, 2, 3]):
@@ -86,7 +86,7 @@ def test_nodes_whose_batches_fall_differently_agree_on_it(replicated_sqlite):
     assert found[0][0] is not None
 
 
-def test_with_an_engine_of_djangos_own_it_is_waited_for(database, monkeypatch):
+def test_with_an_engine_of_djangos_own_apply_waits_for_the_migration(database, monkeypatch):
     """With such an ENGINE, each host is migrated by itself. So another host may already have the table."""
     monkeypatch.setattr(apply_module, "FIRST_RETRY", 0.001)
     with connection.schema_editor() as editor:

@@ -78,13 +78,13 @@ def generator(ctx):
     ],
     ids=["none", "keyword", "args", "kwargs", "async", "generator"],
 )
-def test_functions_that_cannot_be_commands(function, says):
+def test_functions_that_cannot_be_commands_are_refused(function, says):
     with pytest.raises(TypeError, match=says):
         Command(function, name="x")
 
 
 @pytest.mark.parametrize("kind", [Exception, MemoryError, int, "ValueError"])
-def test_exceptions_that_cannot_be_declared(kind):
+def test_exceptions_that_cannot_be_declared_are_refused(kind):
     with pytest.raises(TypeError, match=r"raises|cannot be declared"):
         command(name="never", raises=[kind])(lambda ctx: None)
 
@@ -161,7 +161,7 @@ def test_arguments_that_fit_are_encoded(arguments):
         ("zzz", NOW, "unknown argument 'zzz'; it takes i: int = 0,"),
     ],
 )
-def test_arguments_that_do_not_fit(name, value, says):
+def test_arguments_that_do_not_fit_are_refused(name, value, says):
     with pytest.raises(InvalidArguments, match=says):
         EVERYTHING.encode({name: value}, 1 << 20)
 

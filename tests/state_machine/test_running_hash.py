@@ -91,7 +91,7 @@ def test_the_running_hash_does_not_depend_on_batches(replicated_sqlite, seed):
     assert len({value for value, _ in found[0]}) > 20
 
 
-def test_a_command_that_draws_from_its_process_moves_it_differently(replicated_sqlite):
+def test_a_command_that_draws_from_its_process_gives_another_running_hash(replicated_sqlite):
     values = []
     for drawn in (1, 2):
         with replicated_sqlite():
@@ -193,7 +193,7 @@ def test_a_refusal_after_an_edit_by_hand_is_unexplained(replicated_sqlite, steps
         ([Updates(0, [2], [[1, OLD, 7]])], (commands.delete_row, {"table": "item", "pk": 1})),
     ],
 )
-def test_a_refusal_after_an_entry_that_explains_it_is_none(replicated_sqlite, steps, entry):
+def test_a_refusal_that_an_earlier_entry_explains_is_not_unexplained(replicated_sqlite, steps, entry):
     with replicated_sqlite():
         assert refused(steps, base=4, edit="", entries=[entry]) is None
 
@@ -217,7 +217,7 @@ def history(values: list[int], first: int = 0) -> History:
         (history([1, 2, 3, 4]), history([9, 8], first=2), 3, (2, False)),
     ],
 )
-def test_the_first_index_at_which_two_histories_differ(mine, theirs, differing, expected):
+def test_the_first_index_at_which_two_histories_differ_is_found(mine, theirs, differing, expected):
     assert first_difference(mine.value_at, theirs.value_at, differing, mine.first_index) == expected
 
 

@@ -122,5 +122,5 @@ def test_insert_target_names_the_table_and_its_columns():
         ("SELECT 'DELETE FROM note'", ""),
     ],
 )
-def test_the_table_to_which_a_statement_writes(sql, table):
+def test_the_table_to_which_a_statement_writes_is_found(sql, table):
     assert Words(sqlite_tokens(sql)).write_target() == table

@@ -64,7 +64,7 @@ class Cluster:
         self._election_timeout = election_timeout
         self._databases = NodeDatabases(self.alias, self.names, engine)
         self._nodes: dict[str, ClusterNode] = {}  # filled by __enter__
-        self._cut: list[tuple[str, str]] = []  # pairs of nodes that partition() has separated
+        self._cut: list[tuple[str, str]] = []  # pairs of nodes that partition() has separated, until heal()
         self._entered = ExitStack()  # what __exit__ undoes
 
     def __enter__(self) -> Cluster:
@@ -92,7 +92,7 @@ class Cluster:
         failures = [f"node {node.name}: {node.failure}" for node in self._nodes.values() if node.failure]
         self._entered.close()
         if failures and kind is None:
-            raise AssertionError("; ".join(failures))
+            raise AssertionError("; ".join(failures) + ". See the logged traceback")
 
     def _settings_of(self, name: str, folder: Path) -> Settings:
         return load_settings(

@@ -42,7 +42,7 @@ class _OfThread(threading.local):
 
 
 class NodeDatabases:
-    """Redirects `alias` between open() and close(). The other methods are thread-safe.
+    """Redirects `alias` between open() and close(). Any thread may call the other methods; none takes a lock.
 
     Args:
         engine: ENGINE of the databases. By default it is the project's own if that is for SQLite, else raftlog's.
@@ -58,7 +58,7 @@ class NodeDatabases:
         # Threads that have not chosen a host with on() work on this one. Changes: leave().
         self.default = nodes[0]
         self._here = _OfThread()
-        # Connections of threads that belong to no node. close() closes them.
+        # Connections of threads that belong to no node. Each such thread appends its own, and close() closes them.
         self._made: list[BaseDatabaseWrapper] = []
 
     def open(self, folder: Path) -> None:

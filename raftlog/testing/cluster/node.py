@@ -23,12 +23,12 @@ from raftlog.testing.cluster.network import MemoryNetwork
 class GatedMachine(DatabaseStateMachine):
     """A state machine that applies nothing while its gate is shut."""
 
-    gate: threading.Event
+    gate: threading.Event  # ClusterNode.gate
 
     def apply(self, batch: EntryBatch) -> list[Outcome]:
         while not self.gate.wait(0.02):
             if self._stopping.is_set():
-                raise ApplyStopped("stopped while it was paused")
+                raise ApplyStopped("stopped while it was paused")  # a stopping node drops this error
         return super().apply(batch)
 
 
@@ -57,8 +57,8 @@ class ClusterNode:
         self.name = settings.node_id
         self._settings = settings
         self._network = network
-        self.gate = threading.Event()  # clear while the node is paused
-        self.is_running = False
+        self.gate = threading.Event()  # clear before the first start, and while the node is paused
+        self.is_running = False  # from start() to stop(), even if a thread of the node has failed
         # Each start() makes these three anew.
         self.server: RaftServer
         self.machine: GatedMachine

@@ -1,4 +1,4 @@
-"""Does a project's command do the same on every node? This package runs it twice, with all that may differ changed.
+"""Does a project's command do the same on every node? This package runs it twice, under different conditions.
 
     @example(item_id=3)              # what `manage.py raft determinism` tries
     @command

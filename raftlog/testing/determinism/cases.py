@@ -1,6 +1,7 @@
 """Cases: calls of commands to try, each with a copy of the database as the command finds it.
 
 A case comes from an @example, or from a test that ran with `pytest --raft-record FOLDER`.
+The functions use the calling thread's connection, and take no lock.
 """
 
 from __future__ import annotations

@@ -179,7 +179,7 @@ class _Checker:
         except subprocess.TimeoutExpired as error:
             raise DeterminismError(f"{len(runs)} runs did not end within {TIMEOUT:g} s: name fewer commands") from error
         if ran.returncode:
-            raise DeterminismError(f"the process that runs the commands failed:\n{ran.stderr.strip()}")
+            raise DeterminismError(f"the process that runs the commands failed. Mend this:\n{ran.stderr.strip()}")
         answers = json.loads((folder / "answers.json").read_text())
         return {run: Answer(**answer) for run, answer in zip(runs, answers, strict=True)}
 

@@ -58,7 +58,7 @@ def sites_here() -> Iterator[str]:
 
 
 class Run:
-    """Entered around a command, in its thread.
+    """The clock and the chance of one run. The command's thread enters it, and alone changes it.
 
     `conditions` are names of conditions.py. With a `site` they hold for calls of that line only.
     """

@@ -100,7 +100,7 @@ class Returned:
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self._code = inspect.unwrap(function).__code__
-        self.site = f"{self._code.co_filename}:{self._code.co_firstlineno}"
+        self.site = f"{self._code.co_filename}:{self._code.co_firstlineno}"  # until _see() notes a return
 
     def __enter__(self) -> None:
         sys.setprofile(self._see)
