@@ -1,8 +1,9 @@
-"""Log replication: AppendEntries (paper §5.3), on both sides.
+"""Log replication: a leader sends AppendEntries (paper §5.3), and a follower stores the entries.
 
 Rules about this file:
 - A heartbeat's prev_log_index is the peer's match_index, so it succeeds whatever is in flight.
 - Only durable entries count: a follower acknowledges no entry before its disk has it.
+- The runtime logs a ProtocolViolation with the remedy. After NotNow it proposes again by itself.
 """
 
 from __future__ import annotations
@@ -44,7 +45,9 @@ def propose(state: ServerState, payloads: Sequence[bytes], log_time: int, now: f
     if not payloads:
         raise ValueError("propose() was given no payloads: this is a bug in raftlog")
     if not all(payloads) or not CLIENT_KINDS.issuperset(map(kind_of, payloads)):
-        raise InvalidEntry(f"only entries of the kinds {sorted(CLIENT_KINDS)} are proposed; none was appended")
+        raise InvalidEntry(
+            f"only entries of the kinds {sorted(CLIENT_KINDS)} are proposed; none was appended: a bug in raftlog"
+        )
     if leadership.transfer_to and now < leadership.transfer_deadline:
         raise NotNow(f"leadership is being transferred to {leadership.transfer_to}", leadership.transfer_deadline - now)
     if state.unfit and not state.unfit_takes_entries:
@@ -64,7 +67,7 @@ def next_append_entries(
 ) -> AppendEntries | InstallSnapshot | FetchEntries | None:
     """The message that is due to `peer`: entries, else a newer commit index, else a heartbeat.
 
-    urgent: no entries.
+    With `urgent`, the message carries no entries.
     """
     progress = state.progress.get(peer)
     if progress is None or (peer not in state.configuration.servers and membership.let_go(state, peer, now)):
@@ -84,7 +87,7 @@ def next_append_entries(
             return _build(state, peer, progress, batch, now)
         last_index = min(last_index, state.log.window_first - 1)
         return FetchEntries(peer, state.current_term, first_index, last_index, max_bytes)
-    # A peer that is not known to have the base may have it all the same: entries that lead there are in flight.
+    # match_index may be below the base while the entries up to there are in flight. The log has no older term to name.
     prev_log_index = max(progress.match_index, state.log.base.index)
     return _build(state, peer, progress, EntryBatch(prev_log_index + 1, [], []), now)
 

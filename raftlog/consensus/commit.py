@@ -10,7 +10,10 @@ from raftlog.exceptions import ProtocolViolation
 
 
 def acknowledge_match(state: ServerState, progress: Progress, match_index: int, now: float) -> bool:
-    """A follower has the log up to `match_index`, durably. Returns whether that is news."""
+    """A follower has the log up to `match_index`, durably. Returns whether that is news.
+
+    Raises ProtocolViolation, which the runtime logs with the remedy.
+    """
     if match_index > state.log.last_index:
         raise ProtocolViolation(
             f"a follower acknowledges index {match_index}; the log of its leader {state.node_id} ends at "
@@ -21,7 +24,7 @@ def acknowledge_match(state: ServerState, progress: Progress, match_index: int, 
     rose = progress.on_success(match_index, now, state.settings.election_timeout)
     if rose:
         progress.is_spare = match_index <= state.commit_index
-        if not progress.is_spare:  # else the majority that has more is the same as before
+        if not progress.is_spare:  # an acknowledgement of committed entries commits nothing new
             advance_commit_index(state, now)
         if match_index >= state.commit_index:
             progress.snapshot_index = 0  # it has caught up: the leader need not keep entries for it

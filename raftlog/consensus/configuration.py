@@ -3,7 +3,7 @@
 A configuration is a value, and the body of a CONFIGURATION entry. §6: "a server always uses the latest configuration in
 its log", committed or not.
 
-InvalidEntry names no remedy: only its catcher knows whether the bytes came from a peer or a disk.
+A configuration never changes, so any thread may use it.
 """
 
 from __future__ import annotations

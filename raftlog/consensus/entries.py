@@ -62,7 +62,7 @@ class ClientHeader(NamedTuple):
 def client_payload(kind: int, session: bytes, sequence: int, acknowledged_below: int, body: bytes) -> bytes:
     """Encode a proposal of a client. `session` is 16 bytes; sequences count from 1 (0 opens the session)."""
     if kind not in CLIENT_KINDS or len(session) != 16:
-        raise InvalidEntry(f"kind {kind} with a session of {len(session)} bytes is no client entry")
+        raise InvalidEntry(f"kind {kind} with a session of {len(session)} bytes is no client entry: a bug in raftlog")
     return _HEADER.pack(kind, session, sequence, acknowledged_below) + body
 
 
@@ -136,7 +136,7 @@ class EntryBatch(msgspec.Struct, array_like=True, frozen=True):
                 if left < run.count:
                     return run
                 left -= run.count
-        raise IndexError(f"index {index} is not in entries {self.first_index}-{self.last_index}")
+        raise IndexError(f"index {index} is not in entries {self.first_index}-{self.last_index}: a bug in raftlog")
 
     def slice(self, first_index: int, last_index: int) -> EntryBatch:
         """Entries `first_index` to `last_index`, inclusive, cut to what this batch holds."""

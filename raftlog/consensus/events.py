@@ -128,7 +128,8 @@ class IncarnationMismatch(Event, frozen=True):
     def __str__(self) -> str:
         return (
             f"{self.peer} has incarnation {self.found or 'none'}, the configuration records {self.expected or 'none'}: "
-            "its log folder was emptied or exchanged, so its votes and acknowledgements do not count"
+            "its log folder was emptied or exchanged, so its votes and acknowledgements do not count. "
+            f"Run `manage.py raft replace {self.peer} ADDRESS`"
         )
 
 

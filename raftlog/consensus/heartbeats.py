@@ -1,4 +1,4 @@
-"""Both requests of a leader are heartbeats (paper §5.2): here is what AppendEntries and InstallSnapshot have in common.
+"""The rules that AppendEntries and InstallSnapshot share, because both serve as heartbeats (paper §5.2).
 
 A leader sends either of them to each follower, and both belong to a round (rounds.py). Every answer says how the
 follower is, whether it is a success or a refusal.

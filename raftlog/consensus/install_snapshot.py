@@ -1,4 +1,4 @@
-"""Snapshots (paper §7): a server that needs entries which are gone gets the database instead, on both sides.
+"""Snapshots (paper §7): a leader offers the database in place of compacted entries, and a follower restores it.
 
 In §7 the leader sends its snapshot in chunks. Here it only offers one, and the follower pulls a snapshot from any
 server that has the offered index. So the follower sets the rate, goes on after a lost connection or a change of leader,
@@ -25,6 +25,8 @@ from raftlog.consensus.progress import Progress, ProgressState
 from raftlog.consensus.server_state import ServerState
 from raftlog.consensus.state import Role
 from raftlog.consensus.timing import may_lead, recheck_candidature
+
+DATABASE_AHEAD = "The database is newer than the log: put back the database and the DATA_DIR that belong together"
 
 # The leader
 
@@ -82,7 +84,7 @@ def base_at(state: ServerState, index: int) -> LogBase:
     log.base.index <= index <= commit_index. Raises IndexError, ValueError.
     """
     if index > state.commit_index:
-        raise ValueError(f"entry {index} is not committed (commit_index={state.commit_index})")
+        raise ValueError(f"entry {index} is not committed (commit_index={state.commit_index}): try again later")
     return msgspec.structs.replace(state.log.base_at(index), committed_in=state.current_term)
 
 
@@ -90,8 +92,8 @@ def compaction_floor(state: ServerState, now: float) -> int:
     """The highest index up to which this server's log may be compacted now. The host may keep more, never less.
 
     It is at most the index that the database has applied. A follower may be pulling a snapshot, or catching up after
-    it. While it makes progress, its leader also keeps the entries that it needs next. If the answer is log.base.index,
-    leave the log on disk alone too: it may not know yet that the log begins anew.
+    it. While that follower gets on, the leader keeps the entries that it needs next. If the answer is log.base.index,
+    the caller must not compact the files either: a reset to that base may still wait for the log's writer.
     """
     floor = state.last_applied
     for progress in state.progress.values():
@@ -187,7 +189,7 @@ def restore_snapshot(state: ServerState, base: LogBase, now: float) -> bool:
 
 
 def _refuse_useless(state: ServerState, base: LogBase) -> None:
-    """Raises ValueError."""
+    """Raises ValueError with a reason only: snapshots/pull.py catches it, and gives this snapshot up."""
     log = state.log
     if state.role is Role.LEADER:
         raise ValueError(f"{state.node_id} leads term {state.current_term}: a leader's log is never replaced")
@@ -198,7 +200,8 @@ def _refuse_useless(state: ServerState, base: LogBase) -> None:
     if base.index <= state.commit_index and not log.matches(base.index, base.term):
         raise ValueError(
             f"a snapshot says term {base.term} of entry {base.index}, which is committed here "
-            f"(commit_index={state.commit_index}) with term {log.term_at(base.index)}: it is another cluster's"
+            f"(commit_index={state.commit_index}) with term {log.term_at(base.index)}: it is another cluster's. "
+            "Check that no node runs on a copied folder"
         )
 
 
@@ -214,12 +217,12 @@ def need_snapshot(state: ServerState, index: int) -> None:
 def machine_is_at(state: ServerState, index: int) -> None:
     """The database has the entries up to `index`, and no more.
 
-    It was deleted or replaced by an older copy, or a snapshot could not be installed. If the log still has the entries
-    after `index`, they are applied again. If not, this server needs a snapshot, and a leader resigns. Raises ValueError
-    beyond the log.
+    The database was deleted or replaced by a copy, or a snapshot could not be installed. If the log still has the
+    entries after `index`, they are applied again. If not, this server needs a snapshot, and a leader resigns. Raises
+    ValueError if `index` is beyond the log.
     """
     if index > state.log.last_index:
-        raise ValueError(f"index {index} was applied, but the log ends at {state.log.last_index}")
+        raise ValueError(f"index {index} was applied, but the log ends at {state.log.last_index}. {DATABASE_AHEAD}")
     state.commit_index = max(state.commit_index, index)
     state.last_applied = index
     state.installing_index = 0

@@ -65,7 +65,7 @@ class FetchEntries(NamedTuple):
 
 
 class RaftLog:
-    """One server's log. Not thread-safe.
+    """One server's log. The caller holds the monitor. Only its methods change it; Raft sets max_window_bytes once.
 
     Args:
         base: of the log on disk (all zero if it was never compacted).
@@ -104,7 +104,7 @@ class RaftLog:
         self.truncate_pending = 0
         # The disk is to begin again at this base; None: it need not.
         self.reset_pending: LogBase | None = None
-        # The base's, if it has one, and those of the entries held. Invariant: ascending by index; the last one is in
+        # The configurations of the base and of the entries held. Invariant: ascending by index; the last one is in
         # force (§6); at most the first has an index up to the base's.
         self.configurations: list[tuple[int, Configuration]] = [*_configuration_of(base), *configurations]
         # The window: payloads in memory, from index `window_first` on. `window_bytes` is their size.
@@ -129,7 +129,7 @@ class RaftLog:
 
     @property
     def first_index(self) -> int:
-        """Of the entries held; last_index + 1 if there are none."""
+        """The first index of the entries held; last_index + 1 if there are none."""
         return self.base.index + 1
 
     @property
@@ -386,7 +386,7 @@ class RaftLog:
         """
         index_now = min(index, self.taken_index)
         if self.reset_pending is not None:
-            return False  # of the log before
+            return False  # the disk speaks of the log that reset_to() has discarded
         if index_now <= self.stable_index or not self.base.index <= index <= self.last_index:
             return False
         if self.term_at(index) != term:

@@ -70,11 +70,12 @@ def _refusal(state: ServerState, target: Configuration, based_on: int, leadershi
     if not can_append(state):
         return "the configuration in force, or the leader's first entry, is not committed yet: ask again in a moment"
     if current.is_joint or current.goal_voters:
-        return f"another change is under way, to the voters {', '.join(current.goal_voters or current.voters)}"
+        voters = ", ".join(current.goal_voters or current.voters)
+        return f"another change is under way, to the voters {voters}: wait, or run `manage.py raft members --abandon`"
     if target.is_joint or target.goal_voters or not target.voters:
         return "its target must name voters, and neither outgoing voters nor a goal"
     if target.cluster_id != current.cluster_id:
-        return f"its target is of cluster {target.cluster_id!r}, this is {current.cluster_id}"
+        return f"its target is of cluster {target.cluster_id!r}, this is {current.cluster_id}: ask a node of that one"
     return _refusal_of_servers(current, target)
 
 
@@ -82,7 +83,7 @@ def _refusal_of_servers(current: Configuration, target: Configuration) -> str:
     for node_id, server in sorted(target.servers.items()):
         known = current.servers.get(node_id)
         if not server.incarnation:
-            return f"the incarnation of {node_id} is not stated"
+            return f"the incarnation of {node_id} is not stated: start that node, and ask again"
         if known is not None and known.incarnation != server.incarnation and current.is_voter(node_id):
             return (
                 f"{node_id} votes as incarnation {known.incarnation} and is to be {server.incarnation}: "

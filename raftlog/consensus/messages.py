@@ -86,7 +86,7 @@ class AppendEntriesResponse(Message, frozen=True, tag="aer"):
     may_lead: bool = True
     # Not 0: this server's disk has lost what it had promised, so the server does not count yet (recovery.py).
     recovery_id: int = 0
-    # It lets nobody else be elected for so many seconds after the message arrived (leases.py).
+    # The follower lets no other leader be elected for so many seconds after the message arrived (leases.py).
     vote_hold: float = 0.0
     # As in RequestVoteResponse.
     clock: int = 0

@@ -119,7 +119,7 @@ def _better_leader(state: ServerState, now: float) -> str:
 
 
 def _is_ready(state: ServerState, progress: Progress, now: float) -> bool:
-    """Whether it is able to lead, and has applied the entries that this log held at the last check."""
+    """Whether the follower is able to lead, and has applied the entries that this log held at the last check."""
     leadership = state.as_leader
     return (
         _is_able(state, progress, now)

@@ -43,7 +43,10 @@ class Inflight(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True, eq=False)
 class Progress:
-    """Invariant: match_index < next_index; no message in flight ends below match_index."""
+    """The caller holds the monitor. Only the methods here change a field, unless its comment names other code.
+
+    Invariant: match_index < next_index; no message in flight ends below match_index.
+    """
 
     # The next entry to send.
     next_index: int
@@ -61,12 +64,12 @@ class Progress:
     inflight_bytes: int = 0
     # When the messages in flight count as lost; inf while there are none.
     retry_at: float = inf
-    # When the oldest of them was sent, or when the follower last acknowledged one.
+    # When the oldest of them was sent, or when the follower last acknowledged one. Unused while there are none.
     waiting_since: float = field(init=False)
     # Each loss without progress in between doubles the wait, so that a large message on a slow line gets its time.
     retry_doublings: int = 0
 
-    # When any AppendEntries was last sent (the heartbeat timer), with the highest leader_commit and round sent.
+    # When the last heartbeat of either kind was sent, with the highest leader_commit (append_entries.py) and round.
     last_sent_at: float = -inf
     sent_commit: int = 0
     sent_round: int = 0
@@ -74,7 +77,7 @@ class Progress:
     awaited_index: int = 0
     # Whether its last entries were committed before it had them. Changes: commit.acknowledge_match().
     is_spare: bool = False
-    # Newest round acknowledged, and when that round began: the leader counts them for check-quorum.
+    # Newest round acknowledged, and when that round began: check-quorum counts them. Changes: rounds.py.
     acked_round: int = 0
     acked_at: float = field(init=False)
     # How long an answer takes, smoothed, in seconds; None before the first answer.
@@ -90,7 +93,7 @@ class Progress:
     catch_up_index: int = 0
     catch_up_began_at: float = field(init=False)
     is_caught_up: bool = False
-    # When match_index last rose, or a snapshot last got on.
+    # When match_index last rose, catching up began, or a snapshot began or got on (install_snapshot.py).
     moved_at: float = field(init=False)
 
     # The recovery that the follower is in (recovery.py; 0: none), its barrier, and the round that began when the leader
@@ -100,16 +103,16 @@ class Progress:
     recovery_round: int = 0
 
     # In SNAPSHOT: the least index that a snapshot must have. The leader keeps its log from there on, and from
-    # match_index on once that is higher, until the follower has caught up. 0: the leader keeps no entries for it.
+    # match_index on once that is higher, until the follower has caught up. Then commit.py sets it to 0.
     snapshot_index: int = 0
 
     # From the follower's last answer: the snapshot that it pulls, the end of its log, what it has applied, and whether
-    # it may lead.
+    # it may lead. Changes: install_snapshot.py for `transfer`, heartbeats.py for the others.
     transfer: Transfer = NO_TRANSFER
     last_log_index: int = 0
     applied_index: int = 0
     may_lead: bool = True
-    # Since when it has been ready to lead, at each check of priority.py; and how many transfers to it have failed.
+    # Since when the follower is ready to lead (priority.py, heartbeats.py), and its failed transfers (timeout_now.py).
     ready_since: float = field(init=False)
     transfers_given_up: int = 0
 

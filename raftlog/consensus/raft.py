@@ -66,7 +66,7 @@ class Ready(msgspec.Struct):
     # The indices that this server has appended as the leader, and those that it has learned to be committed.
     appended: range = range(0)
     committed: range = range(0)
-    # When the peers without waiting callers are due that commit index, or these entries.
+    # When to ask next_message() again, for a commit index or entries that were held back. inf: nothing new is held.
     deadline: float = inf
 
 
@@ -80,7 +80,8 @@ class Raft(ServerState):
     def __post_init__(self, hard_state: HardState, now: float) -> None:
         if self.last_applied > self.log.last_index:
             raise ValueError(
-                f"last_applied is {self.last_applied}, but the log of {self.node_id} ends at {self.log.last_index}"
+                f"last_applied is {self.last_applied}, but the log of {self.node_id} ends at {self.log.last_index}. "
+                f"{install_snapshot.DATABASE_AHEAD}"
             )
         if hard_state.current_term < self.log.last_term:
             raise ValueError(
@@ -101,7 +102,7 @@ class Raft(ServerState):
     # Messages and time
 
     def step(self, message: messages.RaftMessage, now: float) -> None:
-        """Take any inbound message. Raises ProtocolViolation if no correct server sends it."""
+        """Take any inbound message. Raises ProtocolViolation for a wrong one; the runtime logs the remedy."""
         if message.recipient != self.node_id or message.sender == self.node_id:
             raise ProtocolViolation(
                 f"{self.node_id} was given a message from {message.sender!r} to {message.recipient!r}"
@@ -111,9 +112,8 @@ class Raft(ServerState):
         if isinstance(message, (messages.ReadIndexRequest, messages.TimeoutNow)):
             roles.learn_term(self, message, now)
         _RECEIVERS[type(message)](self, message, now)
-        if isinstance(
-            message, messages.ReadIndexResponse
-        ):  # only now, since a newer term refuses the reads that it answers
+        # This answer's term is learned last, because a newer term would refuse the reads that it has just confirmed.
+        if isinstance(message, messages.ReadIndexResponse):
             roles.learn_term(self, message, now)
 
     def tick(self, now: float) -> None:
@@ -227,7 +227,7 @@ class Raft(ServerState):
         Raises ValueError beyond commit_index.
         """
         if index > self.commit_index:
-            raise ValueError(f"index {index} was applied, but commit_index is {self.commit_index}")
+            raise ValueError(f"index {index} was applied, but commit_index is {self.commit_index}: a bug in raftlog")
         self.last_applied = max(self.last_applied, index)
         timing.recheck_candidature(self, self.latest_now)
 
@@ -292,7 +292,7 @@ class Raft(ServerState):
         return ready
 
     def take_replies(self) -> list[messages.RaftMessage]:
-        """Ready.replies alone."""
+        """Take the answers that may leave now. take_ready() returns them as Ready.replies."""
         if self.unsaved_hard_state is not None:
             return []
         replies, self.replies = self.replies, []

@@ -101,7 +101,7 @@ def confirm_reads(state: ServerState, now: float) -> None:
 
 
 def refuse_all(state: ServerState) -> None:
-    """Leadership is lost, so no read that was not confirmed can be answered any more."""
+    """Leadership is lost: refuse every read that still waits here. Its caller asks the next leader."""
     leadership = state.as_leader
     in_round = [read for _, reads in leadership.reads_in_round for read in reads]
     for read in [*in_round, *leadership.reads_waiting, *leadership.reads_leased, *leadership.reads_confirmed]:
@@ -132,7 +132,7 @@ def build_read_index_request(state: ServerState) -> ReadIndexRequest | None:
 
 
 def receive_read_index_response(state: ServerState, message: ReadIndexResponse, now: float) -> None:
-    """The leader's answer. Reads that were refused in the meantime are not found."""
+    """End the reads that the leader has answered, unless refuse_forwarded() has ended them already."""
     for request_id in state.forwarded_reads.pop(message.request_id, ()):
         state.finished_reads.append((request_id, message.read_index))
 

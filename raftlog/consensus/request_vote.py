@@ -1,4 +1,4 @@
-"""Elections: RequestVote (paper §5.2, §5.4.1) and pre-vote (dissertation §9.6), on both sides.
+"""Elections: RequestVote (paper §5.2, §5.4.1) and pre-vote (dissertation §9.6), for the candidate and the voter.
 
 An empty recipient_incarnation marks the first election of a cluster (rule: first election). It needs the vote of every
 first member, and each must state an empty log and its incarnation. Any other empty server never campaigns. It votes

@@ -1,7 +1,7 @@
 """Figure 2's "State" box, field by field: what the rule files read and change.
 
 Each rule of Figure 2 is a function over one ServerState. Class Raft (raft.py) is a ServerState whose methods are
-these functions.
+these functions. The caller holds the runtime's monitor. A failed assertion is a bug in raftlog.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class LeaderRead(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Candidacy:
-    """One election or pre-vote of this server."""
+    """One election or pre-vote of this server. Only request_vote.py changes it, except as `asked_at` says."""
 
     began_at: float
     # The cluster is being formed: every first member must vote, and state an empty log (rule: first election).
@@ -55,6 +55,7 @@ class Candidacy:
     # Voter -> whether it granted its vote. A voter without an answer is missing.
     votes: dict[str, bool] = field(default_factory=dict)
     # When each voter was last asked. A voter that does not answer is asked again (§5.1: servers retry RPCs).
+    # Raft.peer_reset() removes a voter, which is then asked at once.
     asked_at: dict[str, float] = field(default_factory=dict)
     # The incarnations that the voters of a first election stated. Entry 1 records them.
     incarnations: dict[str, str] = field(default_factory=dict)
@@ -74,14 +75,15 @@ class Leadership:
     # The clocks of the peers that have stated theirs. Changes: clocks.py.
     clocks: dict[str, PeerClock]
 
-    # The newest heartbeat round, and when it began. `rounds` has when each round began that may yet be acknowledged.
+    # The newest heartbeat round, and when it began. `rounds`: round -> its beginning, while its answers still count.
+    # Changes, also of quorum_acked_at: rounds.py.
     round: int = 0
     round_began_at: float = -inf
     rounds: dict[int, float] = field(default_factory=dict)
-    # The latest time T for which a majority has acknowledged a message sent at T or later.
+    # The latest time T for which a majority has acknowledged a message sent at T or later; at first began_at.
     quorum_acked_at: float = field(init=False)
 
-    # Reads without a round.
+    # Reads without a round. Only reads.py changes this field and the next four.
     reads_waiting: list[LeaderRead] = field(default_factory=list)
     # Reads in a round that is under way, with its number.
     reads_in_round: deque[tuple[int, list[LeaderRead]]] = field(default_factory=deque)
@@ -94,19 +96,21 @@ class Leadership:
     # TimeoutNow was sent in this term, which ended the lease. Changes: leases.end_lease(). Invariant: stays true.
     lease_is_over: bool = False
 
-    # When commit_index last rose.
+    # When commit_index last rose. Changes: advance_commit_index().
     committed_at: float = -inf
-    # Own entries that are not committed: (last index, bytes) of each proposal.
+    # Own entries that are not committed: (last index, bytes) of each proposal, and the sum of the bytes.
+    # Changes: append_own() adds, advance_commit_index() removes.
     uncommitted: deque[tuple[int, int]] = field(default_factory=deque)
     uncommitted_bytes: int = 0
 
-    # The voter to which leadership is being handed, and until when. "": there is no transfer.
+    # The voter to which leadership is being handed, and until when. "": no transfer. Changes: timeout_now.py.
     transfer_to: str = ""
     transfer_deadline: float = inf
     timeout_now_sent: bool = False
     # This leader hands over because of priorities. Invariant: the target has a higher priority.
     transfer_for_priority: bool = False
     # When to check again whether another server should lead, and last_index at the last check (priority.py).
+    # clocks.judge_clocks() also brings the next check forward.
     next_check_at: float = field(init=False)
     checked_index: int = field(init=False)
 
@@ -119,7 +123,7 @@ class Leadership:
     # Changes: clocks.py.
     clock_errors: dict[str, int] = field(default_factory=dict)
     wrong_clocks: set[str] = field(default_factory=set)
-    # The newest time that was given to an entry (0: none was), and when. Changes: log_time.py.
+    # The log time that was last computed (0: none was), and when. Changes: log_time.py.
     log_time: int = 0
     log_time_at: float = field(init=False)
 
@@ -130,7 +134,7 @@ class Leadership:
 
 @dataclass(kw_only=True, eq=False, repr=False)
 class ServerState:
-    """All state of one server. Not thread-safe. Only the rule files change its fields.
+    """All state of one server. Not thread-safe. Only consensus/ changes its fields, except `transfer`.
 
     Args:
         incarnation: names the folder of this server's log. A vote counts only for the incarnation that is recorded.
@@ -155,7 +159,7 @@ class ServerState:
     new_cluster_id: str = ""
     # Highest index applied to the state machine. It is below log.base.index if the database is gone, or older than the
     # log (install_snapshot.py). Changes: applied_to(), machine_is_at(), need_snapshot().
-    # Invariant: decreases only if the state machine lost its database.
+    # Invariant: decreases only if the database was lost or replaced, or needs a snapshot.
     last_applied: int = 0
 
     def __post_init__(self, hard_state: HardState, now: float) -> None:
@@ -165,19 +169,21 @@ class ServerState:
         # Durable: before any message that depends on it leaves (unsaved_hard_state).
         self.current_term = hard_state.current_term
         # Candidate that received this server's vote in current_term, or "".
-        # Changes: roles.set_term(), request_vote.py. Invariant: within a term, changes once, from "".
+        # Changes: roles.set_term(), become_candidate(), request_vote.py.
+        # Invariant: within a term, changes once, from "".
         # Durable: before the vote leaves. The server's vote for itself counts only then, too.
         self.voted_for = hard_state.voted_for
         # Not 0: the disk has lost some of what this server had promised. The id names the recovery (recovery.py).
         # Changes: recovery.learn(), notice_end(); `raft repair`. Durable: as the two fields above.
         self.recovery_id = hard_state.recovery_id
-        # The three fields, as the disk is known to hold them.
+        # The three fields, as the disk is known to hold them. Changes: Raft.hard_state_saved().
         self.saved_hard_state = hard_state
 
         # Volatile state (Figure 2)
 
         # Highest log index known to be stored on a majority, and so safe to apply.
-        # Changes: advance_commit_index() on a leader; receive_append_entries() on a follower.
+        # Changes: advance_commit_index() on a leader; receive_append_entries() on a follower;
+        # restore_snapshot() and machine_is_at(), since a database holds only committed entries.
         # Invariant: last_applied <= commit_index <= log.last_index; never decreases.
         # Durable: no. The leader's leader_commit rebuilds it after a restart. It begins with the entries that were
         # applied or compacted: those were committed.
@@ -185,7 +191,7 @@ class ServerState:
 
         # Changes: roles.py. Invariant: only along LEGAL_MOVES.
         self.role = Role.FOLLOWER
-        # The server that leads current_term, as far as this server knows, or "".
+        # The server that leads current_term, as far as this server knows, or "". Changes: roles.py.
         # Invariant: within a term, changes only between "" and one id; the own id exactly while role is LEADER.
         self.leader_id = ""
         # The newest configuration in the log, committed or not (§6); first_members while the log is empty.
@@ -194,7 +200,8 @@ class ServerState:
         self.configuration_index = 0
         # A committed configuration is without this server. Changes: removal.py. Invariant: stays true.
         self.is_removed = False
-        # The barrier of the recovery, and the term of the leader that named it. 0: no leader has named one yet.
+        # The barrier of the recovery, and the term of the leader that named it. Changes: recovery.py.
+        # Index 0: there is no barrier, and the term means nothing.
         self.recovery_index = self.recovery_term = 0
         # The host said that this server must not lead. Changes: Raft.withdraw(). Invariant: stays true.
         self.is_withdrawn = False
@@ -202,17 +209,18 @@ class ServerState:
         # Why this server should not lead just now, in the words of its host (a full disk), or "".
         # Changes: priority.set_unfit(). Durable: no.
         self.unfit = ""
-        # Whether it takes entries nevertheless, while it leads. Changes: priority.set_unfit().
+        # Whether an unfit leader still takes entries; unused while `unfit` is "". Changes: priority.set_unfit().
         self.unfit_takes_entries = False
 
         # Snapshots (install_snapshot.py)
 
-        # The last offer of a leader, until the logs agree. Changes: install_snapshot.py, receive_append_entries().
+        # The last offer of a leader, until the logs agree.
+        # Changes: install_snapshot.py, receive_append_entries(), become_leader().
         self.snapshot_offer: SnapshotWanted | None = None
-        # Last index of the snapshot that is being installed. Until last_applied is there, no entry is applied.
+        # A snapshot must bring the database to this index. It means nothing once last_applied has reached it.
         # Changes: restore_snapshot(), need_snapshot(), machine_is_at().
         self.installing_index = 0
-        # How much of a snapshot this server has pulled, as its host says. Changes: the host, which sets it.
+        # How much of a snapshot this server has pulled, as its host says. Changes: runtime/snapshots.py, apply.py.
         self.transfer = Transfer()
 
         # Time-driven rules (timing.py)
@@ -224,18 +232,21 @@ class ServerState:
         self.wall_offset = self.majority_offset = 0
 
         # When an election is due; inf if this server may not campaign, or leads.
+        # Changes: timing.py, start_pre_vote(), become_leader(), learn_removal().
         self.election_deadline = inf
-        # When a message of the current leader last arrived.
+        # When a message of the current leader last arrived, or -inf. Changes: hear_leader(), set_leader().
         self.last_heard_at = -inf
-        # When the connection to the leader was lost; -inf if it was not, or if the leader has sent a message since.
+        # When the connection to the leader was lost; -inf if it was not. suspect_leader() sets it.
+        # A new term clears it, and so does hear_leader() after half a heartbeat interval.
         self.suspected_at = -inf
         # Until then nobody gets this server's vote, itself included, except a server that the leader chose (leases.py).
         # Changes: leases.hold_votes(). Invariant: never decreases.
         self.votes_held_until = -inf
 
-        # Invariant: set exactly while role is PRE_CANDIDATE or CANDIDATE.
+        # Changes: roles.py. Invariant: set exactly while role is PRE_CANDIDATE or CANDIDATE.
         self.candidacy: Candidacy | None = None
         # Invariant: set exactly while role is LEADER. `progress` is empty on all other servers.
+        # Changes: roles.py. membership.let_go() also removes a peer from `progress`.
         self.leadership: Leadership | None = None
         self.progress: dict[str, Progress] = {}
 
@@ -258,7 +269,8 @@ class ServerState:
         # Members that were reached at another address than the configuration has: (that address, the new one).
         # Changes: membership.note_address(). The leader that writes them into the log empties it.
         self.moved: dict[str, tuple[str, str]] = {}
-        # Peers whose incarnation is not the one that the configuration records. Each gives one event.
+        # Servers, perhaps this one, whose incarnation is not the recorded one. Each gives one event.
+        # Changes: has_recorded_incarnation(), is_for_another_incarnation().
         self.mismatches: set[str] = set()
 
     @property

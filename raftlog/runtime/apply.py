@@ -24,7 +24,7 @@ OnApplied = Callable[[int, list[Outcome]], None]
 
 
 class StateMachineThread:
-    """`main` is its body. Only this thread uses the fields, so they need no lock.
+    """The thread runs `main`. Only this thread uses the fields, so they need no lock.
 
     `on_applied` is called outside the monitor with the last index and the outcomes of each batch, before the batch's
     callers are answered.
@@ -44,7 +44,7 @@ class StateMachineThread:
         self._care = care
         self._now_doing = now_doing
         self._look_at = -inf  # when to look for other writers next
-        # The commit index when this node first knew a leader, since the start or the last recovery. 0: it knew none.
+        # The first commit index seen under a leader, since the start or the last _recover(). 0: none was seen yet.
         self._catch_up_to = 0
         # Whether `care` has yet to hear that this node has caught up.
         self._is_behind = True
@@ -114,7 +114,7 @@ class StateMachineThread:
         self._is_busy = last_index > first_index
 
     def _install(self) -> None:
-        """Monitor: takes it."""
+        """Replace the database by the snapshot that waits, and tell the core. Monitor: takes it."""
         state = self._state
         self._now_doing("installing a snapshot")
         with state.monitor:

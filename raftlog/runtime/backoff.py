@@ -1,6 +1,6 @@
 """The pause between two attempts to reach another process.
 
-A Backoff belongs to the one thread that connects.
+A Backoff has no lock. Another thread may call reset(): a race changes only the length of the next pauses.
 """
 
 from __future__ import annotations
@@ -9,13 +9,13 @@ from collections.abc import Callable
 
 
 class Backoff:
-    """It doubles from `first` to `limit` seconds. `jitter` returns a random number from 0 up to 1."""
+    """The pause doubles from `first` to `limit` seconds. `jitter` returns a random number from 0 up to 1."""
 
     def __init__(self, first: float, limit: float, jitter: Callable[[], float]) -> None:
         self._first = first
         self._limit = limit
         self._jitter = jitter
-        self._next = first
+        self._next = first  # the next step. Changes: next(), reset()
 
     def next(self) -> float:
         """Seconds to wait now: a half to the whole of the step, so that nodes do not try in step."""

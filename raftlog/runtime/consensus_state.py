@@ -7,12 +7,12 @@ Rules about this file:
 - No thread does network I/O or runs a caller's code inside the monitor. Methods collect such calls as `Afterwards`, and
   make them after they have left it.
 - Only two things are written to disk inside the monitor: a follower's log, and a changed term or vote. The log-sync
-  thread writes a leader's log outside.
+  thread writes a leader's log outside, or a lone caller does (propose()).
 - Storage has one writer at a time (rule: one disk writer). While `log_writer_busy` is set, no other thread truncates or
   appends.
 - Each condition has its reasons to be notified. `log_sync_work`: entries are not synced. `apply_work`: entries are due
-  earlier than the state-machine thread knows. `election_timer_work`, `step_down_timer_work`: the same of deadlines and
-  the timer threads. `log_writer_idle`: the log's writer has finished.
+  earlier than the state-machine thread knows. `election_timer_work`, `step_down_timer_work`: a deadline is earlier
+  than its timer knows. `log_writer_idle`: the log's writer has finished. `role_changed`: role, term or leader is new.
 """
 
 from __future__ import annotations
@@ -64,11 +64,11 @@ class ConsensusState(LogWriter):
         wall_clock: Callable[[], int] = clock.wall_microseconds,
     ) -> None:
         super().__init__(raft, log_store, monitor)
-        self.stopping = False
-        # Why this node serves no reads and no proposals and does not lead. "": it does. Changes once: withdraw().
+        self.stopping = False  # stop() sets it for good. Threads also read it without the monitor.
+        # Why this node serves no reads and no proposals and does not lead, or "". withdraw() sets it, never back to "".
         self.withdrawn = ""
         self._withdrawn_error: type[NotProposed] = NodeDiverged
-        # Messages that were dropped because no correct server sends them.
+        # Messages that were dropped because no correct server sends them. Changes: step().
         self.violations = 0
         # When the last message of each peer arrived (rule: one disk writer). Changes: arrived(), without the monitor.
         self.arrivals: dict[str, float] = {}
@@ -80,7 +80,7 @@ class ConsensusState(LogWriter):
         self.unread: dict[str, Callable[[], Sequence[PeerMessage]]] = {}
         # Every other member. Changes: RaftServer, inside the monitor.
         self.peers: Mapping[str, ports.Sender] = {}
-        # Peer -> the function that sends an answer over its newest inbound connection.
+        # Peer -> the function that sends an answer over its newest inbound connection. Changes: handle_requests().
         self.reply_routes: dict[str, Callable[[PeerMessage], None]] = {}
         self.log_sync_work = monitor.condition()
         self.apply_work = monitor.condition()
@@ -96,7 +96,8 @@ class ConsensusState(LogWriter):
         self.write_locks = WriteLocks(raft, self.proposals.write_locks)
         self._hard_state_store = hard_state_store
         self._on_event = on_event
-        # When the peers are due what was held back. The step-down timer looks then. Changes: settle().
+        # The newest finite Ready.deadline: peers are then due a commit index or entries that were held back.
+        # The step-down timer looks then, and ignores a time in the past. Changes: _hand_out_work().
         self.commit_notice_at = -inf
 
     def arrived(self, message: PeerMessage, at: float) -> None:

@@ -62,7 +62,8 @@ class Abilities:
         # Member -> (name, version) of its commands. Changes: hear(). A member without a hello is missing.
         self._known = {node_id: _pairs(commands) for node_id, commands in remembered.items()}
         self._known[raft.node_id] = _pairs(own)
-        # (name, version) -> why it is not proposed. "": it is. For the members of `_configuration`.
+        # (name, version) -> why it is not proposed. "": it is. This caches answers for `_configuration`.
+        # _reason() fills it. hear() empties it, and so does refusal() when the members have changed.
         self._reasons: dict[tuple[str, int], str] = {}
         self._configuration = raft.configuration
 
@@ -88,7 +89,7 @@ class Abilities:
         try:
             body = _decoder.decode(memoryview(payload)[HEADER_BYTES:])
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            return f"the entry holds no command that can be decoded: {error}"
+            return f"the entry holds no command that can be decoded: {error}. Run the same raftlog on all hosts"
         if self._configuration is not self._raft.configuration:
             self._configuration = self._raft.configuration
             self._reasons = {}

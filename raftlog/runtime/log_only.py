@@ -15,13 +15,13 @@ import msgspec
 from raftlog.consensus.entries import KEY, OPEN_SESSION, EntryBatch
 from raftlog.runtime.ports import APPLIED, Outcome
 
-# In each of two generations. A node has at most so many waiting proposals. Both take some 25 MB.
+# Keys in each of two generations, which take some 25 MB together. A node has at most so many waiting proposals.
 REMEMBERED_KEYS: Final = 65_536
 NONE_RESULT: Final = msgspec.msgpack.encode(None)
 
 
 class LogOnlyStateMachine:
-    """Implements ports.StateMachine in memory."""
+    """Implements ports.StateMachine in memory. Only the state-machine thread changes its fields."""
 
     max_entries = 1 << 20  # an entry takes less than a microsecond
     gathers = True
@@ -54,7 +54,7 @@ class LogOnlyStateMachine:
         return outcomes
 
     def stop(self) -> None:
-        """It never waits."""
+        """apply() never waits, so there is nothing to stop."""
 
     def close(self) -> None:
         """Nothing to close."""

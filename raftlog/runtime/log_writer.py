@@ -34,28 +34,29 @@ class LogWriter:
         self.raft = raft
         self.log_store = log_store
         self.monitor = monitor
-        # Why this node takes no entries now. "": it takes them. And the work that found no room on the disk.
+        # The error of a full disk, or "" (write()). `unwritten` is the work that found no room (written()).
         # Invariant: `unwritten` is written before anything that Raft.take_unstable() returns later.
         self.disk_full = ""
         self.unwritten: UnstableEntries | None = None
-        # True while the log-sync thread writes outside the monitor, or the log is compacted (snapshots.py).
+        # True from begin_log_write() to end_log_write(), and while the log is compacted (snapshots.py).
         # Invariant: no other thread writes or compacts the log meanwhile.
         self.log_writer_busy = False
-        # True while a thread waits to compact the log. The log-sync thread lets it go first.
+        # True while a thread waits to compact the log (snapshots.py). The log-sync thread lets it go first.
         self.log_writer_wanted = False
         self.log_writer_idle = monitor.condition()
-        # True once a write or sync has failed. `log_writer_busy` then stays set, so that no thread writes any more.
+        # write() sets it for good when the disk fails. The log-sync thread then ends, and storage takes no more writes.
         self.log_is_lost = False
-        # When the write that is under way began. inf: there is none. And the words for a disk that stalls, or "".
+        # When the present write outside the monitor began, or inf. watch_disk() puts words into `disk_stalled` if that
+        # write takes too long. end_log_write() clears both.
         self.log_write_began_at = inf
         self.disk_stalled = ""
-        # Damage that the scrubber has found in the log, or "". A damaged node leads only if no other one can.
+        # The scrubber's newest finding, or "" (note_damage()). A damaged node leads only if no other one can.
         self.damaged = ""
         self.measures = Measures()
         self._election_timeout = raft.settings.election_timeout
 
     def must_wait(self, messages: Iterable[PeerMessage]) -> bool:
-        """Whether these messages must wait until the log-sync thread has written. Monitor: held.
+        """Whether these messages must wait until the log's writer has finished. Monitor: held.
 
         An AppendEntries may truncate or append (rule: one disk writer). A message of a newer term changes the term,
         which is synced inside the monitor. If the disk stalls, that would block every thread.
@@ -80,7 +81,7 @@ class LogWriter:
         return work
 
     def end_log_write(self, work: UnstableEntries, succeeded: bool) -> None:
-        """Monitor: held."""
+        """The write of begin_log_write() is over, so other threads may write. Monitor: held."""
         self.log_writer_busy = False
         self.log_write_began_at = inf
         if self.disk_stalled:

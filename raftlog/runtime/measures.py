@@ -24,7 +24,7 @@ class Histogram:
 
     def __init__(self) -> None:
         self.counts = [0] * (len(BUCKETS) + 1)
-        self.total = 0.0
+        self.total = 0.0  # the sum of all seconds in `counts`
 
     def observe(self, seconds: float, count: int = 1) -> None:
         self.counts[bisect_left(BUCKETS, seconds)] += count
@@ -39,7 +39,7 @@ class Marks:
 
     def __init__(self) -> None:
         self.histogram = Histogram()
-        self._marks: deque[tuple[int, float]] = deque(maxlen=MAX_MARKS)
+        self._marks: deque[tuple[int, float]] = deque(maxlen=MAX_MARKS)  # (last index, time), oldest first
         self._counted_to = 0  # entries up to this index are counted
 
     def reached(self, after: int, index: int, now: float) -> None:

@@ -14,7 +14,7 @@ from raftlog.runtime import clock
 
 
 class Monitor:
-    """One lock. `with monitor:` enters; conditions made by condition() share it."""
+    """One lock. `with monitor:` enters; its conditions share it. Only the thread inside changes the fields."""
 
     def __init__(self, monotonic: Callable[[], float] = clock.monotonic) -> None:
         self.monotonic = monotonic
@@ -52,7 +52,9 @@ class MonitorCondition:
         self._monitor = monitor
         # A lock for each waiting thread. The thread holds it, and blocks by taking it once more.
         self._waiting: list[threading.Lock] = []
-        # The waiting thread wakes by itself at this time. Do not notify it for anything that is due later.
+        # The deadline of the newest wait. Changes: wait_until(). Use it only where a single thread ever waits: that
+        # thread needs no notify() for work that is due later. The value is stale while the thread is awake. That does
+        # no harm, since the thread looks for work before it waits again.
         self.deadline = -inf
 
     def wait_until(self, deadline: float) -> None:

@@ -1,4 +1,4 @@
-"""A part of a node beside Raft itself: it runs threads, says how it is, and answers requests. A node keeps a list."""
+"""Part: the base of a node's services beside Raft, such as the scrubber. Each has threads, a status and requests."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ class Part:
     """Call start(), ask_to_stop() and join() once each, in this order. Call the other methods from any thread."""
 
     def __init__(self, node_id: str, on_death: Callable[[str, BaseException], None]) -> None:
-        self.threads: list[NodeThread] = []
+        self.threads: list[NodeThread] = []  # add_thread() fills it before start(), so it needs no lock
         # Set by ask_to_stop(). Each thread ends soon after that.
         self.stopping = threading.Event()
         self._node_id = node_id
         self._on_death = on_death
 
     def add_thread(self, name: str, main: Callable[[Callable[[str], None]], None]) -> None:
-        """Before start(). `main` gets a function by which it tells what it does: see NodeThread.now_doing()."""
+        """Add a thread; call this before start(). `main` gets NodeThread.now_doing(), to tell what it does."""
         thread = NodeThread(f"raftlog-{self._node_id}-{name}", main, self._on_death)
         self.threads.append(thread)
 

@@ -44,7 +44,7 @@ class Peer:
         self.peer = peer
         # Changes: _connect(), _lose(). Any thread may read both.
         self.connected = False
-        self.last_error = ""  # why the last attempt or connection ended. "": none has.
+        self.last_error = ""  # why the last attempt or connection ended. "": connected, or not tried yet
         # The reasons that the log has already given for the failing attempts: each of several addresses has its own.
         self._logged: set[str] = set()
         self._state = state
@@ -57,7 +57,7 @@ class Peer:
         # The messages that one thread is sending, and the entries that it must then read from disk. None: nobody sends.
         # Changes: take() inside the monitor, _take_more() outside. Invariant: no other thread sends meanwhile.
         self._due: tuple[list[PeerMessage], FetchEntries | None] | None = None
-        # Whether the core may have more messages than those that were taken last.
+        # Whether the core may have more messages than those that were taken last. take() sets it, _collect() clears it.
         self._has_more = False
 
     # Any thread: sending

@@ -167,7 +167,7 @@ class PeerChannel(Protocol):
         """Connect and authenticate. Blocks at most for the connect timeout. Raises TransportError, OSError."""
 
     def receive(self) -> Sequence[PeerMessage]:
-        """Wait for answers. They may be none after a while.
+        """Wait for answers. After a while without any, the result may be empty.
 
         Raises TransportError or OSError when the connection has ended.
         """

@@ -69,19 +69,19 @@ class Proposals:
         # Keys that expire() places again at `retry_at` (inf: there are none, or no leader).
         self._unplaced: list[bytes] = []
         self.retry_at = inf
-        # Keys that the leader's peer thread takes next; and request id -> (peer, keys) without an answer.
+        # Keys that take_forward() sends to the leader next; and request id -> (peer, keys) without an answer.
         self.to_forward: list[bytes] = []
         self._forwarded: dict[int, tuple[str, list[bytes]]] = {}
         self._next_request_id = 1
         # Deadline -> how many waiters have it. Invariant: no count is 0.
         self._waiting_until: dict[float, int] = {}
-        # Since when no leader is known. None: there is one, or no caller has needed one.
+        # When the wait for a leader began; expire() begins it anew. None: there is a leader, or no wait has begun.
         self._leaderless_since: float | None = None
-        # Why the present leader took nothing the last time. "": it took something, or was not asked.
+        # The words of the present leader's last NotNow, for callers whose time ends. "": there are none.
         self._not_now = ""
         # The cluster's write lock, if this server leads. It keeps some proposals from being appended.
         self.write_locks = WriteLockQueue()
-        # The commands that the voters can apply. None: the state machine has no commands.
+        # The commands that the voters can apply. node/node.py sets it once. None: no command is checked.
         self.abilities: Abilities | None = None
         # Calls for proposals that were refused while they were placed. ConsensusState.settle() empties it.
         self.refused: Afterwards = []
@@ -150,7 +150,7 @@ class Proposals:
         return {payload[KEY]: reason for payload in payloads if (reason := abilities.refusal(payload))}
 
     def _divide(self, payloads: list[bytes]) -> tuple[list[bytes], list[bytes]]:
-        """(the payloads that may be appended now, the payloads that the write lock holds back)"""
+        """Returns the payloads that may be appended now, and those that the write lock holds back."""
         write_locks = self.write_locks
         if write_locks.holder is None or self._raft.role is not Role.LEADER:
             return payloads, []
@@ -239,7 +239,7 @@ class Proposals:
         self._place([key for key, waiter in self.waiters.items() if waiter.placed_with != place], now)
 
     def take_forward(self, peer: str) -> ForwardProposals | None:
-        """The proposals that the thread of `peer` must send now, if that peer leads."""
+        """The proposals to send to `peer` now, if that peer leads."""
         raft = self._raft
         if not self.to_forward or raft.leader_id != peer:
             return None

@@ -19,6 +19,7 @@ from raftlog.runtime.afterwards import Afterwards
 from raftlog.runtime.measures import Histogram
 
 # Called with the applied index to read at and "", or with 0 and the reason why there is none.
+# The client adds the remedy to the reason (client/read_rounds.py).
 ReadDone = Callable[[int, str], None]
 
 RETRY_INTERVAL = 0.02  # seconds until a refused read is asked for again
@@ -42,7 +43,7 @@ class Reads:
         # Refused reads, which expire() asks for again at `retry_at`. inf: there are none.
         self._retry: list[_Read] = []
         self.retry_at = inf
-        # A heap: (index to be applied, request id, read).
+        # Confirmed reads, as a heap: (index to be applied, request id, read). Each read is in one of the three places.
         self.waiting_for_apply: list[tuple[int, int, _Read]] = []
 
     def request(self, deadline: float, done: ReadDone, now: float) -> None:
@@ -55,7 +56,7 @@ class Reads:
         self._raft.request_read(request_id, now)
 
     def confirmed(self, reads: Iterable[tuple[int, int]], now: float) -> Afterwards:
-        """`reads` is Ready.reads."""
+        """Take Ready.reads: answer each read, or let it wait for its index or for another try."""
         ready: Afterwards = []
         for request_id, read_index in reads:
             read = self._asked.pop(request_id, None)

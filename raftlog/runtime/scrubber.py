@@ -36,13 +36,13 @@ class Scrubber(Part):
         super().__init__(node_id, on_death)
         # Findings of this pass and the last one. The tuple is replaced, not changed, so any thread may read it.
         self.findings: tuple[Finding, ...] = ()
-        self.passes = 0  # since the start. Only the scrubber's thread changes this and all below
+        self.passes = 0  # since the start. Only the scrubber's thread changes any field
         self._storage = storage
         self._rate = bytes_per_second
         self._on_finding = on_finding
         self._first_delay = first_delay
         self._pass_interval = pass_interval
-        self._read_bytes = self._total_bytes = 0
+        self._read_bytes = self._total_bytes = 0  # of the present pass, or between passes of the last one
         self._unwaited = 0.0  # seconds to wait for the pieces that were read since the last wait
         # When the last whole pass ended, and what it found. None: there was none yet.
         self._last_pass: dict[str, Any] | None = None

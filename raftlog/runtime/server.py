@@ -72,7 +72,7 @@ class RaftServer:
         self.failure = ""
         self.failed_by: BaseException | None = None
         self.machine = machine
-        # node/snapshots.py replaces it before start(), if there is a database.
+        # node/snapshots.py or a test cluster replaces it before start(), if there is a database.
         self.care: ports.MachineCare = ports.NoCare()
         self._election_timeout = raft.settings.election_timeout
         self._max_payload_bytes = max_payload_bytes
@@ -84,8 +84,8 @@ class RaftServer:
         self.state.peers = self.peers
         self._channel_factory = channel_factory
         self._jitter = rng.random
-        self._is_started = False
-        # Protects `threads`. The event loop takes it, so no thread waits for the monitor while it holds it.
+        self._is_started = False  # start() sets it. From then on a new peer's thread starts at once
+        # Protects `threads`. The event loop takes this lock, so its holder must never wait for the monitor.
         self._threads_lock = threading.Lock()
         self.threads: list[NodeThread] = []
         self.add_thread("log-sync", partial(log_sync_main, self.state))

@@ -40,7 +40,7 @@ def wanted(state: ConsensusState) -> SnapshotWanted | None:
 
 
 def report(state: ConsensusState, transfer: Transfer) -> None:
-    """Give the leader's answers the progress of the snapshot that is being pulled. Monitor: takes it."""
+    """Note how much of the snapshot is pulled. Answers to the leader carry that. Monitor: takes it."""
     with state.monitor:
         state.raft.transfer = transfer
 

@@ -23,7 +23,7 @@ StartThread = Callable[[str, Callable[[NowDoing], None], Callable[[], None]], No
 class NodeThread:
     """Runs `main` in a daemon thread until it returns. If `main` raises, the thread calls `on_death(name, error)`.
 
-    `raft threads` shows `doing`. `main` gets now_doing(), and sets it by that.
+    `raft threads` shows `doing`. `main` gets now_doing() as its argument, to set that field.
     """
 
     def __init__(
@@ -31,7 +31,7 @@ class NodeThread:
     ) -> None:
         self.name = name
         self.wake = wake  # has `main` return when the node stops
-        # Changes: now_doing(), in the thread itself. Any thread may read both.
+        # Changes: now_doing(), for these four fields. Any thread may read them without a lock.
         self.doing = "not started"
         self.since = 0.0  # monotonic seconds. 0: not started
         # Seconds since the start in which the thread did not wait, up to `since`.
@@ -46,7 +46,7 @@ class NodeThread:
         self._thread.start()
 
     def now_doing(self, what: str) -> None:
-        """Record what the thread does from now on. Only the thread itself calls this."""
+        """Record what the thread does from now on. After start(), only the thread itself calls this."""
         now = clock.monotonic()
         if self._is_busy:
             self._busy += now - self.since

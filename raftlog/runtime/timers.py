@@ -65,7 +65,7 @@ def step_down_timer_main(state: ConsensusState, now_doing: Callable[[str], None]
                 due_at = max(due_at, now + SHORTEST_WAIT)
             if now < due_at:
                 now_doing("waiting for the next deadline")
-                # While entries are committed, this thread looks by itself. Else each commit would have to wake it.
+                # Under load this thread looks by itself for what is held back, so that no commit need wake it.
                 look_at = state.commit_notice_at if state.commit_notice_at > now else inf
                 state.step_down_timer_work.wait_until(min(due_at, look_at, now + LONGEST_WAIT))
                 continue

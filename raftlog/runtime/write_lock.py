@@ -35,7 +35,7 @@ class _Asked:
     done: WriteLockDone
     # This node must have applied this entry before the caller is answered. 0: the lock is not granted yet.
     index: int = 0
-    repeat_at: float = 0.0
+    repeat_at: float = 0.0  # when to ask again. Changes: _ask()
 
 
 class WriteLocks:
@@ -44,9 +44,9 @@ class WriteLocks:
     def __init__(self, raft: Raft, queue: WriteLockQueue) -> None:
         self._raft = raft
         self._queue = queue
-        # Key of a transaction that waits for the lock -> its request.
+        # Key of a transaction that waits for the lock -> its request, from take() until its answer or release().
         self.asked: dict[bytes, _Asked] = {}
-        # For the leader. Its peer thread takes them: take_messages().
+        # Messages for the present leader, until take_messages(). A change of leadership drops them.
         self.to_send: list[WriteLockRequest | WriteLockReleased] = []
 
     # From callers
@@ -107,7 +107,7 @@ class WriteLocks:
             asked.index = index
 
     def take_messages(self, peer: str) -> list[WriteLockRequest | WriteLockReleased]:
-        """The messages that the thread of `peer` must send."""
+        """The messages to send to `peer` now."""
         if not self.to_send:
             return []
         messages = [message for message in self.to_send if message.recipient == peer]

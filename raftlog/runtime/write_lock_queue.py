@@ -67,14 +67,15 @@ class WriteLockQueue:
     """The holder, the requests that wait for the write lock, and the payloads that are held back."""
 
     def __init__(self) -> None:
-        # None: the write lock is free. grant() sets it. release(), appended(), node_lost(), forget(), expire() end it.
+        # None: the write lock is free. grant() sets it, and ask() renews its lease.
+        # release(), appended(), node_lost(), forget() and expire() end it.
         self.holder: Holder | None = None
         self.waiting: dict[bytes, Waiting] = {}  # in the order in which they are served
-        self.held_back: deque[HeldBack] = deque()
-        # Of all payloads in `held_back`.
+        self.held_back: deque[HeldBack] = deque()  # oldest first. Changes: hold(), taken(), forget()
+        # The number and the bytes of all payloads in `held_back`.
         self._held_count = 0
         self._held_bytes = 0
-        # Keys whose write lock has ended. Their repeated requests and renewals are not new requests.
+        # The newest holders that release() has ended. Their repeated requests and renewals are not new requests.
         self._served: deque[bytes] = deque(maxlen=SERVED)
 
     @property
@@ -120,7 +121,7 @@ class WriteLockQueue:
         self._held_count = self._held_bytes = 0
 
     def grant(self, last_index: int, now: float) -> Holder | None:
-        """Give the write lock to the next request, if it is free. `last_index`: where the log ends. None: it is not."""
+        """Give the lock to the next request, at the log's `last_index`. None: the lock is taken, or nobody waits."""
         if self.holder is not None or not self.waiting:
             return None
         key = next(iter(self.waiting))

@@ -52,7 +52,7 @@ class Storage:
     directory: str
     log: SegmentedLog
     hard_state: DurableHardState
-    metadata: Metadata
+    metadata: Metadata  # as on disk. replace_cluster_id() replaces it as a whole, so readers need no lock
     filesystem: FileSystem
     _lock: Lock
 
@@ -159,7 +159,7 @@ def _create(disk: FileSystem, path: str, metadata: Metadata, segment_bytes: int)
 
 
 def _leftovers(disk: FileSystem, path: str) -> list[str]:
-    """Files of an unfinished making. Raises LogDamaged if they hold an entry or a vote, and so are none."""
+    """Files of an unfinished making. Raises LogDamaged if they hold an entry or a vote: the folder was in use."""
     names = disk.list_directory(path)
     segments = list_segments(disk, path)
     blank = True

@@ -1,4 +1,4 @@
-"""Owner, group and mode of a node's files when they are made: only writers of the database may write through it.
+"""Owner, group and mode of a node's new files: only users who may write the database can use its locks and socket.
 
 A local user who can open a lock file can hold its lock, and so stop every write of the host. The right to read is
 enough. A user who can read a SQLite database can do the same with the database's own locks. So files beside the

@@ -1,4 +1,4 @@
-"""The only place that touches files: everything else in storage goes through a `FileSystem`.
+"""`FileSystem`: the calls by which storage reads and writes the log, the hard state and the metadata.
 
 `FileSystem` and `File` are protocols, with an implementation on the operating system. Tests implement them too: over a
 disk that loses and reorders writes (`tests.simulation.disk`), and over one that fails on command
@@ -103,7 +103,7 @@ class RealFile:
 
     def __init__(self, path: str, descriptor: int, written_end: int, size: int) -> None:
         self.path = path
-        self._descriptor = descriptor  # -1: closed
+        self._descriptor = descriptor  # -1 after close(), which no other thread may overlap
         # From here to `_size` the file is reserved space: zeros that were never written. Changes: the writing thread.
         self._written_end = written_end
         self._size = size
@@ -168,7 +168,9 @@ class RealLock:
     """flock() on a file that names its holder. A forked child does not hold it."""
 
     def __init__(self, descriptor: int) -> None:
-        self._descriptor = descriptor  # -1: released
+        # Open and locked until release() sets it to -1. No lock guards it: only the folder's owner releases, or a
+        # forked child, which has one thread.
+        self._descriptor = descriptor
         _held_locks.add(self)
 
     def release(self, *, in_child: bool = False) -> None:
@@ -180,7 +182,7 @@ class RealLock:
             os.close(descriptor)  # the file stays, harmless
 
 
-# The locks of this process. A forked child gives them up.
+# Every RealLock of this process adds itself, and stays until it is collected. A forked child gives them up.
 _held_locks: weakref.WeakSet[RealLock] = weakref.WeakSet()
 
 

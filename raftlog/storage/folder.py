@@ -72,7 +72,7 @@ def damaged(path: str, what: str, *, offset: int | None = None, entries: str = "
 
 
 def replace_file(filesystem: FileSystem, path: str, data: bytes) -> None:
-    """The file is the old or the new one, whole. A crash may still undo it, until the directory is synced."""
+    """Replace the file atomically. A crash may bring the old one back, until the directory is synced."""
     temporary = path + TEMPORARY
     if filesystem.exists(temporary):
         filesystem.remove(temporary)
@@ -193,7 +193,7 @@ def write_last_end(directory: Path, end: LastEnd) -> None:
 
 
 def forget_last_end(directory: Path) -> None:
-    """Raises OSError."""
+    """Remove the file, if there is one. Raises OSError."""
     (directory / LAST_END).unlink(missing_ok=True)
 
 

@@ -23,7 +23,7 @@ class DurableHardState:
 
     def __init__(self, file: SlotFile[HardState]) -> None:
         self._file = file
-        # Why this store takes no more writes, or "".
+        # Why this store takes no more writes, or "". A failed save() or close() sets it for good.
         self._failure = ""
 
     def load(self) -> HardState:
@@ -43,7 +43,7 @@ class DurableHardState:
             raise StorageFailed(self._failure) from error
 
     def close(self) -> None:
-        self._failure = self._failure or f"{self._file.path} is closed"
+        self._failure = self._failure or f"{self._file.path} is closed: a write after that is a bug in raftlog"
         self._file.close()
 
 

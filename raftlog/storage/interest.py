@@ -19,7 +19,7 @@ class Interest:
 
     def __init__(self, directory: str | os.PathLike[str]) -> None:
         self._path = os.path.join(directory, WANTED)
-        self._descriptor = -1  # of the file while this process waits, else -1
+        self._descriptor = -1  # open inside the `with` block, else -1. Only the waiting thread uses it
 
     def __enter__(self) -> Interest:
         self._descriptor = self._open()

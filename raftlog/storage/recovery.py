@@ -53,6 +53,7 @@ class LogContents:
     The first segment may begin before the log does: its entries up to the base are not the log's any more.
     """
 
+    # All three ascend. `configurations` has the indices of the CONFIGURATION entries.
     sealed: list[Segment] = field(default_factory=list)
     term_runs: list[TermRun] = field(default_factory=list)
     configurations: list[int] = field(default_factory=list)

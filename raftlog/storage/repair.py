@@ -53,7 +53,7 @@ REPLACE: Final = (
 
 @dataclass(slots=True)
 class RepairPlan:
-    """The damage of a folder, and the steps by which carry_out() would repair it."""
+    """The damage of a folder, and the steps by which carry_out() would repair it. Only plan_repair() fills it."""
 
     directory: str
     findings: list[Finding] = field(default_factory=list)

@@ -1,7 +1,7 @@
 """The records of one segment, read one after the other, and the sectors behind them (rule: torn or damaged).
 
 There are two users. Recovery replays the newest segment, and refuses the log at the first damage. Verification checks
-every segment, and goes on behind damage.
+every segment, and goes on behind damage. Both catch BadRecord, and report it as damage.
 """
 
 from __future__ import annotations
@@ -46,20 +46,20 @@ class Scanner:
         self.sequence = sequence
         self.sectors = sectors
         self.end = end or sectors - 1
-        # Where the next record begins.
+        # Where the next record begins. next_record() moves it. verify.py moves it past damage, and also sets `end`.
         self.position = 1
         # Results of look_behind(). `used_end` is the end of the sectors that are not zero. `is_sealed`: the last sector
         # of the file has a seal. `is_torn`: an unfinished write stands there, which is not a footer.
         self.used_end = 0
         self.is_sealed = self.is_torn = False
         self._file = file
-        self._chunk = b""
+        self._chunk = b""  # the sectors that fetch() read last, from `_chunk_position` on
         self._chunk_position = 0
 
     def next_record(self) -> Record | None:
         """Read the record at `position`, and step behind it. None: a sector of it was never written.
 
-        At a footer it stays. Raises BadRecord, and stays too.
+        `position` does not move at a footer, or when BadRecord is raised.
         """
         sector = self.fetch(self.position, 1)
         if sector == ZERO_SECTOR:

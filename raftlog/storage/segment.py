@@ -1,4 +1,4 @@
-"""One segment file: its first sector, its records, its footer and its last sector.
+"""The format of a segment, which is one file of the log, and the functions that make, seal and read it.
 
 - First sector: magic (8), format (4), sequence (8), first_index (8), oldest (8), sectors in the file (4), CRC32.
 - Records (record.py), one after the other: batches and truncations.

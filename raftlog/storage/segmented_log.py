@@ -10,9 +10,8 @@ Rules about this file:
 4. After an OSError this log takes no more writes, since a failed fsync is final. A full disk is the exception. Then the
    leftovers of the failed write are zeroed and synced before the next write.
 
-A ValueError is a bug of the caller. Rules: one disk writer, torn or damaged, bounded messages.
-
-A ValueError about entries means that the caller broke the log's order: that is a bug in raftlog.
+See the rules "one disk writer", "torn or damaged" and "bounded messages".
+A ValueError is a bug in raftlog, and so is a write to a log that is closed or opened for reading.
 """
 
 from __future__ import annotations
@@ -114,7 +113,7 @@ class SegmentedLog:
     # Writing
 
     def append(self, batch: EntryBatch) -> None:
-        """One write, no sync."""
+        """Append the batch with one write, and without a sync."""
         self._check_writable()
         expected = self._open.table.last_index + 1
         if batch.first_index != expected:
@@ -156,7 +155,7 @@ class SegmentedLog:
         return runs
 
     def sync(self) -> None:
-        """One sync, or none if everything is durable already."""
+        """Sync the open segment, unless everything is durable already."""
         self._check_writable()
         segment = self._open
         if segment.synced == segment.position:
@@ -168,7 +167,7 @@ class SegmentedLog:
         segment.synced = segment.position
 
     def truncate_from(self, index: int) -> None:
-        """One record and one sync."""
+        """Remove the entries from `index` on, by one record and one sync."""
         self._check_writable()
         if index < self.first_index:
             raise ValueError(f"entries from {index} on cannot be removed: the log begins at {self.first_index}")
@@ -189,7 +188,7 @@ class SegmentedLog:
         return max([self.base.index, *last])
 
     def compact_to(self, base: LogBase) -> None:
-        """The new base decides; then whole segments are removed."""
+        """Save the new base, which makes the compaction durable. Then remove the segments that it covers."""
         self._check_writable()
         if base.index <= self.base.index:
             return
@@ -213,7 +212,7 @@ class SegmentedLog:
         return runs[bisect_right(runs, index, key=lambda run: run.first_index) - 1].term
 
     def reset_to(self, base: LogBase) -> None:
-        """Make the new segment, decide by the base, publish the segment, and remove the old ones."""
+        """Make the new segment, save the base, publish the segment, and remove the old ones."""
         self._check_writable()
         old = self._open
         new = self._create(old.sequence + 1, base.index + 1, old.sequence + 1, self._segment_sectors)
@@ -248,7 +247,7 @@ class SegmentedLog:
     # Reading
 
     def read(self, first_index: int, last_index: int, max_bytes: int) -> EntryBatch:
-        """Look again if a truncation, a compaction or a reset came between."""
+        """Read as LogStore.read() promises. Try again if a truncation, a compaction or a reset came between."""
         while True:
             view = self._view
             try:

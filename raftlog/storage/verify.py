@@ -1,4 +1,4 @@
-"""Every checksum of a node's folder, read anew: all records of all segments, footers, hard state, metadata.
+"""Check every checksum of a node's folder: all records of all segments, footers, hard state, metadata.
 
 check_directory() is a generator, so its caller sets the pace (the scrubber), shows progress (`raft verify`) or stops.
 It reads and takes no lock, so the folder may be a copy, or belong to a running node.
@@ -53,7 +53,7 @@ class Finding:
 
 @dataclass(slots=True)
 class Checked:
-    """`size` more bytes of `path` were read; `entries` of them were whole."""
+    """`size` more bytes of `path` were read; they held so many whole `entries`."""
 
     path: str
     size: int

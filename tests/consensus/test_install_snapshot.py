@@ -428,6 +428,7 @@ def test_a_leader_whose_database_turns_out_to_be_lost_resigns():
     a = cluster.rafts["a"]
     cluster.do("a", lambda raft: raft.machine_is_at(raft.log.base.index))
     assert a.role is Role.LEADER  # its log has what follows
+    # The call succeeds. The test cluster's own check then raises, because it does not know that the database was lost.
     with pytest.raises(AssertionError, match="last_applied never decreases"):
         cluster.do("a", lambda raft: raft.machine_is_at(raft.log.base.index - 1))
     assert a.role is Role.FOLLOWER
