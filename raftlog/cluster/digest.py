@@ -1,8 +1,10 @@
 """Compares the rows of all nodes for `raft digest`, and names the rows that differ.
 
-Each node sums up its tables where it stands. Two nodes at one entry are alike if their sums are equal. Two nodes at
-different entries are alike if both go on and have the rows that their logs made. Their running hashes at the lower
-entry must be equal too. The reference is a node that is like most voters. Other nodes are compared with it row by row.
+Each node sums up its tables at the last entry that it has applied. Two nodes at one entry are alike if their sums are
+equal, unless their running hashes differ. Two nodes at different entries are alike on three conditions. Both still
+apply entries. Only the log has changed their rows. Their running hashes at the lower entry are equal.
+
+The reference is the node that is like most voters. Other nodes are compared with the reference row by row.
 A row counts as different only if no entry after the lower of the two indices has written it.
 """
 
@@ -26,6 +28,7 @@ from raftlog.state_machine.fingerprint import EMPTY
 from raftlog.state_machine.running_hash import first_difference
 
 POLL: Final = 0.1  # seconds
+END_TIMEOUT: Final = 2.0  # seconds for the answer to digest_end
 
 
 def find_members(settings: Settings) -> dict[str, Any]:
@@ -38,7 +41,7 @@ def find_members(settings: Settings) -> dict[str, Any]:
 
 
 class MemberDigest:
-    """The sums of one member. `error`: why it has none; "" if nothing failed. One thread at a time uses it."""
+    """The sums of one member. One thread at a time uses it."""
 
     def __init__(self, settings: Settings, node_id: str, address: str, digest: bytes, timeout: float) -> None:
         self.node_id = node_id
@@ -46,7 +49,7 @@ class MemberDigest:
         self.status: dict[str, Any] = {}
         # Index -> the entry at which its running hash began, and the hash at this index. Changes: note_hashes().
         self.hashes: dict[int, tuple[int, bytes]] = {}
-        self.error = ""
+        self.error = ""  # the first failure. "": none. Changes: look(), attempt()
         self._digest = digest
         self._timeout = timeout
         self.client = connect(settings, address)
@@ -70,7 +73,7 @@ class MemberDigest:
         if not self.is_over:
             self.status = self.ask("digest_status")
             if self.status["state"] in (FAILED, ENDED):
-                self.error = self.status["error"] or "it ended before it was done"
+                self.error = self.status["error"] or "it ended before it was done. Compare again"
 
     def note_hashes(self, indices: set[int]) -> None:
         for index in indices:
@@ -85,6 +88,11 @@ class MemberDigest:
                 work(self)
         except (RaftlogError, OSError) as error:
             self.error = f"{type(error).__name__}: {error}"
+
+    def end(self) -> None:
+        """Let the node's snapshot go, also after a failure: a node that was only slow still holds its snapshot."""
+        with contextlib.closing(self.client), contextlib.suppress(RaftlogError, OSError):
+            self.client.request("digest_end", {"digest": self._digest}, timeout=END_TIMEOUT)
 
 
 class ClusterDigest:
@@ -102,12 +110,11 @@ class ClusterDigest:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        self._each(lambda member: member.ask("digest_end"))
-        for member in self.members:
-            member.client.close()
+        with ThreadPoolExecutor(max_workers=16) as pool:
+            list(pool.map(MemberDigest.end, self.members))
 
     def _each(self, work: Callable[[MemberDigest], object]) -> None:
-        with ThreadPoolExecutor(max_workers=min(16, len(self.members))) as pool:
+        with ThreadPoolExecutor(max_workers=16) as pool:
             list(pool.map(lambda member: member.attempt(work), self.members))
 
     def begin(self) -> None:
@@ -141,11 +148,14 @@ def report(digest: ClusterDigest) -> Data:
     reference, alike = find_reference(done, digest.voters, digest.leader_id)
     differences = [each for member in done for each in edited_tables(member)]
     tables = reference.status["tables"] if reference is not None else {}
+    failures: dict[str, str] = {}  # node -> why some of its rows could not be compared
     for member in done:
         if reference is not None and member is not reference:
             if member.node_id not in alike:
-                differences += compare(reference, member, differences)
-            differences += other_results(reference, member, differences)
+                differences += compare(reference, member, differences, failures)
+            if results := other_results(reference, member, differences):
+                differences += results
+                alike.discard(member.node_id)
     different = {each["node"] for each in differences}
     incomplete = [m.node_id for m in digest.members if m.node_id not in alike | different]
     voters_alike = len(alike & set(digest.voters))
@@ -154,7 +164,7 @@ def report(digest: ClusterDigest) -> Data:
         "reference": reference.node_id if reference is not None else None,
         "alike": sorted(alike),
         "majority": voters_alike > len(digest.voters) // 2,
-        "nodes": {member.node_id: describe_member(member, alike, different) for member in digest.members},
+        "nodes": {member.node_id: describe_member(member, alike, different, failures) for member in digest.members},
         "tables": {name: {"rows": table["rows"], "sum": table["sum"].hex()} for name, table in tables.items()},
         "differences": differences,
         "incomplete": incomplete,
@@ -162,11 +172,13 @@ def report(digest: ClusterDigest) -> Data:
     }
 
 
-def describe_member(member: MemberDigest, alike: set[str], different: set[str]) -> Data:
+def describe_member(member: MemberDigest, alike: set[str], different: set[str], failures: dict[str, str]) -> Data:
     if not member.is_done:
         verdict = "did not answer"
     elif member.node_id in different:
         verdict = "differs"
+    elif member.node_id in failures:
+        verdict = "not compared"
     else:
         verdict = "alike" if member.node_id in alike else "alike so far"
     return {
@@ -174,7 +186,7 @@ def describe_member(member: MemberDigest, alike: set[str], different: set[str]) 
         "index": member.status.get("index"),
         "rows": member.status.get("rows"),
         "standing": member.status.get("standing", ""),
-        "error": member.error,
+        "error": member.error or failures.get(member.node_id, ""),
     }
 
 
@@ -196,13 +208,19 @@ def find_reference(done: list[MemberDigest], voters: list[str], leader_id: str) 
 
 def are_alike(member: MemberDigest, other: MemberDigest) -> bool:
     lower, higher = sorted(int(each.status["index"]) for each in (member, other))
+    hashes_equal = _are_equal(member.hashes.get(lower), other.hashes.get(lower))
     if lower == higher:
         ours, theirs = ({name: t["sum"] for name, t in each.status["tables"].items()} for each in (member, other))
-        return ours == theirs
+        return ours == theirs and hashes_equal is not False
     for each in (member, other):
         if each.status["standing"] or any(t["sum"] != (t["kept"] or EMPTY) for t in each.status["tables"].values()):
             return False
-    return lower in member.hashes and member.hashes[lower] == other.hashes.get(lower)
+    return bool(hashes_equal)
+
+
+def _are_equal(ours: tuple[int, bytes] | None, theirs: tuple[int, bytes] | None) -> bool | None:
+    """Whether two running hashes are equal. None: one is missing, or they began at different entries."""
+    return ours == theirs if ours and theirs and ours[0] == theirs[0] else None
 
 
 def edited_tables(member: MemberDigest) -> Iterator[Data]:
@@ -216,7 +234,7 @@ def _cause(cause: str, index: int, is_exact: bool = False) -> Data:
     return {"cause": cause, "since": {"index": index, "exact": is_exact}}
 
 
-def compare(reference: MemberDigest, member: MemberDigest, known: list[Data]) -> list[Data]:
+def compare(reference: MemberDigest, member: MemberDigest, known: list[Data], failures: dict[str, str]) -> list[Data]:
     """The tables whose rows differ from the reference's. For a table that is in `known`, the rows are added there."""
     found = []
     ours, theirs = reference.status["tables"], member.status["tables"]
@@ -226,15 +244,18 @@ def compare(reference: MemberDigest, member: MemberDigest, known: list[Data]) ->
         if at_one_index and table in ours and table in theirs and ours[table]["sum"] == theirs[table]["sum"]:
             continue
         rows: list[Data]
+        differs = at_one_index  # by its sum. At two indices only a row proves a difference
         try:
             found_rows = row_differences(member.ask_about_rows, reference.ask_about_rows, table)
             rows = [{"key": each.key, "reference": each.there, "node": each.here} for each in found_rows]
+            differs |= bool(rows)
         except (RaftlogError, OSError) as error:
             rows = [{"error": f"{type(error).__name__}: {error}"}]
+            failures[member.node_id] = f"table {table}: {error}. Compare again"
         edited = next((each for each in known if (each["node"], each["table"]) == (member.node_id, table)), None)
         if edited is not None:
             edited["rows"] = rows
-        elif rows or at_one_index:
+        elif differs:
             since = since or differing_since(reference, member)
             found.append({"node": member.node_id, "table": table, "rows": rows, **since})
     return found
@@ -246,20 +267,23 @@ def differing_since(reference: MemberDigest, member: MemberDigest) -> Data:
     begun: set[int] = set()
 
     def value_at(node: MemberDigest, index: int) -> bytes | None:
-        answer = node.ask("fingerprint", {"index": index})
-        begun.add(answer["since"])
-        value: bytes | None = answer["at"]
+        if index in node.hashes:  # the node itself may have forgotten this one meanwhile
+            since, value = node.hashes[index]
+        else:
+            answer = node.ask("fingerprint", {"index": index})
+            since, value = answer["since"], answer["at"]
+        begun.add(since)
         return value if len(begun) == 1 else None  # hashes that began at two entries cannot be compared
 
     upto = min(int(reference.status["index"]), int(member.status["index"]))
-    try:
+    cause, index, is_exact = "unknown", upto, False
+    with contextlib.suppress(RaftlogError, OSError):  # what was found until then still holds
         here, there = value_at(reference, upto), value_at(member, upto)
-        if here is None or there is None or here == there:
-            return _cause("not by the log", upto)
-        index, is_exact = first_difference(partial(value_at, reference), partial(value_at, member), upto)
-    except (RaftlogError, OSError):
-        return _cause("unknown", upto)
-    return _cause("by an entry", index, is_exact)
+        if here is not None and there is not None:
+            cause = "not by the log" if here == there else "by an entry"
+        if cause == "by an entry":
+            index, is_exact = first_difference(partial(value_at, reference), partial(value_at, member), upto)
+    return _cause(cause, index, is_exact)
 
 
 def other_results(reference: MemberDigest, member: MemberDigest, known: list[Data]) -> list[Data]:
@@ -279,7 +303,7 @@ def difference_lines(difference: dict[str, Any], reference: str | None) -> list[
     since, cause = difference["since"], difference["cause"]
     when = f"{'since' if since['exact'] else 'since or before'} entry {since['index']}"
     where = f"table {difference['table']}" if difference["table"] else "what an entry returned"
-    lines = [f"{difference['node']}, {where}: differs {when}, {cause}"]
+    lines = [f"{difference['node']}, {where}: differs {when}, {'cause unknown' if cause == 'unknown' else cause}"]
     for row in difference["rows"]:
         if "error" in row:
             lines.append(f"  its rows cannot be compared: {row['error']}")

@@ -1,10 +1,12 @@
 """A comparison names the nodes and tables that differ, and the entry since which they do."""
 
 import contextlib
+from unittest.mock import Mock
 
 import pytest
 
-from raftlog.cluster.digest import ALIKE, DIFFERENT, INCOMPLETE, difference_lines, report, sentence
+from raftlog.cluster.digest import ALIKE, DIFFERENT, INCOMPLETE, ClusterDigest, difference_lines, report, sentence
+from raftlog.exceptions import NodeUnavailable
 from raftlog.fingerprints.differences import ANSWERS, MAX_ROWS, Row, sum_rows
 from raftlog.fingerprints.digest import PinnedReader
 
@@ -66,13 +68,13 @@ class FakeMember:
 
     @property
     def hashes(self):
-        return {index: (self.since, value.encode()) for index, value in enumerate(self.values, start=1)}
+        """As ClusterDigest notes them: only at the entries where the nodes of these tests stand."""
+        return {at: (self.since, self.values[at - 1].encode()) for at in (6, 9) if at <= len(self.values)}
 
     def ask(self, name, arguments):
         assert name == "fingerprint"
         at = arguments["index"]
-        since, value = self.hashes.get(at, (self.since, None))
-        return {"at": value, "since": since}
+        return {"at": self.values[at - 1 : at].encode() or None, "since": self.since}
 
     def ask_about_rows(self, name, arguments):
         return ANSWERS[name](self.reader, arguments)
@@ -191,3 +193,51 @@ def test_at_most_ten_rows_of_a_table_are_named():
     many = dict.fromkeys(range(1, 50), "x")
     found = report(FakeDigest(FakeMember("a", many), FakeMember("b", {}), FakeMember("c", many)))
     assert len(found["differences"][0]["rows"]) == MAX_ROWS
+
+
+@pytest.mark.parametrize(("hashes", "since"), [("x", 0), ("y" * 9, 4)], ids=["missing", "begun at another entry"])
+def test_the_cause_is_unknown_without_running_hashes_that_can_be_compared(hashes, since):
+    other = FakeMember("b", ROWS | {2: "zwei"}, hashes=hashes)
+    other.since = since
+    [difference] = report(FakeDigest(FakeMember("a", ROWS), other, FakeMember("c", ROWS)))["differences"]
+    assert difference["cause"] == "unknown"
+
+
+@pytest.mark.parametrize(
+    ("index", "exit_code", "verdict"), [(6, INCOMPLETE, "not compared"), (9, DIFFERENT, "differs")]
+)
+def test_a_node_whose_rows_cannot_be_fetched_differs_only_by_sums_at_the_same_entry(index, exit_code, verdict):
+    stopped = FakeMember("b", {1: "one"}, index=index, standing="it waits for newer code")
+    stopped.ask_about_rows = Mock(side_effect=NodeUnavailable("no answer"))
+    found = report(FakeDigest(FakeMember("a", ROWS), stopped, FakeMember("c", ROWS)))
+    assert (found["exit_code"], found["nodes"]["b"]["verdict"]) == (exit_code, verdict)
+    assert "no answer" in found["nodes"]["b"]["error"]
+
+
+@pytest.mark.parametrize("odd", "abc")
+def test_with_equal_rows_and_other_results_the_minority_is_named(odd):
+    found = report(FakeDigest(*(FakeMember(name, ROWS, hashes="xxxxyyyyy" if name == odd else "") for name in "abc")))
+    assert sentence(found).startswith(f"{odd} differ from the majority")
+    assert odd not in found["alike"]
+
+
+def test_two_voters_with_equal_rows_and_other_results_have_no_majority():
+    found = report(FakeDigest(FakeMember("a", ROWS), FakeMember("b", ROWS, hashes="xxxxyyyyy"), voters="ab"))
+    assert "no majority is alike" in sentence(found)
+
+
+def test_noted_running_hashes_show_a_difference_though_the_node_answers_no_more():
+    other = FakeMember("b", ROWS, hashes="xxxxyyyyy")
+    other.ask = Mock(side_effect=NodeUnavailable("no answer"))
+    [difference] = report(FakeDigest(FakeMember("a", ROWS), other, FakeMember("c", ROWS)))["differences"]
+    assert (difference["cause"], difference["since"]) == ("by an entry", {"index": 9, "exact": False})
+
+
+def test_a_member_that_has_failed_is_still_told_to_let_its_snapshot_go(monkeypatch):
+    client = Mock(request=Mock(side_effect=[{}, NodeUnavailable("no answer"), NodeUnavailable("no answer")]))
+    monkeypatch.setattr("raftlog.cluster.digest.connect", lambda *_: client)
+    with ClusterDigest(None, {"leader_id": "a", "members": {"a": {"voter": True, "address": ""}}}, [], 1) as digest:
+        digest.begin()
+        digest.follow(lambda members: None)
+    assert [call.args[0] for call in client.request.call_args_list] == ["digest_prepare", "digest_status", "digest_end"]
+    client.close.assert_called_once()
