@@ -13,7 +13,7 @@ from raftlog.runtime.part import request
 from raftlog.runtime.ports import Outcome
 
 KEPT_EVENTS: Final = 1_000
-KEPT_ENTRIES: Final = 20_000
+KEPT_ENTRIES: Final = 20_000  # outcomes and batches together
 KEPT_BYTES: Final = 8 << 20  # of results
 
 # The events that are kept, and the name of each kind on pages and in scripts.
@@ -63,8 +63,10 @@ class History:
         self._lock = threading.Lock()  # held for each change of the counts and of all below
         self._events: deque[dict[str, Any]] = deque(maxlen=KEPT_EVENTS)
         self._leader = ("", 0)  # the newest leader, and its term. "": none was known yet
-        self._batches: deque[Batch] = deque()
-        self._entries = self._bytes = 0  # how many entries and bytes of results _batches has
+        self._batches: deque[Batch] = deque()  # the newest ones, in order and without a gap.
+        # The outcomes in _batches, and one more for each batch, so that batches without outcomes are forgotten too.
+        self._entries = 0
+        self._bytes = 0  # of the results in _batches
 
     def note_event(self, event: events.Event) -> None:
         if kind := KINDS.get(type(event)):
@@ -103,6 +105,7 @@ class History:
         """{"first": index, "last": index} -> when these entries were applied, and how they ended, if it is remembered.
 
         {"moments": [[last index of a batch, when it was applied]], "outcomes": [[index, status, result]]}
+        The moments begin with the batch before `first`, whose end shows where the next batch begins.
         """
         first, last = int(arguments["first"]), int(arguments["last"])
         with self._lock:
@@ -110,6 +113,7 @@ class History:
         moments, outcomes = [], []
         for batch in batches:
             if batch.last_index < first:
+                moments = [[batch.last_index, batch.at]]
                 continue
             moments.append([batch.last_index, batch.at])
             outcomes += [[o.index, o.status, o.result] for o in batch.outcomes if first <= o.index <= last]
