@@ -23,9 +23,10 @@ class Comparison:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()  # held by begin(), so that only one thread starts
-        # The thread of the newest comparison changes the fields below, and pages read them. None: none has begun.
-        self._thread: threading.Thread | None = None
-        self.began_at = 0.0  # seconds since the epoch
+        # Pages read the fields below without the lock. Only begin() changes the first two.
+        self._thread: threading.Thread | None = None  # None: no comparison has begun
+        self.began_at = 0.0  # seconds since the epoch; 0: never
+        # begin() clears these three, and the comparison's thread fills them.
         self.rows: dict[str, str] = {}  # node -> how far it is, or why it failed
         self.found: dict[str, Any] | None = None  # the report; None: there is none yet
         self.error = ""  # why the comparison failed; "": it did not
@@ -66,7 +67,7 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     if request.method == "POST":
         refuse_unless(request, "run_digest")
         if not _comparison.begin():
-            messages.warning(request, "A comparison is under way already.")
+            messages.warning(request, "A comparison is under way already. Wait for its result.")
         return HttpResponseRedirect(request.path)
     context |= {"may_run": may(request, "run_digest"), "hashes": hashes(), "comparison": _comparison}
     if (found := _comparison.found) is not None:
@@ -87,7 +88,9 @@ def hashes() -> dict[str, Any]:
         return {"problem": f"This host's node does not answer ({error}). Is `manage.py raft run` running?"}
     fingerprint = status.get("fingerprint")
     if not fingerprint:
-        return {"problem": "This node keeps no running hash: its ENGINE is none of raftlog's."}
+        return {
+            "problem": "This node keeps no running hash: its ENGINE is none of raftlog's. Set one of raftlog.backends."
+        }
     return {
         "node_id": status["node_id"],
         "applied": status["last_applied"],

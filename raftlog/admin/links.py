@@ -35,7 +35,7 @@ logger = logging.getLogger("raftlog.live")
 PATH: Final = "/raft/page/"
 KEY_LIFE: Final = 300.0  # seconds in which a link may be opened
 COOKIE_LIFE: Final = 3600  # seconds
-MAX_KEYS: Final = 100  # links that wait to be opened; one more, and the oldest is void
+MAX_KEYS: Final = 100  # links that wait to be opened; one more makes the oldest void
 COOKIE: Final = "raftlog_page"
 TIMEOUT: Final = 2.0  # seconds for the answer of the node that made a link
 
@@ -81,7 +81,7 @@ class LinkedPages:
 
     @request("use_page_key")
     def use_key(self, arguments: dict[str, Any]) -> bool:
-        """Whether the link may be opened. It may only once."""
+        """Whether the link may be opened. This call uses the key up."""
         given = str(arguments["key"]).encode()
         with self._lock:
             # Each key is compared, in constant time, so that the duration reveals nothing.
@@ -118,7 +118,9 @@ class LinkedPages:
             return refused()
         page = name.rstrip("/") or "cluster"
         if page not in LIVE:
-            return HttpResponse("There is no such page.\n", status=404, content_type="text/plain", headers=HEADERS)
+            return HttpResponse(
+                "There is no such page. Use the tabs.\n", status=404, content_type="text/plain", headers=HEADERS
+            )
         return HttpResponse(self._render(page, "../" if name else ""), headers=HEADERS)
 
     def _opened(self, key: str, *, is_secure: bool) -> HttpResponse:

@@ -99,7 +99,9 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
             except Exception as error:  # noqa: BLE001  (of whichever layer the project uses)
                 reason = f"{type(error).__name__}: {error}"
                 logger.info("live updates are off: %s", reason, extra=log_fields("live_off", reason=reason))
-                await self._say(off=f"The channel layer does not answer ({type(error).__name__}).")
+                await self._say(
+                    off=f"The channel layer does not answer ({type(error).__name__}). Check CHANNEL_LAYERS."
+                )
                 await asyncio.sleep(RETRY)
 
     async def _pass_on(self, channels: Any, channel: str, page: str) -> None:
@@ -108,7 +110,7 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
             try:
                 message = await asyncio.wait_for(channels.receive(channel), SILENCE)
             except TimeoutError:
-                await self._say(off="Nothing is heard from the node over the channel layer.")
+                await self._say(off="Nothing is heard from the node over the channel layer. Check CHANNEL_LAYERS.")
                 return
             html = await sync_to_async(fragment, thread_sensitive=False)(page, message["report"], self._rights)
             await self._say(html=html, sample=message["sample"])

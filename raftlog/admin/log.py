@@ -1,4 +1,7 @@
-"""The page "Log": decoded entries, the newest first, with the time at which they were applied and their outcome."""
+"""The page "Log": decoded entries, the newest first, with the time at which they were applied and their outcome.
+
+Each view runs on the thread of its request.
+"""
 
 from __future__ import annotations
 

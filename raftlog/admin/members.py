@@ -42,7 +42,7 @@ ACTIONS: Final = {
 
 
 class NodeForm(forms.Form):
-    """A node that is to come in."""
+    """The form for a node that is to be added."""
 
     node_id = forms.CharField(max_length=NODE_ID_LENGTH, label="Node id", help_text="NODE_ID of the new node")
     address = forms.CharField(
@@ -64,7 +64,9 @@ class Change:
 
     def __init__(self, action: str, data: dict[str, Any]) -> None:
         if action not in ACTIONS:
-            raise ConfigurationChangeRefused(f"{action!r} is no action; there are {', '.join(ACTIONS)}")
+            raise ConfigurationChangeRefused(
+                f"{action!r} is no action; there are {', '.join(ACTIONS)}. Reload the page"
+            )
         self.action = action
         self.node_id = str(data.get("node_id", ""))
         self.cluster = Cluster(load_settings(), patience=PATIENCE)
@@ -199,7 +201,7 @@ def record(request: HttpRequest, change: Change, said: str) -> Any:
     from django.contrib.contenttypes.models import ContentType
 
     if not request.user.is_authenticated:
-        raise PermissionDenied
+        raise PermissionDenied("the history needs a user: log in first")
     return LogEntry.objects.create(
         user_id=request.user.pk,
         content_type_id=ContentType.objects.get_for_model(ClusterModel, for_concrete_model=False).pk,

@@ -1,4 +1,4 @@
-"""The page "Sessions and locks": the processes that propose, and with the battery of locks, their holders.
+"""The page "Sessions and locks": the processes that propose, and who holds the locks of raftlog.contrib.locks.
 
 Each view runs on the thread of its request.
 """

@@ -7,12 +7,12 @@ from typing import Any, Final, NamedTuple
 
 
 class Page(NamedTuple):
-    """One tab. `permission` is needed besides that to see the cluster. A `live` page follows the cluster."""
+    """One page, and its tab. It never changes."""
 
     name: str  # also of its module
     title: str
-    permission: str = ""
-    live: bool = False
+    permission: str = ""  # a user needs this one in addition to view_cluster. "": no other one
+    live: bool = False  # whether the open page updates itself (live.py)
 
 
 PAGES: Final = [

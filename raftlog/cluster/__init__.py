@@ -1,1 +1,1 @@
-"""The cluster from outside: asking its nodes, how it is, and what its entries say."""
+"""Looks at the cluster from outside: asks its nodes, reports on their health, and describes entries of the log."""

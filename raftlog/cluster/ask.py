@@ -1,4 +1,4 @@
-"""Sends requests to a node, for verbs, the admin and other nodes: to this host's, or to a member at its address."""
+"""Sends requests to a node, for verbs, the admin and other nodes: to this host's node, or to any member."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def fetch_status(settings: Settings, target: str | None = None, timeout: float =
 class Connections:
     """Connections of a node to its peers, for requests that are no part of Raft. Thread-safe.
 
-    The first request to a peer connects. The connection is kept, and made again if it was lost. `address_of` a peer
+    The first request to a peer connects. The connection is kept, and made again if it was lost. `address_of(peer)`
     raises TransportError if no address is known.
     """
 

@@ -1,7 +1,7 @@
 """CONDITIONS lists everything that can be wrong with a node or the cluster, with the commands that mend it.
 
 `raft status`, the admin's Cluster page, metrics and docs/operations.md use its texts. diagnosis.py finds out which
-conditions apply.
+conditions apply. Nothing here changes, so any thread may use it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Finds what is wrong with the nodes and the cluster, from the members' answers. conditions.py has the texts."""
+"""Finds what is wrong with the nodes and the cluster, from the members' answers. conditions.py has the texts.
+
+Any thread may call these functions: they keep no state.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Describes entries of the log for people: the arguments of a command, or the rows of a transaction.
 
 The result is plain data. Only values of the database may have types that JSON lacks; see plain(). An entry that cannot
-be decoded is described as such, without an exception.
+be decoded is described as such, without an exception. Any thread may call these functions: they keep no state.
 """
 
 from __future__ import annotations

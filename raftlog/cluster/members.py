@@ -83,7 +83,9 @@ class Cluster:
 
     def member(self, node_id: str) -> dict[str, Any]:
         if node_id not in self.members:
-            raise ConfigurationChangeRefused(f"{node_id} is no member; the members are {', '.join(self.members)}")
+            raise ConfigurationChangeRefused(
+                f"{node_id} is no member; the members are {', '.join(self.members)}. Name one of them"
+            )
         return self.members[node_id]
 
     def request(self, name: str, arguments: Mapping[str, Any]) -> Any:

@@ -1,4 +1,7 @@
-"""Computes where the nodes and links stand in the picture of the cluster on the admin's pages (an SVG)."""
+"""Computes where the nodes and links stand in the picture of the cluster on the admin's pages (an SVG).
+
+Any thread may call these functions: they keep no state.
+"""
 
 from __future__ import annotations
 

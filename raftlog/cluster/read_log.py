@@ -32,7 +32,7 @@ Matches = Callable[[dict[str, Any]], bool]
 class FolderSource:
     """A node's folder, or a copy of one. A node may be using it. Raises StorageError, OSError."""
 
-    commit_index: int | None = None
+    commit_index: int | None = None  # always: a folder does not say which entries are committed
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self.name = os.fspath(path)
@@ -61,6 +61,7 @@ class NodeSource:
     def __init__(self, settings: Settings, address: str | None = None) -> None:
         self.name = address or "this host's node"
         self._client = connect(settings, address)
+        # These three are as in the node's newest answer. Changes: read().
         self.first_index = self.last_index = 0
         self.commit_index: int | None = 0
         try:
@@ -96,7 +97,7 @@ class Reader:
         self._arguments = arguments
 
     def entries(self, first: int, last: int) -> Iterator[dict[str, Any]]:
-        """The entries from `first` to `last`, in order. Entries that the log no longer holds are left out."""
+        """The entries from `first` to `last`, in order. They may end early if the log does not hold them all."""
         index = first
         while index <= last:
             batch = self.source.read(index, last)
@@ -139,7 +140,7 @@ def address_of(settings: Settings, node_id: str | None) -> str | None:
         return settings.members[node_id]
     members = fetch_status(settings)["members"]
     if node_id not in members:
-        raise NodeUnavailable(f"{node_id} is no member; the members are {', '.join(members)}")
+        raise NodeUnavailable(f"{node_id} is no member; the members are {', '.join(members)}. Name one of them")
     return str(members[node_id]["address"])
 
 

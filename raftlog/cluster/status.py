@@ -143,7 +143,7 @@ def _ask(ask: Ask, node_id: str, address: str | None) -> Answer:
 
 
 def _leader(statuses: Iterable[Status]) -> Status | None:
-    """The leader of the newest term. A deposed leader may not know yet that it is one."""
+    """The leader of the newest term. A deposed leader may not know yet that it was deposed."""
     return max((status for status in statuses if status.get("role") == "leader"), key=_term, default=None)
 
 

@@ -49,7 +49,7 @@ class Survivor(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def read_folder(directory: str | os.PathLike[str]) -> Survivor:
-    """Read a folder whose node does not run. Raises SurvivorError."""
+    """Read a folder without taking its lock. Raises SurvivorError."""
     disk, path = RealFileSystem(), os.fspath(directory)
     try:
         metadata = load_metadata(disk, path)

@@ -68,9 +68,9 @@ class Whereabouts:
         # Member -> the address that it has named; the address where it was found last.
         self._named: dict[str, str] = {}
         self._found: dict[str, str] = {}
-        # Member -> attempts to connect since it was found.
+        # Member -> attempts to connect since it last proved who it is.
         self._attempts: dict[str, int] = {}
-        # Member -> its processes, in the order of their first connection -> times of the first and the last one.
+        # Member -> process -> the times of its first and last connection. The process met first comes first.
         self._runs: dict[str, dict[str, tuple[float, float]]] = {}
         # Member -> the process that answers at its address ("": none does), and when this node looked. It is missing if
         # this node has not looked since its last connection to the member ended.

@@ -1,1 +1,1 @@
-"""One server put together: its parts, `raft run`, and what it answers when it is asked."""
+"""Puts one node together from its parts, runs it for `raft run`, and answers requests about it."""

@@ -63,7 +63,7 @@ class Live:
         self._state = state
         # The newest samples, one each second. Pages draw their curves from them.
         self.samples: deque[dict[str, Any]] = deque(maxlen=KEPT)
-        # Of the last sample: its time, the commit index, and the counts of the buckets. None: there is no sample yet.
+        # The last sample's time, commit index and counts of the buckets. None: there is no sample yet.
         self._last_counts: tuple[float, int, list[int]] | None = None
         # Reports are sent until then. Changes: watched(), whenever a page asks.
         self._watched_until = float("-inf")

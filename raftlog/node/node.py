@@ -89,7 +89,7 @@ class Node:
         keeps_backups: bool = False,
     ) -> None:
         self.settings = settings
-        # Set by start(), like `describe` and `_storage`.
+        # start() sets these three, and `_storage`. They do not exist before that.
         self.service: RaftServer
         self.identity: Identity
         # Describes an applied entry, as this node's log knows it: index -> LogBase.
@@ -112,7 +112,7 @@ class Node:
         self._channel_factory = channel_factory
         self._storage: Storage
         self._started_at = clock.monotonic()
-        # The commands that each member can apply. Set by start(). None: the state machine has no commands.
+        # The commands that each member can apply. None until start(), or if the state machine has no commands.
         self._abilities: Abilities | None = None
         self._count_sessions: Callable[[], int] = lambda: 0  # of the state machine. Set by start()
         # For the event thread: Raft's events, and the members' commands to save. None ends the thread.
@@ -385,7 +385,8 @@ class Node:
             save_members(self._storage.filesystem, self._storage.directory, members)
         except OSError as error:
             logger.warning(
-                "the list of the members' commands could not be saved, and is asked for again after a restart: %s",
+                "the list of the members' commands could not be saved, and is asked for again after a restart: %s. "
+                "If this repeats, check the disk",
                 error,
                 extra=log_fields("write_postponed", about="members", reason=str(error)),
             )
@@ -412,7 +413,7 @@ class Node:
                 self._storage.set_cluster_id(configuration.cluster_id)
             except DiskFull as error:
                 logger.warning(
-                    "the cluster id is not in the folder yet, the next batch tries again: %s",
+                    "the cluster id is not in the folder yet, the next batch tries again: %s. Make room on the disk",
                     error,
                     extra=log_fields("write_postponed", about="cluster id", reason=str(error)),
                 )

@@ -75,22 +75,22 @@ class HostProposer:
 
     def _start_over(self) -> None:
         """Called at the start, and in a forked child: the parent's node and keeper thread are not there."""
-        # Protects all below, but not the last two fields. Each method takes it, unless it says "_changed: held".
+        # Held for each change of the fields below, except the last two. Methods marked "_changed: held" expect it.
         self._changed = threading.Condition()
         self._node: Node | None = None  # the node, while it takes calls in this process. Changes: the keeper thread
         self._keeper: threading.Thread | None = None  # the thread that runs _keep(). None: there is none
         self._queue: list[Queued] = []  # in the order in which the calls came
         self._outstanding = 0  # payloads and reads that the node here has not answered yet
-        self._used_at = 0.0  # when the node here took a proposal or gave an answer last.
-        # The cluster's write locks that this process holds while it is the node -> time of the last renewal.
+        self._used_at = 0.0  # when the node here last took the queue or answered, or a write lock ended. 0: never
+        # The cluster's write locks that this process holds or asks for as the node -> time of the last renewal.
         self._write_locks: dict[bytes, float] = {}
         self._leaving = False  # a thread waits in leave()
         self._forks = 0  # threads that are about to fork
-        self._is_still = True  # there is no keeper thread, or it waits for a fork
+        self._is_still = True  # no node starts, runs or stops here, so a fork is safe. Changes: _has_work()
         # The error if a write of the log failed. This process must then not become the node again. "": none failed.
-        self._failure = ""
+        self._failure = ""  # only the keeper thread sets it.
         # If the cluster has several voters: the time at which the log is read again, and the error until then.
-        self._several_voters: tuple[float, str] = (0.0, "")
+        self._several_voters: tuple[float, str] = (0.0, "")  # the keeper thread sets it, and propose() clears it
 
     # ports.Proposer
 
@@ -220,7 +220,8 @@ class HostProposer:
             if self._outstanding and any(is_writing() for is_writing in forks.in_write_transaction):
                 return  # an outstanding proposal waits for this very thread
             if not self._changed.wait_for(lambda: self._is_still, FORK_TIMEOUT):
-                text = "a fork while this process is the node: the child may find the database locked"
+                text = "a fork while this process is the node: the child may find the database locked. "
+                text += "To avoid that, let `manage.py raft run` be the node"
                 logger.warning(text, extra=log_fields("fork_beside_node"))
 
     def after_fork(self) -> None:
@@ -306,7 +307,7 @@ class HostProposer:
                 return False  # the keeper thread tries again after the fork
             is_leaving = self._leaving
         if is_leaving:
-            self._refuse_queue(f"this process ends before it could become the node: {in_use}")
+            self._refuse_queue(f"this process ends before it could become the node: {in_use}. Try again")
         return not is_leaving and not self._hand_to_client()
 
     def _hand_to_client(self) -> bool:

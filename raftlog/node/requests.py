@@ -1,7 +1,7 @@
 """The requests that a node answers: status, metrics, its log, its threads, and changes that a leader makes.
 
-A client names a request, and gives its arguments as plain data. A request runs on any thread, and returns at once.
-A change of members goes on after the answer. The status shows how far it is ("configuration").
+A client names a request, and gives its arguments as plain data. A request runs on any thread. Only "metrics" waits
+for other nodes. A change of members goes on after the answer, and the status shows how far it is.
 Changes raise NotLeader, ConfigurationChangeRefused, ClocksDisagree or InvalidEntry.
 """
 
@@ -103,7 +103,7 @@ class NodeRequests:
 
     @request("log_read")
     def _log_read(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """{"first": index, "last": index} -> the log's bounds, and "batch": some of them (None: there is none)."""
+        """{"first": index, "last": index} -> the log's bounds, and "batch": some of those entries, or None."""
         state, first, last = self._state, int(arguments["first"]), int(arguments["last"])
         with state.monitor:
             log = state.raft.log
@@ -148,7 +148,7 @@ class NodeRequests:
 
     @request("transfer")
     def _transfer(self, arguments: dict[str, Any]) -> dict[str, str]:
-        """{"to": a voter, "": the one that has the most; "asked_by": a person, for the log and the page} -> {"to"}."""
+        """{"to": a voter, or "" for the best successor; "asked_by": a person, for the log and the page} -> {"to"}."""
         to = str(arguments.get("to", "")) or self._server.best_successor()
         if not to:
             raise ConfigurationChangeRefused(

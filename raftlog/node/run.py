@@ -54,7 +54,7 @@ def run_node(
     from raftlog.client.follow import follow_changes
 
     use_few_heaps()
-    # Slow to import: done before peers can hear from this node, which then soon listens for their answers.
+    # This import is slow. It comes before the start, so that the node listens soon after its peers hear from it.
     from raftlog.transport.daphne import DaphneServer
 
     node = Node(settings, keeps_backups=settings.state_machine == "database")

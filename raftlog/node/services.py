@@ -33,10 +33,10 @@ JOIN_TIMEOUT: Final = 5.0  # seconds for all of them, when the node stops
 
 @dataclass(slots=True)
 class NodeServiceContext:
-    """The argument of a service. It must return once `stopping` is set. `is_leader()`: whether this node leads now."""
+    """The argument of a service. The service must return once `stopping` is set. The fields never change."""
 
     node_id: str
-    is_leader: Callable[[], bool]
+    is_leader: Callable[[], bool]  # whether this node leads now
     stopping: threading.Event
 
 
@@ -68,7 +68,10 @@ class NodeServices(Part):
             except Exception:
                 fields = log_fields("service_failed", about=name)
                 logger.exception(
-                    "the service %s failed, and is started again in %g s", name, RESTART_PAUSE, extra=fields
+                    "the service %s failed, and is started again in %g s. If this repeats, mend the error below",
+                    name,
+                    RESTART_PAUSE,
+                    extra=fields,
                 )
             finally:
                 connections.close_all()  # one of them may be what failed

@@ -39,8 +39,8 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[
             "configuration_index": raft.configuration_index,
             "configuration": configuration_as_data(raft.configuration),
             "configuration_committed": raft.configuration_index <= raft.commit_index,
-            # Microseconds since the epoch; and, of a leader, seconds by which that is far ahead of a majority's clocks.
-            "log_time": raft.log.last_log_time,
+            "log_time": raft.log.last_log_time,  # microseconds since the epoch
+            # On a leader: the seconds by which log time is ahead of a majority's clocks, if it is far ahead.
             "log_time_ahead": raft.log_time_ahead / 1_000_000,
             "protocol_violations": state.violations,
             "waiting_proposals": len(state.proposals),

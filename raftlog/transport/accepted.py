@@ -1,7 +1,8 @@
 """An inbound connection that has a thread of its own. Daphne has accepted it, and a consumer has authenticated it.
 
 The connection's thread reads a request, carries it out and answers it. The event loop would need three hand-overs
-between threads for that (`python -m benchmarks.profile` shows what one costs).
+between threads for that (`python -m benchmarks.profile` shows what one costs). An error ends the connection, and
+the other side connects again. close_codes.py has the remedies.
 """
 
 from __future__ import annotations
@@ -71,8 +72,8 @@ class AcceptedConnection(FramedSocket[T]):
         self._on_overflow = on_overflow
         # Protects the three below. No thread holds it during I/O.
         self._lock = threading.Lock()
-        self._waiting: list[T] = []
-        # True while a thread sends. That thread also sends what others put meanwhile.
+        self._waiting: list[T] = []  # not sent yet, in order; at most `limit`
+        # True while a thread sends, and for good after a failure. That thread also sends what others put meanwhile.
         self._sending = False
         # Close code and reason, once the connection was refused. Changes once.
         self._refusal: tuple[int, str] | None = None
@@ -113,7 +114,7 @@ class AcceptedConnection(FramedSocket[T]):
             at_the_end(self._send_waiting)
 
     def _send_waiting(self, rest: Callable[[], None] | None = None, messages: Sequence[T] = ()) -> None:
-        """The thread that has set `_sending` calls this, or the one to which it has left the `rest` of `messages`."""
+        """Runs on the thread that has set `_sending`. If that would block, a new thread goes on with `rest`."""
         may_block = rest is not None
         try:
             while True:

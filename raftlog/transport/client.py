@@ -57,7 +57,8 @@ LOOK_INTERVAL: Final = 0.25  # seconds between two looks for proposals and quest
 GRACE: Final = 1.0
 
 # The answer to a question that the node did not answer itself.
-LOST: Final = Answer(0, b"", "NodeUnavailable", "the connection to the node was lost, or it gave no answer")
+LOST: Final = Answer(0, b"", "NodeUnavailable", "the connection to the node was lost, or it gave no answer. Try again")
+CLOSED: Final = "this client was closed: make a new one"
 
 
 class Proposal(msgspec.Struct):
@@ -109,7 +110,7 @@ class NodeClient:
         self._connect_timeout = connect_timeout
         self._max_message_bytes = max_message_bytes
         self._max_waiting = max_waiting
-        self._closed = False
+        self._closed = False  # close() sets it for good, under `_lock`
         self._start_over()
         _clients.add(self)
 
@@ -117,9 +118,9 @@ class NodeClient:
         """Called at the start, and in a forked child."""
         self._identity = Identity(f"client-{os.getpid()}", self._cluster, self._secret_keys)
         self._ids = itertools.count(1)  # next() is atomic
-        # Protects everything below. No thread holds it during I/O or a callback.
+        # Held for each change of the fields below. No thread holds it during I/O or a callback.
         self._lock = threading.Lock()
-        # The thread that makes a connection holds it.
+        # A caller's thread holds it while it connects, and takes it before `_lock`. The reader needs none.
         self._connecting = threading.Lock()
         # None: there is no connection. If there is a reader then, it is connecting again. A connection has a reader.
         self._connection: Connection[ClientMessage] | None = None
@@ -291,7 +292,7 @@ class NodeClient:
         with self._connecting:
             with self._lock:
                 if self._closed:
-                    raise NodeUnavailable("this client was closed")
+                    raise NodeUnavailable(CLOSED)
                 # A reader without a connection is connecting again, and sends what is proposed now.
                 if self._reader is not None:
                     return
@@ -303,7 +304,7 @@ class NodeClient:
             with self._lock:
                 if self._closed:
                     connection.release()
-                    raise NodeUnavailable("this client was closed")
+                    raise NodeUnavailable(CLOSED)
                 self._reader = threading.Thread(target=self._reader_main, name="raftlog-client-reader", daemon=True)
                 self._use(connection)
                 self._reader.start()
@@ -353,8 +354,8 @@ class NodeClient:
                 if now >= next_look:
                     self._expire()
                     next_look = now + LOOK_INTERVAL
-        except (OSError, TransportError):
-            pass  # the connection has ended
+        except (OSError, TransportError) as error:
+            logger.debug("the connection to %s has ended: %s", self.target, error)
         finally:
             connection.release()
 
@@ -440,7 +441,7 @@ class NodeClient:
             if proposal.sent:
                 outcomes = [Outcome(key, UNKNOWN, 0, b"") for key in proposal.payloads]
             else:
-                text = f"the node at {self.target} cannot be reached"
+                text = f"the node at {self.target} cannot be reached. See `manage.py raft status`"
                 outcomes = [not_proposed(key, NodeUnavailable, text) for key in proposal.payloads]
             _call(proposal.done, outcomes)
 
@@ -455,7 +456,7 @@ def _call(done: Callable[[Any], None], argument: Any) -> None:
         )
 
 
-_clients: weakref.WeakSet[NodeClient] = weakref.WeakSet()
+_clients: weakref.WeakSet[NodeClient] = weakref.WeakSet()  # all of this process; each adds itself
 
 
 def _after_fork_in_child() -> None:

@@ -37,7 +37,7 @@ class ClientWriteLocks:
         key = _key_of(arguments)
         timeout = float(arguments["timeout"])
         if not 0 <= timeout <= MAX_TIMEOUT:
-            raise ValueError(f"timeout is {timeout}, the limit is {MAX_TIMEOUT:g} s, and the least 0")
+            raise ValueError(f"timeout is {timeout}, the limit is {MAX_TIMEOUT:g} s, and the least 0: stay in between")
         with self._lock:
             self._keys.setdefault(client, deque(maxlen=KEYS_KEPT)).append(key)
         self._server.ask_write_lock(key, bool(arguments["fence"]), timeout, done)
@@ -63,5 +63,5 @@ def _key_of(arguments: dict[str, Any]) -> bytes:
     """Raises ValueError."""
     key = arguments["key"]
     if not isinstance(key, bytes) or len(key) != KEY.stop - KEY.start:
-        raise ValueError("a write lock needs a key of 24 bytes: the session and the sequence")
+        raise ValueError("a write lock needs a key of 24 bytes: the session and the sequence. This is a bug in raftlog")
     return key

@@ -42,7 +42,7 @@ REASONS: Final = {
     INTERNAL_ERROR: "internal error",
 }
 
-# Advice for the refused side, which adds it itself, because a close frame is short.
+# The refused side adds this advice to the reason, because a close frame has no room for it.
 HINTS: Final = {
     WRONG_CLUSTER: "if that cluster was recovered or restored without this node, set this one's folder and database "
     "aside (raft recover --rejoin), start it, and raft add it there",

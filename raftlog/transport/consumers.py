@@ -73,7 +73,7 @@ DeferredRequest = Callable[[object, dict[str, Any], Callable[[Any], None]], None
 
 @dataclass
 class Inbound:
-    """The state that the consumers of one node share. Only the event loop's thread uses it, except for `refusals`."""
+    """The state that the consumers of one node share. Only the event loop's thread changes it, except `refusals`."""
 
     service: RaftServer
     identity: Identity
@@ -89,7 +89,7 @@ class Inbound:
     client_gone: Callable[[object], None] = lambda client: None
     # Called off the event loop with what a peer says of itself when it connects.
     on_hello: Callable[[RemoteHello], None] = lambda remote: None
-    # Awaited before that with the same, on the event loop. May raise HandshakeRefused.
+    # Awaited on the event loop before `on_hello`, with the same argument. May raise HandshakeRefused.
     admit: Callable[[RemoteHello], Awaitable[None]] | None = None
     refusals: Refusals = field(default_factory=Refusals)
 
@@ -100,7 +100,7 @@ class Inbound:
         self.pool = ThreadPoolExecutor(REQUEST_THREADS, "raftlog-request")
         # One thread, so that the service hears of connects and disconnects in their order. It may wait for the monitor.
         self._events = ThreadPoolExecutor(1, "raftlog-peer-events")
-        self._closed = False
+        self._closed = False  # close() sets it for good
 
     def report(self, event: Callable[[Any], None], about: object) -> None:
         """Call `event(about)` off the event loop."""
@@ -136,7 +136,7 @@ class RaftConsumer(AsyncConsumer):  # type: ignore[misc]
 
     def __init__(self, inbound: Inbound) -> None:
         self.inbound = inbound
-        # None: the handshake is not over.
+        # The event loop's thread sets it once, with `session` and `put`. None: the handshake is not over.
         self._connection: AcceptedConnection[Any] | None = None
 
     async def __call__(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:

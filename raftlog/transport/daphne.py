@@ -13,6 +13,7 @@ import resource
 import socket
 import stat
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from daphne.server import Server
@@ -252,7 +253,7 @@ class LendingProtocol(WebSocketProtocol):  # type: ignore[misc]
 
     # True once the socket was lent: the thread that has it looks after timeouts and the close.
     is_lent = False
-    # Under TLS: the event loop's end of the socket that was lent. None: the thread has the connection's own socket.
+    # Under TLS: the event loop's end of the socket that was lent. None: no TLS, or nothing is lent yet.
     relay: Any = None
 
     def lend(self) -> Lent:
@@ -263,10 +264,8 @@ class LendingProtocol(WebSocketProtocol):  # type: ignore[misc]
         transport: Any = self.transport
 
         def give_back() -> None:
-            try:
+            with suppress(RuntimeError):  # the loop was closed: the process is ending
                 loop.call_soon_threadsafe(transport.loseConnection)
-            except RuntimeError:
-                pass  # the loop was closed: the process is ending
 
         self.is_lent = True
         if not is_plain(transport):

@@ -310,10 +310,9 @@ class FramedSocket(Generic[T]):
         if not self._send_lock.acquire(blocking=False):
             return
         try:
-            if self._may_send and self._is_ready(select.POLLOUT, wait):
-                self._write(self._framed(code.to_bytes(2, "big") + close_reason(code, reason).encode(), CLOSE))
-        except (OSError, TransportError):
-            pass  # the connection ends without a reason
+            with suppress(OSError, TransportError):  # the connection then ends without a reason
+                if self._may_send and self._is_ready(select.POLLOUT, wait):
+                    self._write(self._framed(code.to_bytes(2, "big") + close_reason(code, reason).encode(), CLOSE))
         finally:
             self._may_send = False
             self._send_lock.release()

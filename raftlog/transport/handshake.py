@@ -233,7 +233,7 @@ class _Side(Generic[T]):
         self._role = role
         self._codec = codec
         self._max_message_bytes = max_message_bytes
-        # Set once both sides have proved who they are. Then only the other side's About is missing.
+        # Set once the other side has proved who it is. Then only the other side's About is missing.
         self._unfinished: Session[T] | None = None
         # Set at the end of the handshake.
         self.session: Session[T] | None = None

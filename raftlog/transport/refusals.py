@@ -24,7 +24,7 @@ class Refusals:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._connections: Counter[int] = Counter()
+        self._connections: Counter[int] = Counter()  # by close code since the start, like `_frames`
         self._frames: Counter[int] = Counter(dict.fromkeys(OF_FRAMES, 0))
         self._logged: dict[int, tuple[float, int]] = {}  # code -> (time of the last line, count at that time)
 

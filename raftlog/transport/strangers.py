@@ -1,6 +1,6 @@
 """A limit for the connections over the network that have not proved yet that they belong here.
 
-One more drops the oldest. An honest handshake takes milliseconds, so the oldest is one that nobody means to finish.
+A connection beyond the limit drops the oldest. Honest handshakes take milliseconds, so nobody means to finish that one.
 Members get in, however many strangers there are. Processes of this host come by the Unix socket, which strangers
 cannot reach.
 """
@@ -49,5 +49,5 @@ class Strangers:
             self.leave(key)
 
     def leave(self, key: object) -> None:
-        """This connection has proved who it is."""
+        """This connection has proved who it is, or has ended."""
         self._unproved.pop(key, None)

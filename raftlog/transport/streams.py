@@ -80,11 +80,13 @@ class TlsWire:
             sock.settimeout(_left(deadline))
             data = sock.recv(RECEIVE_BYTES)
             if not data:
-                raise TransportError("the connection was closed during the TLS handshake")
+                raise TransportError(
+                    "the connection was closed during the TLS handshake. Check that the node serves wss://"
+                )
             self._incoming.write(data)
 
     def wrap(self, data: bytes) -> bytes:
-        """The bytes for the socket. Those that TLS has of its own go along."""
+        """The bytes for the socket. They include what TLS itself has to send."""
         with self._lock:
             self._tls.write(data)
             return self._outgoing.read()
