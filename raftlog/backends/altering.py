@@ -2,7 +2,7 @@
 
 The database says which tables these are. The text of a statement does not: functions may alter tables, too.
 
-Thread-safety: as the connection.
+The connection's thread runs this. On SQLite it holds the connection's lock.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from raftlog.state_machine.write_set import WriteSet
 
 
 class BaseAltering(ABC):
-    """Belongs to one connection's transaction."""
+    """The altered tables of one connection's transaction. The end of the transaction calls clear()."""
 
     def __init__(self, applier: Any) -> None:
         self._applier = applier
@@ -26,7 +26,7 @@ class BaseAltering(ABC):
     def clear(self) -> None:
         # Table -> its definition before the first schema statement; None: there was no such statement.
         self._before: dict[str, str] | None = None
-        # Tables whose rows a schema statement has changed, as the vendor names them.
+        # Tables whose rows a schema statement has changed, as the vendor names them. The subclass adds them.
         self._written: set[Any] = set()
 
     def note_definitions(self) -> None:

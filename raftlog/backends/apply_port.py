@@ -1,9 +1,9 @@
-"""The node's own connection to the database: it applies the log, instead of proposing to it. Both vendors share this.
+"""The node's own connection applies the log, instead of proposing to it. This is the part that both vendors share.
 
 A command runs through the ORM. Its changes are captured, and not proposed: certification, fingerprints and the change
 feed must know of them.
 
-Thread-safety: the thread of the connection.
+The connection's thread runs this. On SQLite, internal() takes the connection's lock.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ ISOLATION_LEVELS: Final = ("serializable", "snapshot")
 
 
 class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
-    """One thread's connection to the replicated database of this host. Stands before the stock wrapper."""
+    """One thread's connection to the replicated database of this host. A mixin for the stock wrapper."""
 
     captures = True
     apply_port_class: Any  # the vendor's ApplyPort
@@ -59,7 +59,7 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
 
 @cache
 def max_transaction_bytes() -> int:
-    """Of the process: to read all settings takes as long as to open a connection."""
+    """The limit is read once for each process, since to read all settings takes as long as to open a connection."""
     try:
         return load_settings().max_transaction_bytes
     except ImproperlyConfigured:  # the system checks say what is wrong

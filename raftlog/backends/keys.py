@@ -9,11 +9,11 @@ from raftlog.client.key_blocks import KeyBlocks
 
 
 class TakenKeys:
-    """Keys are taken, and in the end used, unused or collided. Thread-safety: as its connection."""
+    """Keeps keys until used(), unused() or collided(). Its thread and lock are those of BaseTransaction."""
 
     def __init__(self, transaction: Any) -> None:
         self._transaction = transaction
-        self._taken: list[tuple[str, list[int], int]] = []  # table, keys, epoch
+        self._taken: list[tuple[str, list[int], int]] = []  # (table, keys, epoch); empty after each transaction
 
     def _take_from(self, blocks: KeyBlocks, table: str, count: int, epoch: int) -> list[int]:
         keys = blocks.take(table, count, epoch)

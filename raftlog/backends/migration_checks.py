@@ -33,7 +33,7 @@ OldModels = dict[tuple[str, str], ModelState]
 
 
 def find_breaking(alias: str) -> list[Found]:
-    """Of the project's own migrations that are still to come, those that older code does not survive."""
+    """A warning for each operation that older code does not survive, in the project's own unapplied migrations."""
     applied = _applied(alias)
     try:
         loader = MigrationLoader(None, ignore_no_migrations=True)
@@ -43,7 +43,7 @@ def find_breaking(alias: str) -> list[Found]:
 
 
 def _applied(alias: str) -> Applied | None:
-    """None: the database cannot tell, as before the node has made it."""
+    """The migrations that are applied. None: the database cannot tell, as before the node has made it."""
     try:
         with querying(alias) as query:
             has_answer = query("SELECT count(*) FROM django_migrations")  # none without a database file
@@ -118,16 +118,21 @@ def _demanded_column(operation: Operation, label: str, old: OldModels) -> str:
 def _taken_away(operation: Operation, label: str, old: OldModels) -> str:
     """The column or table of older code that has another name from now on, or is gone; "" for none."""
     is_removed = isinstance(operation, (operations.RemoveField, operations.DeleteModel))
-    name: str = getattr(operation, "name" if is_removed else "old_name", "")
+    name: str = getattr(operation, "old_name", "") or getattr(operation, "name", "")
     if isinstance(operation, (operations.RemoveField, operations.RenameField)):
         model = old.get((label, operation.model_name_lower))
         field: Field[Any, Any] | None = model.fields.get(name) if model is not None else None
-        if field is None or field.many_to_many or (field.db_column and not is_removed):
+        if field is None or getattr(field.remote_field, "through", None):  # a `through` model keeps its table
             return ""
-        return f"the column {operation.model_name}.{name}"
-    if isinstance(operation, (operations.DeleteModel, operations.RenameModel)):
+        what, option = ("the table of", "db_table") if field.many_to_many else ("the column", "db_column")
+        return f"{what} {operation.model_name}.{name}" if is_removed or not getattr(field, option) else ""
+    if isinstance(operation, (operations.DeleteModel, operations.RenameModel, operations.AlterModelTable)):
         model = old.get((label, name.lower()))
         options = model.options if model is not None else {"proxy": True}
         has_table = options.get("managed", True) and not options.get("proxy")
-        return f"the table of {name}" if has_table and (is_removed or "db_table" not in options) else ""
+        is_gone = is_removed or not options.get("db_table")
+        if isinstance(operation, operations.AlterModelTable):
+            default = f"{label}_{name.lower()}"
+            is_gone = (operation.table or default) != (options.get("db_table") or default)
+        return f"the table of {name}" if has_table and is_gone else ""
     return ""

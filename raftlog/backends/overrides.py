@@ -65,11 +65,11 @@ class InsertsWithKeys(SQLInsertCompiler):
     """An INSERT without a value for the automatic key gets keys from this process's block (rule: key blocks)."""
 
     connection: Any
-    took_keys = False  # whether the last as_sql() did
-    _keys: Iterator[int] | None = None
+    took_keys = False  # whether the last as_sql() took keys from a block
+    _keys: Iterator[int] | None = None  # the keys that no row has got yet; None outside as_sql()
 
     def as_sql(self) -> Any:  # type: ignore[override]  # as Django's own
-        """Meanwhile the automatic key is one of the query's fields, and pre_save_val() gives it its values."""
+        """During this call the automatic key is one of the query's fields, and pre_save_val() gives it its values."""
         query: Any = self.query
         field = query.get_meta().auto_field
         names_keys = field is None or field in query.fields or query.raw

@@ -44,13 +44,16 @@ class Reads:
 
     tables: set[str] = field(default_factory=set)
     rows: dict[tuple[str, tuple[Any, ...]], Any] = field(default_factory=dict)
-    # The part of it that a SELECT … FOR UPDATE has locked.
+    # The part of these reads that a SELECT … FOR UPDATE has locked.
     locked_tables: set[str] = field(default_factory=set)
     locked_rows: dict[tuple[str, tuple[Any, ...]], Any] = field(default_factory=dict)
 
 
 class BaseTransaction(ABC):
-    """The transaction that is open on one raw connection. Thread-safety: as the connection."""
+    """The transaction that is open on one raw connection.
+
+    The connection's thread changes the fields. On SQLite the watchdog does, too, and both hold the connection's lock.
+    """
 
     keys: TakenKeys  # set by the vendor's Control
     altering: BaseAltering
@@ -61,12 +64,13 @@ class BaseTransaction(ABC):
         self.cluster = TransactionWriteLock(log)
         self.max_bytes = max_bytes
         self.snapshot_isolation = snapshot_isolation
-        # set_autocommit(False): the next statement begins a transaction.
+        # set_autocommit(False): the next statement begins a transaction. On SQLite, a read does not.
         self.manual = False
-        # The log is applied through this connection: its transactions are committed, not proposed.
+        # The log is applied through this connection: its transactions are committed, not proposed. See ApplyPort.
         self.applies = False
         self.state = State.IDLE
-        # The applied index that the transaction has seen.
+        # The applied index on which the entry builds. PostgreSQL sets it in begin(), SQLite at the first write and
+        # after a pause. Until then it is an earlier transaction's.
         self.base = 0
         # Why the state is DEAD; None in every other state.
         self._death: Exception | None = None
@@ -201,7 +205,7 @@ class BaseTransaction(ABC):
             raise self._refused(verdict)
 
     def verdict_of(self, write_set: WriteSet, body: bytes) -> Verdict:
-        """Propose an entry. Raises what the log says where it gives no verdict."""
+        """Propose an entry. Without a verdict, this raises TransactionNotProposed or TransactionOutcomeUnknown."""
         try:
             verdict = self._commit_entry(write_set, body)
         except NotProposed:

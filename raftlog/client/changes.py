@@ -106,7 +106,7 @@ Value = Change | Reset | Progress
 class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
     """See changes(). For one thread, or one task, at a time.
 
-    `index`: all changes up to it have been returned. None: nothing has been read yet.
+    `index`: all changes up to it have been returned. None: it begins now, and has not read the database yet.
     """
 
     def __init__(
@@ -125,10 +125,10 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
         self._cluster_id = ""
         # Values that were read, but not returned yet. An int is an index up to which no more wanted tables changed.
         self._unread: deque[Value | int] = deque()
-        self._handed_out_at = clock.monotonic()
-        # Whether a read was tried since the last value. A Progress waits for one, or it could keep all reads away.
+        self._handed_out_at = clock.monotonic()  # when _take() last returned a value, or the feed was made
+        # Whether a read was tried since the last value. Without this, one Progress after another could stop all reads.
         self._has_read = False
-        self._pause = SHORTEST_PAUSE
+        self._pause = SHORTEST_PAUSE  # _next_pause() lengthens it, and _take() sets it back
         # When the iteration ends if nothing changes. None: the next wait sets it.
         self._ends_at: float | None = None
         # Why the last attempt to read the feed failed. "": it succeeded.

@@ -30,7 +30,7 @@ class Command(CommandFunction):
                 whichever process it comes. Its caller gets the recorded result.
             idempotency_scope: up to 200 characters. The same key in another scope is another key.
 
-        Raises InvalidArguments.
+        Nothing is checked here. propose() raises InvalidArguments for a bad key, ValueError for a bad timeout or id.
         """
         key = IdempotencyName(idempotency_scope, idempotency_key) if idempotency_key else None
         return Bound(self, timeout=timeout, proposal_id=proposal_id, key=key)
@@ -45,7 +45,7 @@ class Command(CommandFunction):
 
 
 class Bound:
-    """A command with options."""
+    """A command with options. It never changes, so any thread may use it."""
 
     def __init__(self, command: Command, **options: Any) -> None:
         self._command = command

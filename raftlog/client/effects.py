@@ -35,15 +35,15 @@ class _Scope:
 
 
 class Effects(_Scope):
-    """Entered around work that may be run again. The functions below change the fields."""
+    """Entered around work that may be run again. The functions below change the fields, and need no lock."""
 
     def __init__(self, attempt: int = 1) -> None:
         super().__init__(_effects)
         # Final effects: entries committed, commands proposed, unknown outcomes. Running the work again repeats them.
         self.count = 0
-        # How often the work has begun, this time included.
+        # How often the work has begun, this time included. Work that conflicted lately counts from 2.
         self.attempt = attempt
-        # Whether a commit ended in a conflict, even if other code has caught the exception. An outer scope does not
+        # Whether a transaction met a conflict, even if other code has caught the exception. An outer scope does not
         # hear of it, since the work of this one is run again by itself.
         self.has_conflicted = False
         # The last failure of a proposal, even if other code has caught the exception. None: no proposal has failed.
@@ -71,7 +71,7 @@ def note_final_effect() -> None:
 
 
 def note_conflict() -> None:
-    """Note that a commit ended in a conflict."""
+    """Note that a transaction met a conflict."""
     effects = _effects.get()
     if effects is not None:
         effects.has_conflicted = True
@@ -103,7 +103,7 @@ class Written(_Scope):
 
     def __init__(self) -> None:
         super().__init__(_written)
-        # Index of the newest entry that the work has written; 0: none.
+        # Index of the newest entry that the work has written; 0: none. Only note() raises it, with the lock held.
         self.index = 0
         self._lock = threading.Lock()
 

@@ -15,14 +15,15 @@ from raftlog.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.feed")
 
-# Sends the signals of this process. None: follow_changes() was not called. It does not run in a forked child.
+# The thread that sends signals. None: none was started. It is dead in a forked child. Changes: follow_changes().
 _thread: threading.Thread | None = None
 
 
 def follow_changes(since: int | None = None) -> None:
     """Send `raftlog.signals.rows_changed` in this process, for changes from now on or after an index.
 
-    The first call starts a thread; later calls do nothing. A node's process calls it by itself if there are receivers.
+    This starts a thread, unless that thread runs. There is no lock, so do not call this from two threads at once. A
+    node's process calls it by itself if there are receivers.
 
     In other processes, call it when they begin to serve: in asgi.py, or in post_fork of gunicorn. AppConfig.ready() is
     too early, since every manage.py runs it. So is any place before a fork, since threads do not survive one.

@@ -52,7 +52,8 @@ class Request:
         self._alias = alias
         self._keyed = name.asking("transaction", asked)
         self._is_discarded = False  # Changes: discard()
-        # _find() adds `_log_time`, and `_before`: the key's row, or None. `_recorded` is the encoded result.
+        # _find() sets `_log_time`, and `_before`: the key's row, or None.
+        # `_recorded` is the encoded result. _find() sets it for a repeat, and _close() for a first run.
 
     def discard(self) -> None:
         """Roll back all changes inside, and record nothing. The key stays free."""
@@ -235,7 +236,7 @@ def log_time(alias: str) -> int:
 
 
 def _forget_expired(alias: str) -> None:
-    """In a transaction of its own, so that the caller's transaction does not depend on the rows that this reads."""
+    """Delete expired keys. This runs after the caller's transaction, which must not depend on these rows."""
     try:
         upto = idempotency.expired(alias, log_time(alias))
         if upto is not None:

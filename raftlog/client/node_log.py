@@ -32,7 +32,7 @@ class NodeLog:
         # Seconds that a commit waits for its verdict.
         self.timeout = load_settings().proposal_timeout
         self._write_locks = ClusterWriteLocks()
-        # The cluster of the newest connection. "": not known yet. Changes: connected().
+        # The cluster of the newest connection. "": not known yet. Changes: connected(), on any thread, with no lock.
         self._cluster_id = ""
 
     def commit(self, write_set: WriteSet, body: bytes, applier: Applier) -> Verdict:

@@ -1,4 +1,7 @@
-"""`outcome()` tells how a proposal ended whose caller got no answer. Any process may ask, by the proposal id."""
+"""`outcome()` tells how a proposal ended whose caller got no answer. Any process may ask, by the proposal id.
+
+The caller's thread runs this, on its own connection, with no lock.
+"""
 
 from __future__ import annotations
 

@@ -75,9 +75,9 @@ class _Process:
     def __init__(self) -> None:
         # Protects the fields below. Reading a single one needs no lock.
         self.lock = threading.Lock()
-        # Makes the way to the node. None: raftlog's app is not ready. Changes: set_proposer_factory().
+        # Makes the proposer. None: raftlog's app is not ready. Changes: set_proposer_factory(), proposing_to().
         self.factory: Callable[[], Proposer] | None = None
-        # None: this process has proposed nothing yet, or was forked.
+        # None: current() makes one, as after a fork or with a new factory. _has_expired() replaces one that has ended.
         self.session: ClientSession | None = None
         # Only in tests: applies at once, on the caller's own connection (raftlog.testing.inline). Else None.
         self.inline: InlineProposer | None = None
@@ -290,7 +290,7 @@ async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal
 def _entry(
     command: CommandFunction, given: dict[str, Any], timeout: float | None = None, key: IdempotencyName | None = None
 ) -> EntryProposal:
-    """Raises before anything is proposed."""
+    """Check the call and encode it. After an error from here, nothing was proposed."""
     alias, default_timeout, max_bytes = limits()
     refuse_inside_transaction(alias, command.name)
     body = command.encode(given, max_bytes, key or (next_key() if command.is_numbered else None))
@@ -349,7 +349,7 @@ def parse_proposal_id(proposal_id: str) -> tuple[bytes, int]:
     except ValueError:
         session_id = b""
     if len(session_id) != 16 or not sequence.isdecimal() or not 0 < int(sequence) < 2**63:
-        raise ValueError(f"{proposal_id!r} is no proposal id; it is the proposal_id of an OutcomeUnknown")
+        raise ValueError(f"{proposal_id!r} is no proposal id; it is the proposal_id of an OutcomeUnknown. Give that")
     return session_id, int(sequence)
 
 

@@ -49,7 +49,7 @@ class ReadRounds:
         self.newest: Confirmed | None = None
         # Protects the fields below. The proposer is called without it.
         self._lock = threading.Lock()
-        # The question that was sent last. None: it was answered.
+        # The question that was sent last. None: it was answered, or none was sent yet.
         self._under_way: _Question | None = None
         # The question of callers that came while another one was under way. None: there are none.
         self._next: _Question | None = None

@@ -3,7 +3,8 @@
 They promise a state as of the moment when they are entered. Later queries through this thread's connection to the
 replicated alias see that state or a newer one. Asynchronous code has a form of each.
 
-In test databases entries are applied inline. There is then nothing to wait for.
+In test databases entries are applied inline. There is then nothing to wait for. A Barrier never changes, so threads
+may share one with no lock.
 """
 
 from __future__ import annotations

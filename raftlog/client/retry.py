@@ -29,7 +29,7 @@ LAST_PAUSE: Final = 0.25
 CONTENDED_FOR: Final = 1.0
 MAX_NOTED: Final = 1024  # conflicts that are remembered
 
-# Work -> when it last met a conflict, in this process. Threads may race: that loses one note at most.
+# Work -> when it last met a conflict, in this process. No lock: a lost note only costs one more attempt.
 _conflicted_at: dict[Hashable, float] = {}
 
 # Statements that change no rows.

@@ -37,7 +37,7 @@ MAX_LATE: Final = 1_024  # late answers that are kept
 ANSWER_GRACE: Final = 1.0  # seconds that a caller waits beyond its time limit, so that the node can say what happened
 NO_ANSWER: Final = msgspec.msgpack.encode(("OutcomeUnknown", "the node gave no answer in time"))
 
-# Ids of the sessions that this process has opened.
+# Ids of the sessions that this process has made. Each ClientSession adds its own, which needs no lock.
 _own_sessions: set[bytes] = set()
 os.register_at_fork(after_in_child=_own_sessions.clear)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-# None: no node runs in this process. Changes: set_current_node().
+# None: no node runs in this process. Changes: set_current_node(). Any thread may read it, with no lock.
 _node: Any = None
 
 

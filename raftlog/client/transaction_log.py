@@ -22,7 +22,7 @@ class Applier(Protocol):
 
 
 class TransactionLog(Protocol):
-    """Takes the entries of one database."""
+    """Takes the entries of one database. The connections of all threads share one log."""
 
     # Whether the committing connection keeps the host's write lock until the entry is applied.
     holds_write_lock: bool
@@ -63,7 +63,7 @@ class InlineLog:
     """For test databases: applies each entry at once, on the connection that made it, under its write lock.
 
     The index of an entry is the applied index plus one. So any number of processes may use one file.
-    `observers` are called in order with each entry: (index, body, verdict).
+    Tests add `observers`. The committing thread calls them with each entry: (index, body, verdict).
     """
 
     holds_write_lock = True

@@ -82,7 +82,7 @@ class ClusterWriteLocks:
         self._lock = threading.Lock()
         # Thread -> the lock that it has.
         self._held: dict[threading.Thread, HeldWriteLock] = {}
-        # The thread that renews the locks. None: it does not run, since this process has no lock.
+        # The thread that renews the locks. _take() starts it. It sets None and ends when it finds no lock held.
         self._renewer: threading.Thread | None = None
         # Limits the threads that ask the leader at once.
         self._asking = threading.BoundedSemaphore(MAX_ASKED)
@@ -164,9 +164,9 @@ class TransactionWriteLock:
         self._fence = ExitStack()
         # Whether this transaction has asked for the lock. It does not ask again, whatever the answer was.
         self._was_asked = False
-        # Whether this transaction was granted the lock.
+        # Whether this transaction was granted the lock. Changes of both: take(), release().
         self.is_held = False
-        # Whether a schema change has the exclusive lock, for any number of transactions.
+        # Whether a schema change has asked for the exclusive lock, granted or not. Changes: fence(), unfence().
         self.is_fenced = False
 
     @property
@@ -197,7 +197,7 @@ class TransactionWriteLock:
         return work.attempt > 1
 
     def take(self, *, is_fence: bool = False) -> None:
-        """Take it until the transaction ends. The host's write lock must not be held."""
+        """Take the lock until the transaction ends. The host's write lock must not be held."""
         if not self.is_settled:
             self._was_asked = True
             wait = MAX_FENCE_WAIT if is_fence else MAX_WAIT

@@ -21,7 +21,10 @@ FIRST = """
         ("note", models.TextField(null=True)),
         ("kept", models.TextField(db_column="kept")),
         ("buyers", models.ManyToManyField("bazaar.Buyer")),
+        ("fans", models.ManyToManyField("bazaar.Buyer", db_table="fans")),
+        ("payers", models.ManyToManyField("bazaar.Buyer", through="bazaar.Payment")),
     ]),
+    migrations.CreateModel("Payment", [("id", models.BigAutoField(primary_key=True))], {"db_table": "payments"}),
 """
 ADDED = ["W010 bazaar.0002_next adds order.paid, which is NOT NULL"]
 
@@ -74,9 +77,15 @@ def write(tmp_path, monkeypatch, django_db_blocker):
         ("migrations.AddField('order', 'paid', models.BooleanField(null=True))", []),
         ("migrations.AddField('order', 'others', models.ManyToManyField('bazaar.Buyer', related_name='+'))", []),
         ("migrations.RemoveField('order', 'note')", gone("the column order.note")),
-        ("migrations.RemoveField('order', 'buyers')", []),
+        ("migrations.RemoveField('order', 'buyers')", gone("the table of order.buyers")),
+        ("migrations.RenameField('order', 'buyers', 'clients')", gone("the table of order.buyers")),
+        ("migrations.RenameField('order', 'fans', 'friends')", []),  # its db_table stays
+        ("migrations.RemoveField('order', 'payers')", []),  # the table of its `through` model stays
+        ("migrations.AlterModelTable('order', 'orders')", gone("the table of order")),
+        ("migrations.AlterModelTable('payment', None)", gone("the table of payment")),
+        ("migrations.AlterModelTable('order', 'bazaar_order')", []),  # the table has this name already
         ("migrations.RenameField('order', 'note', 'remark')", gone("the column order.note")),
-        ("migrations.RenameField('order', 'kept', 'held')", []),
+        ("migrations.RenameField('order', 'kept', 'held')", []),  # its db_column stays
         ("migrations.DeleteModel('Order')", gone("the table of Order")),
         ("migrations.RenameModel('Order', 'Purchase')", gone("the table of Order")),
         (
@@ -90,7 +99,7 @@ def write(tmp_path, monkeypatch, django_db_blocker):
         ),
     ],
 )
-def test_what_older_code_does_not_survive(write, operations, expected):
+def test_an_operation_is_warned_of_only_if_it_breaks_older_code(write, operations, expected):
     write(operations)
     found = [f"{message.id.removeprefix('raftlog.')} {message.msg}" for message in check_migrations(None)]
     assert len(found) == len(expected)

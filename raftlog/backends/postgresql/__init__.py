@@ -1,0 +1,1 @@
+"""ENGINE = "raftlog.backends.postgresql": PostgreSQL, whose transactions go through the log. Begin with control.py."""

@@ -4,7 +4,7 @@ Entries are applied with session_replication_role `replica`, so no trigger fires
 triggers were captured where the transaction ran. PostgreSQL's triggers for foreign keys do not fire either: references
 are checked by key, entry by entry, as on SQLite. So the connection's role must be allowed to set that parameter.
 
-Thread-safety: one thread at a time, as its connection.
+The connection's thread runs this, with no lock.
 """
 
 from __future__ import annotations
@@ -58,6 +58,7 @@ class TransactionApplier(BaseApplier):
         super().__init__(cursor, schema, TableRows(cursor, schema), Marks(cursor, project_schema))
         self.entry_class = _Entry
         # Whether the transaction has the settings under which entries are applied; None: it may have.
+        # Changes: begun(), enter(), leave(), _Entry.statement().
         self.is_entered: bool | None = False
 
     def make_tables(self) -> None:

@@ -24,7 +24,7 @@ class ApplyPort(BaseApplyPort):
 
     def __init__(self, control: Control) -> None:
         super().__init__(control)
-        # The state of the sequence raftlog.edits at the last was_changed_elsewhere().
+        # The state of the sequence raftlog.edits at the last was_changed_elsewhere(); None: there was none.
         self._edits: tuple[int, bool] | None = None
         with control.internal():
             control.applier.make_tables()

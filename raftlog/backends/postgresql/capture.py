@@ -1,7 +1,9 @@
 """The changes of the open transaction, as the triggers report them, with notes of statements between them.
 
 Everything is in the order in which it happened. A row is read by the shape that its table had at that time. So before a
-schema statement, the shapes of the rows captured so far are looked up. Thread-safety: as the connection.
+schema statement, the shapes of the rows captured so far are looked up.
+
+The connection's thread runs this, with no lock.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ def _changes(rows: str) -> Iterator[tuple[str, int, str, str]]:
     position = 1
     while position < len(rows):
         match = _HEADER.match(rows, position)
-        assert match is not None, "another program has written raftlog.rows"
+        assert match is not None, "another program has written raftlog.rows; leave that setting to raftlog"
         middle = match.end() + int(match[3])
         position = middle + int(match[4])
         yield match[1], int(match[2]), rows[match.end() : middle], rows[middle:position]
@@ -51,13 +53,13 @@ class Capture:
         self.clear()
 
     def clear(self) -> None:
-        # Something was captured since the transaction began, and may have been undone.
+        # Something was captured since clear(), and may have been undone. _on_notice() changes these three fields.
         self.has_changes = False
-        self.bytes = 0  # that PostgreSQL has sent so far
+        self.bytes = 0  # the size of all chunks so far, also of undone ones
         # Number of a chunk -> the number before it, rows.
         self._chunks: dict[str, tuple[str, str]] = {}
         self._notes: dict[int, Note] = {}  # by number
-        self._old_shapes: dict[tuple[int, int], Table] = {}  # (last statement before it, OID)
+        self._old_shapes: dict[tuple[int, int], Table] = {}  # by (number of the last schema statement, OID)
         self.has_statements = False  # a schema statement was noted
         self.has_set_keys = False  # a counter of automatic keys was set, so keys in blocks may be taken
 

@@ -95,7 +95,7 @@ class Connection(psycopg.Connection):
     def _check_open(self) -> None:
         if self.closed:
             self.control.rollback()
-            raise psycopg.OperationalError("the connection is closed")
+            raise psycopg.OperationalError("the connection is closed")  # psycopg's own words, as without raftlog
 
     def _start_query(self) -> PQGen[None]:
         # The statements of a cursor that was made by other means do not go through Control.

@@ -1,7 +1,7 @@
-"""Statements about the transaction itself: its savepoints, and its settings.
+"""Remembers the statements that made a transaction's savepoints and settings, so that they can be sent again.
 
 A local transaction is rolled back at its commit, and where it goes on from a newer state (Transaction.renew_snapshot).
-PostgreSQL then forgets its savepoints and settings, so they are sent again.
+PostgreSQL then forgets its savepoints and settings.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ class _Sent(NamedTuple):
     savepoint: str  # its name as in SQL; "": this is a setting
     sql: str
     parameters: Any = None
-    lasts: bool = False  # after the transaction, too
+    lasts: bool = False  # the setting holds after the transaction, too
 
 
 class Context:
-    """Keeps them in their order. Thread-safety: as the connection."""
+    """One transaction's statements, in order. Control changes the fields, on the connection's thread, with no lock."""
 
     def __init__(self) -> None:
         self._sent: list[_Sent] = []  # only those that are in force

@@ -1,6 +1,8 @@
 """Control decides what happens to each statement of one connection: read, capture, replay or refuse.
 
-Thread-safety: as the connection. Rules: order of changes, key blocks, schema entries, host's write lock.
+The connection's thread runs this, with no lock.
+
+Rules: order of changes, key blocks, schema entries, host's write lock.
 """
 
 from __future__ import annotations
@@ -57,7 +59,7 @@ class Control(Transaction):
             info = describe(self._merged(sql, parameters))
         if info.refusal and not self.applies:
             raise NotReplicable(info.refusal)
-        if info.sets_context or info.word not in ("UPDATE", "INSERT"):  # these set others only in _run_code()
+        if info.sets_context or info.word not in ("UPDATE", "INSERT"):  # for these, _run_code() does it
             self._setting_names |= own_names(sql, parameters)
         with self.request():
             self._leave_entries()
@@ -292,7 +294,7 @@ class Control(Transaction):
         """SAVEPOINT, RELEASE or ROLLBACK TO."""
         kind = call.info.kind
         if self.state is State.DEAD and kind is not Kind.SAVEPOINT:
-            return  # the next statement says what happened, in place of Django
+            return  # the next statement raises the reason; an error here would be hidden by Django's own
         self.raise_if_dead()
         if not self.in_autocommit and kind is not Kind.ROLLBACK_TO:  # else PostgreSQL says that there is no transaction
             self.ensure_open()

@@ -1,8 +1,8 @@
-"""All connections of this process share what it knows of a database: the shapes of tables, and epochs of keys.
+"""A cache of the shapes of tables and the epochs of keys, which all connections of this process share.
 
 Django closes its connection after each request. Its next one would ask PostgreSQL for the shapes of tables again.
 
-Thread-safety: any thread may use all of this. Two threads that make a value at once make the same.
+Thread-safety: any thread may use all of this, with no lock. Two threads that make a value at once make the same.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class Newest(Generic[Value]):
 
     def __init__(self, make: Callable[[], Value]) -> None:
         self._make = make
-        self._held = (-1, make())
+        self._held = (-1, make())  # (index, its value); after() replaces both at once
 
     def after(self, index: int) -> Value:
         """The value for transactions that see entry `index` as the last change."""
@@ -41,13 +41,13 @@ class Database:
     def __init__(self, positions_table: int) -> None:
         # OID of raftlog_appliedindex. An installed snapshot brings another table of this name.
         self.positions_table = positions_table
-        # After the last entry that changed the schema.
+        # The shapes of tables, after the last entry that changed the schema.
         self.catalogs: Newest[Catalog] = Newest(Catalog)
         # Table -> index of the last entry that set back its automatic keys, after the last such entry for any table.
         self.key_epochs: Newest[dict[str, int]] = Newest(dict)
 
 
-# A log, and what names its database on the server (setup.start_session()) -> the database.
+# (log, the name from setup.start_session()) -> the database. Changes: note().
 _databases: dict[tuple[object, str], Database] = {}
 
 

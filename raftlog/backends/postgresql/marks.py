@@ -32,7 +32,7 @@ WHERE given.value BETWEEN q.seqmin AND q.seqmax AND coalesce(pg_sequence_last_va
 
 
 class Marks(marks.Marks):
-    """See its base. `schema`: that of raftlog's tables, since a session may look for names elsewhere."""
+    """`schema` holds raftlog's tables. Each statement names it, since a session may look for names elsewhere."""
 
     vendor = "postgresql"
     placeholder = "%s"
@@ -43,7 +43,7 @@ class Marks(marks.Marks):
 
     def forget(self) -> None:
         super().forget()
-        # Sequence -> the key that it must have passed at the commit. Changes: move_sequence().
+        # Sequence -> the key that it must have passed at the commit. Changes: move_sequence(), forget().
         self._sequences: dict[str, int] = {}
 
     def counter(self, name: str) -> int:

@@ -4,7 +4,7 @@ At the commit, PostgreSQL's own locks name every table that the transaction read
 foreign keys. A lookup by primary key, as Django writes it, counts as a read of that row. A rollback to a savepoint
 releases locks, but the reads have happened. For those, the words of the statements name the tables.
 
-Thread-safety: as the connection. Rule: certification.
+The connection's thread runs this, with no lock. Rule: certification.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Lock(NamedTuple):
 
 
 class Observed:
-    """Tables and rows that the statements of one transaction have read."""
+    """Tables and rows that the statements of one transaction have read. The lists and sets only grow."""
 
     def __init__(self, schema: Schema) -> None:
         self._schema = schema

@@ -1,6 +1,6 @@
 """Changes that the PostgreSQL backend makes to Django's own classes: see raftlog/backends/overrides.py.
 
-It runs on the thread that uses the connection.
+The connection's thread runs these classes, with no lock.
 """
 
 from django.db.backends.postgresql import compiler, creation, introspection, operations, schema

@@ -1,6 +1,6 @@
-"""See raftlog/backends/reading.py. A reader holds up nobody: a schema change that must wait for it cancels it.
+"""Reads PostgreSQL's rows from one snapshot, to check fingerprints and to compare with a peer (backends/reading.py).
 
-One thread at a time uses a reader.
+One thread at a time uses a reader, with no lock. The node cancels a reader that holds up a schema change.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class Snapshot(BaseSnapshot):
         return names
 
     def _images(self, shape: Table, bounds: Sequence[tuple[str, list[Any]]], limit: int) -> Iterator[Image]:
-        """Of a table without a key, all rows: equal ones cannot be told apart, so there is no first `limit`."""
+        """`limit` does not hold for a table without a key, since its equal rows cannot be told apart."""
         key = shape.image_text if shape.hidden_key else f"({', '.join(shape.names(shape.key, 'raftlog_row.'))})"
         parameters: list[Any] = []
         for _, bound in bounds:

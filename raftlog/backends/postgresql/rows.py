@@ -1,4 +1,7 @@
-"""Whole tables of PostgreSQL, read and changed (state_machine.altered.Rows). Thread-safety: as the connection."""
+"""Reads and rewrites the tables that a schema entry has altered, so that all hosts hold the same rows.
+
+TableRows implements state_machine.altered.Rows. The connection's thread runs this, with no lock.
+"""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ Only raftlog's own transactions have `raftlog.rows`. In any other, the triggers 
 unnoticed. While an entry is applied, session_replication_role is `replica` and these two do not fire. A superuser can
 set that, too. So the third trigger always fires, and counts changes that were neither captured nor raftlog's.
 
-It runs on the thread that uses the connection.
+The connection's thread runs these functions. make_tables() holds the advisory lock ADVISORY_KEY.
 """
 
 from __future__ import annotations
@@ -159,7 +159,7 @@ _OWN_SCHEMA: Final = (
     "WHERE c.relname = 'raftlog_appliedindex' AND c.relkind = 'r' "
     "ORDER BY n.nspname LIKE 'raftlog\\_%', c.oid LIMIT 1), current_schema(), 'public')"
 )
-# No other database has ever had this name, nor has this one had it before a restart. OIDs may mean other things then.
+# A name that no other database has had. It changes when the server restarts, since OIDs may mean other things then.
 _DATABASE: Final = (
     "concat_ws(' ', (SELECT oid FROM pg_database WHERE datname = current_database()), "
     "extract(epoch FROM pg_postmaster_start_time()))"

@@ -265,9 +265,9 @@ class Schema:
     def __init__(self, cursor: psycopg.Cursor, schema: str) -> None:
         self._cursor = cursor
         self.project_schema = schema
-        # -1: not known, or this transaction has changed the schema.
+        # -1: not known, or this transaction has changed the schema. Changes: refresh_to(), share(), forget().
         self.version = -1
-        self._catalog = Catalog()
+        self._catalog = Catalog()  # the tables at `version`; inside apart(), a private copy
 
     def refresh_to(self, version: int) -> None:
         if version != self.version:

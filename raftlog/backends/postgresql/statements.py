@@ -1,6 +1,6 @@
 """Describes a statement to Control by its text: its kind, the tables that it looks at, and why it is refused.
 
-Rules: certification, schema entries, host's write lock.
+Descriptions never change, so all threads share them. Rules: certification, schema entries, host's write lock.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class StatementInfo:
     kind: Kind
     # The verb, in capitals: of WITH … INSERT it is INSERT.
     word: str = ""
-    # Why it is refused.
+    # Why it is refused; "": it is not.
     refusal: str = ""
     # (table, column): the statement finds its rows by this column only. Its last parameters are the values.
     by_column: tuple[str, str] | None = None

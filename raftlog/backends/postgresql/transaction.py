@@ -77,14 +77,14 @@ class Transaction(BaseTransaction):
         self.capture = Capture(self._cursor, self.schema)
         self.observed = Observed(self.schema)
         self._database = database  # its name for known.py
-        # Table -> see key_epoch(). Connections share it. Changes: _see().
+        # Table -> see key_epoch(). Connections share it. _see() replaces it, and key_epoch() adds to it.
         self._key_epochs: dict[str, int] = {}
-        # A statement met a unique value since the last savepoint.
+        # A statement broke a constraint. collided() sets it, until a rollback to a savepoint or the transaction's end.
         self._has_collided = False
         self.context = Context()
-        self._attempt = 0  # of a statement outside a transaction
-        self.named_cursors = 0  # opened in this transaction: they end with it
-        # Only for the connection of the state machine.
+        self._attempt = 0  # of the statement that Control._run_alone() runs; else 0
+        self.named_cursors = 0  # how many GuardedCursor has opened since _reset(); a rollback would end them
+        # None but for the connection of the state machine. Changes: ApplyPort.cancel_blockers().
         self.unblocker: Unblocker | None = None
 
     # raftlog's own statements
@@ -125,7 +125,7 @@ class Transaction(BaseTransaction):
         self.state = State.OPEN
 
     def _begin_in_snapshot(self) -> Any:
-        """Returns the marks of the books' row, and the OID of its table."""
+        """Send BEGIN. Returns the marks in raftlog_appliedindex, and the OID of that table."""
         for _ in range(ATTEMPTS):
             try:
                 rows = self.execute_internally(f"{_BEGIN}{self._own}raftlog_appliedindex")
@@ -133,7 +133,7 @@ class Transaction(BaseTransaction):
                 rows = [(None, None)]
             if rows and rows[0][-2] is not None:
                 return rows[0][-2:]
-            # Without a row, it has waited while a snapshot of the database was installed: its own view is older.
+            # No row: the query has waited while a snapshot was installed, and cannot see the new table's row.
             self.execute_internally("ROLLBACK")
             if rows:
                 with self.internal():
@@ -141,9 +141,9 @@ class Transaction(BaseTransaction):
         raise OperationalError("the row of raftlog_appliedindex is gone: restore the database from a peer or a backup")
 
     def _see(self, marks: bytes, table: int) -> int:
-        """Go on with what the process knows of this state, and return its applied index. `table`: OID of the books.
+        """Use the process's cache for the state with these marks (known.py). Returns the applied index.
 
-        It is another table after a snapshot of the database was installed. Then OIDs name other tables, too. If the
+        `table` is the OID of raftlog_appliedindex. An installed snapshot changes it, and all other OIDs. If the
         snapshot is another cluster's, blocks of keys are void.
 
         Rule: installed snapshots.
@@ -165,7 +165,7 @@ class Transaction(BaseTransaction):
                 sql = f"SELECT marks, tableoid FROM {self._own}raftlog_appliedindex"
                 row = self._cursor.execute(sql.encode()).fetchone()
                 if row is None or row[0] is None:  # as where the table is missing: begin() mends that
-                    raise errors.UndefinedTable("raftlog_appliedindex has no marks")
+                    raise errors.UndefinedTable("raftlog_appliedindex has no marks")  # TransactionKeys catches it
                 self._see(*row)
             epoch = self._key_epochs.get(table)
             if epoch is None:

@@ -19,19 +19,19 @@ from raftlog.backends.sqlite3 import base, overrides
 
 
 class DatabaseFeatures(overrides.DatabaseFeatures, StockFeatures):
-    """See both."""
+    """SpatiaLite's features, with raftlog's changes for SQLite."""
 
 
 class DatabaseIntrospection(overrides.DatabaseIntrospection, SpatiaLiteIntrospection):
-    """See both."""
+    """SpatiaLite's introspection, with raftlog's changes for SQLite."""
 
 
 class DatabaseOperations(overrides.DatabaseOperations, SpatiaLiteOperations):
-    """See both."""
+    """SpatiaLite's operations, with raftlog's changes for SQLite."""
 
 
 class DatabaseSchemaEditor(overrides.DatabaseSchemaEditor, SpatialiteSchemaEditor):
-    """See both."""
+    """SpatiaLite's schema editor, with raftlog's changes for SQLite."""
 
     replayed = re.compile(rf"{overrides.DatabaseSchemaEditor.replayed.pattern}|SELECT ")
 
@@ -45,7 +45,7 @@ class DatabaseWrapper(base.DatabaseWrapper, stock.DatabaseWrapper):
     ops_class = DatabaseOperations
 
     def prepare_database(self) -> None:
-        """As the stock backend. There the function begins a transaction, which here has begun already."""
+        """Make SpatiaLite's own tables. The argument 0 keeps its function from beginning a second transaction."""
         with self.cursor() as cursor:
             cursor.execute("PRAGMA table_info(geometry_columns)")
             if cursor.fetchall():

@@ -1,4 +1,4 @@
-"""Tables that schema statements have altered: a table's definition or place in the file is another one.
+"""Finds the tables that schema statements have altered on SQLite: their definition or place in the file has changed.
 
 The authorizer names the tables whose rows such a statement writes.
 """

@@ -1,6 +1,6 @@
 """The connection that applies the log on SQLite: see raftlog/backends/apply_port.py.
 
-The thread of the connection runs this, and owns all fields.
+The thread of the connection runs this, and owns all fields. internal() takes the connection's lock.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class ApplyPort(BaseApplyPort):
 
     def __init__(self, control: Control) -> None:
         super().__init__(control)
-        self._data_version = -1
+        self._data_version = -1  # PRAGMA data_version at the last was_changed_elsewhere(); -1: none yet
         # Whether short_transaction() is open.
         self._is_short = False
         control.applies = control.authorizer.applies = control.write_lock.goes_first = True

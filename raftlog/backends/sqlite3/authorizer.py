@@ -45,26 +45,26 @@ class Authorizer:
     """
 
     def __init__(self, lock: ConnectionLock) -> None:
-        # Not the lock itself, which refers to the connection: see RowSink.
+        # Only two methods are kept, since the lock itself refers to the connection. RowSink says why that would harm.
         self._acquire, self._release = lock.acquire, lock.release
         # Whether a schema may have triggers: the state machine must keep them from firing again.
         self.allows_triggers = can_switch_triggers_off()
         self._entered = 0  # how many `with` blocks are open
         # The application's statement runs in a transaction that is ready to capture its rows.
         self.may_write = False
-        # This connection applies the log, and so it may write raftlog's own tables.
+        # This connection applies the log, and so it may write raftlog's own tables. Changes: ApplyPort.
         self.applies = False
         # The statement itself goes into the entry, so its rows need no triggers.
         self.is_replayed = False
-        self.preparing: StatementInfo | None = None
-        # Modules of the virtual tables that the transaction has made. Changes: also Transaction._reset().
+        self.preparing: StatementInfo | None = None  # the application's present or last statement
+        # Modules of the transaction's new virtual tables. The callback adds, Transaction._reset() clears.
         self.modules: set[str] = set()
-        # Tables that have triggers, and those that the statement needs and that have none.
+        # Tables that have triggers. The callback adds to `missing` each other table that the statement writes to.
         self.captured: dict[str, int] = {}
         self.missing: set[str] = set()
         # Tables whose rows nothing captures. SQLite guards its `shadows`: only their modules write to them.
         self.derived: Derived = NONE
-        # Why the last statement was refused; "": it was not.
+        # Why the last statement was refused; "": it was not. The callback sets it, and Control clears it.
         self.refusal = ""
 
     def __enter__(self) -> None:
@@ -138,7 +138,7 @@ class Authorizer:
         return ""
 
     def _is_schema(self, info: StatementInfo) -> bool:
-        """A SELECT is one if it calls functions that write."""
+        """Whether this is a schema statement. A SELECT is one if it calls functions that write."""
         return self.is_replayed and info.kind is not Kind.WRITE
 
     def _row_refusal(self, table: str, info: StatementInfo | None) -> str:
@@ -148,15 +148,15 @@ class Authorizer:
             info.writes.add(table)
             return ""
         if table in OWN_TABLES:
-            return "" if self.applies else f"{table} belongs to raftlog, which alone writes to it"
+            return "" if self.applies else f"{table} belongs to raftlog, which alone writes to it; leave it out"
         if table == "sqlite_sequence":
             return "" if info.sets_sequence else "name sqlite_sequence in the statement that changes it"
         if table.startswith("sqlite_"):
-            return f"{table} belongs to SQLite, which alone writes to it"
+            return f"{table} belongs to SQLite, which alone writes to it; leave it out"
         if table in self.derived:
             return ""
         info.writes.add(table)
         if self.is_replayed or table in self.captured:
             return ""
         self.missing.add(table)
-        return f"table {table} has no triggers yet"
+        return f"table {table} has no triggers yet"  # no user sees this: Control makes them and runs it again

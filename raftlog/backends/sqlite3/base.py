@@ -42,7 +42,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     introspection_class = overrides.DatabaseIntrospection
     ops_class = overrides.DatabaseOperations
     apply_port_class = ApplyPort
-    # Whether to make a missing database file: only the node does.
+    # Whether to make a missing database file: only the node does. open_apply_port() sets it, for good.
     _makes_file = False
 
     def get_connection_params(self) -> dict[str, Any]:

@@ -85,17 +85,17 @@ class RowSink:
     """
 
     def __init__(self, max_bytes: int) -> None:
-        self.max_bytes = max_bytes
+        self.max_bytes = max_bytes  # ApplyPort lifts the limit while the connection applies the log
         # Whether changed rows are ignored: raftlog itself changes them, or a statement that is replayed does. If
-        # neither this nor `enabled` is set, a changed row is an error. Changes: muting().
+        # neither this nor `enabled` is set, a changed row is an error. Changes: muting(), Control._replay().
         self.muted = False
-        # Number of a table's triggers -> the shape of its rows. Changes: Capture.
+        # Number of a table's triggers -> the shape of its rows. Changes: Capture, Transaction.pause().
         self.shapes: dict[int, TableShape] = {}
         self.clear()
 
     def clear(self, *, enabled: bool = False) -> None:
-        self.changes: list[Captured] = []
-        # Whether changed rows are recorded: a transaction writes. Changes: also all that set `muted`.
+        self.changes: list[Captured] = []  # in order, without undone ones; Control, Capture and pause() add, too
+        # Whether changed rows are recorded: a transaction writes. Changes: as `muted`, and Transaction.pause().
         self.enabled = enabled
         # Raised inside a trigger. SQLite hides it behind an error of its own; Control raises it again.
         self.error: Exception | None = None
@@ -188,10 +188,10 @@ class Capture:
         self._cursor.row_factory = None
         self.schema = Schema(connection)
         self.sink = RowSink(max_bytes)
-        self.installed: dict[str, int] = {}  # table -> number of its triggers
+        self.installed: dict[str, int] = {}  # table -> number of its triggers; 0 for a view, which has none
         self._numbers = itertools.count(1)
         self._untried: dict[str, int] = {}  # as `installed`, for add_rows()
-        # Whether triggers were made or dropped since the last rolled_back().
+        # Whether triggers were made or dropped since the last rolled_back() or committed().
         self._dirty = False
         self._version = -1  # the schema_version for which the triggers were made
         connection.create_function("raftlog_capture", -1, self.sink.on_row)

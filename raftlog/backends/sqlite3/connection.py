@@ -24,7 +24,7 @@ class GuardedCursor(sqlite3.Cursor):
     connection: Connection
     # The rest of a result that was read ahead; None: the rows are still in SQLite.
     _rows: Iterator[Any] | None = None
-    # Why the rest of the result cannot be fetched.
+    # Why the rest of the result cannot be fetched; None: it can. lose() sets it.
     _loss: Exception | None = None
 
     def execute(self, sql: str, parameters: Any = ()) -> GuardedCursor:
@@ -150,7 +150,7 @@ class Connection(sqlite3.Connection):
         return super().blobopen(*arguments, readonly=True, **keywords)
 
     def reset(self) -> None:
-        """Take back what an application can do to this object: it has closed the connection, and may not use it."""
+        """The application has closed the connection. Undo its cursors and settings, for the next user (kept.py)."""
         for cursor in self.given_cursors():
             cursor.close()
         self.row_factory, self.text_factory = None, str

@@ -29,7 +29,7 @@ class ConnectionLock:
         self.__enter__ = self.acquire = self._lock.acquire
         self.release = self._lock.release
         self._on_error = on_error
-        # The holder is not inside SQLite, so other threads may fork. Changes to False: with the gate held.
+        # The holder is not inside SQLite, so other threads may fork. outside() sets it, and clears it under the gate.
         self.is_outside = False
 
     def outside(self, wait: Callable[..., Result], *arguments: Any, **keywords: Any) -> Result:

@@ -40,9 +40,9 @@ class Control(Transaction):
         super().__init__(*arguments, **keywords)
         self.keys: TransactionKeys = TransactionKeys(self)
         self.untried_rows = UntriedRows(self, self.keys)
-        # A schema editor is copying a table: the next statement is replayed. Changes: DatabaseWrapper.replaying().
+        # Statements go into the entry as such, as the copy of a table does. Changes: DatabaseWrapper.replaying().
         self.replays_next = False
-        self._statements: dict[str, StatementInfo] = {}
+        self._statements: dict[str, StatementInfo] = {}  # by text; only the connection's thread uses it
         # How many captured changes stay if the running statement fails. Changes: _captured(), _one_by_one().
         self._undone_to = 0
 
@@ -113,7 +113,7 @@ class Control(Transaction):
         authorizer.preparing = info
         failure = self._failure_of(cursor, sql, parameters)
         if authorizer.refusal and self._learn_derived():
-            # A module that opens a derived table prepares to write, too. Here the table was new.
+            # A module that opens a derived table prepares to write, too. The authorizer did not know this table.
             failure = self._failure_of(cursor, sql, parameters)
         if authorizer.refusal and info.kind is Kind.READ:
             self._schema(cursor, sql, parameters, info)
@@ -131,7 +131,7 @@ class Control(Transaction):
         return None
 
     def _learn_derived(self) -> bool:
-        """Whether the authorizer knew other derived tables than there are."""
+        """Read the derived tables anew for the authorizer. Returns whether they have changed."""
         known = self.authorizer.derived
         with self.internal():
             self.authorizer.derived = read_derived(lambda query: self._cursor.execute(query).fetchall())

@@ -1,6 +1,6 @@
-"""Statements of an application that write to derived tables. They go into the entry (rule: derived tables).
+"""Makes a step of the entry from an application's statement that writes to a derived table (rule: derived tables).
 
-It runs on the thread that uses the connection.
+Control calls this with the connection's lock held.
 """
 
 from __future__ import annotations

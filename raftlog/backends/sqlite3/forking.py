@@ -1,8 +1,8 @@
 """A fork waits until no other thread is inside SQLite, or in a transaction that writes.
 
 SQLite's mutexes, and half of its locks, are in the memory of the process. A fork copies them as they are. The child has
-no thread that would release them, so it would hang, or find the database locked for good. Where this process is also
-the node for a moment, that has ended before (node/one_voter.py).
+no thread that would release them, so it would hang, or find the database locked for good. A node that runs in this
+process for a moment is stopped before the fork (node/one_voter.py).
 
 The operating system's half of the locks stays with the parent. So the child closes its copies of all connections before
 it opens one. Otherwise, once the parent has ended, another process would take the shared memory beside the database for
@@ -31,11 +31,11 @@ logger = logging.getLogger("raftlog.apply")
 LONGEST_WAIT: Final = 30.0  # seconds; as long as one transaction may write by default
 LOOK_INTERVAL: Final = 0.001  # seconds
 
-# The transactions of all open connections. Changes: with the gate held.
+# The transactions of all open connections. DatabaseWrapper adds each, with the gate held.
 transactions: weakref.WeakSet[Transaction] = weakref.WeakSet()
 # One thread forks at a time.
 _forking = threading.Lock()
-# The forking thread holds the locks of these connections until the fork is done.
+# The forking thread holds the locks of these connections until the fork is done. Only it changes the list.
 _held: list[Transaction] = []
 
 

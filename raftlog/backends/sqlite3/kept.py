@@ -18,7 +18,7 @@ from raftlog.backends.sqlite3.transaction import Transaction
 
 MAX_KEPT: Final = 16  # for all databases together
 
-# Each by the settings with which it was opened, the newest last. Changes: with the gate held.
+# Idle connections with their settings, the newest last. Changes: with the gate held, or in a child with one thread.
 _kept: list[tuple[object, Transaction]] = []
 
 
@@ -48,5 +48,5 @@ def close_all(but: int = 0) -> None:
 
 
 def forked() -> None:
-    """In a forked child, where all copies of connections are closed."""
+    """Forget the connections in a forked child, which has closed its copies of them."""
     _kept.clear()

@@ -23,7 +23,7 @@ def require(settings: Settings, modules: Iterable[str]) -> None:
     try:
         members: dict[str, Any] = fetch_status(settings, timeout=TIMEOUT)["members"]
     except (RaftlogError, OSError):
-        return  # nor will this node take a proposal
+        return  # this host's node does not answer, so the proposal will fail and say so
     with ThreadPoolExecutor(max_workers=min(16, len(members))) as pool:
         answers = pool.map(lambda member: _modules_of(settings, member["address"]), members.values())
     for name, found in zip(members, answers, strict=True):

@@ -1,6 +1,6 @@
 """Changes that the SQLite backend makes to Django's own classes, beside raftlog/backends/overrides.py.
 
-It runs on the thread that uses the connection.
+The connection's thread runs these classes. Control takes the connection's lock for them.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ def _has_placeholder(field: Any) -> bool:
 class SQLInsertCompiler(InsertsWithKeys):
     """Proposes new rows without running them first, where that is possible (rule: untried rows).
 
-    Passes over keys that raw SQL or a person gave to rows, as SQLite does.
+    A reserved key is skipped if a row has it already, from raw SQL for instance.
     """
 
     def execute_sql(self, returning_fields: Any = None) -> Any:  # type: ignore[override]  # as Django's own
@@ -123,7 +123,7 @@ class SQLInsertCompiler(InsertsWithKeys):
         return super().execute_sql(returning_fields)
 
     def _add_untried(self, returning_fields: Sequence[Any]) -> list[tuple[Any, ...]] | None:
-        """The result of execute_sql() for rows that were added so. None: nothing was done."""
+        """The result of execute_sql() for untried rows. None: nothing was done."""
         query: Any = self.query
         connection = self.connection
         # DEBUG, assertNumQueries() and wrappers of the project want to see a statement.

@@ -61,7 +61,7 @@ def _statements(change: Captured, shapes: Mapping[int, TableShape]) -> Iterator[
     if isinstance(change, Derive):
         yield from ((change.sql, parameters) for parameters in change.runs)
         return
-    assert not isinstance(change, Statement), "Transaction.can_pause()"
+    assert not isinstance(change, Statement), "a schema change was paused: this is a bug in raftlog"
     for shape, old, new in changed_rows([change], shapes):
         if new is None:
             yield shape.delete_by_key(), shape.key_of(old)

@@ -1,6 +1,6 @@
-"""See raftlog/backends/reading.py. In WAL mode a reader's snapshots hold up no writer.
+"""Reads SQLite's rows from one snapshot, to check fingerprints and to compare with a peer (backends/reading.py).
 
-One thread at a time uses a reader.
+One thread at a time uses a reader, with no lock. In WAL mode a reader holds up no writer.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""Rows that a REPLACE takes away, in a schema with triggers of its own.
+"""Makes triggers that capture the rows that a REPLACE takes away, in a schema with triggers of its own.
 
 SQLite shows these rows to DELETE triggers only with `recursive_triggers`. That switch also lets the schema's own
 triggers call themselves: the usual one that sets `changed_at` after an UPDATE would never end. So in such a schema the
 switch stays off. Instead, TEMP triggers look for rows with the unique values of the next row, before it is written. If
 it is written, it has replaced them. If it is ignored or refused, they are still there.
 
-It runs on the thread that uses the connection.
+Capture calls this with the connection's lock held.
 """
 
 from __future__ import annotations

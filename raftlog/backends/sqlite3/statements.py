@@ -55,19 +55,19 @@ class Equality(NamedTuple):
 
 @dataclass(slots=True)
 class StatementInfo:
-    """One text of a statement. Changes: the authorizer adds to the sets of tables, with the connection's lock held."""
+    """One text of a statement. The authorizer and derive.py add to its sets, with the connection's lock held."""
 
     kind: Kind
-    has_select: bool
+    has_select: bool  # it names a second table: see _has_second_table()
     adds_rows_only: bool  # A plain INSERT: no change of an existing row can make it conflict.
-    # A table, and conditions that each row that the statement looks at meets.
+    # The statement looks only at rows of this table that meet these conditions. None: it may look at any row.
     by_column: tuple[str, list[Equality]] | None
     reads: set[str] = field(default_factory=set)
     writes: set[str] = field(default_factory=set)
     # Tables that the project's own triggers read or write, and the derived table that the statement writes to.
     trigger_reads: set[str] = field(default_factory=set)
     prepared: bool = False  # SQLite has asked the authorizer
-    sets_sequence: bool = False
+    sets_sequence: bool = False  # it names sqlite_sequence
     replaces: bool = False  # REPLACE, OR REPLACE
     target: str = ""  # the table that it writes to, in lower case
     makes_trigger: bool = False  # Changes: the authorizer

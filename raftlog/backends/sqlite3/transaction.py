@@ -64,22 +64,22 @@ class Transaction(BaseTransaction):
         self._cursor = connection.cursor(sqlite3.Cursor)
         self._cursor.row_factory = None
         self.altering = Altering(self._cursor, self.applier, self.capture)
-        # Name of each open savepoint, and how many changes were captured before it.
+        # Each open savepoint, and how many changes came before it. Changes: Control, pause(), _reset().
         self._savepoints: list[tuple[str, int]] = []
         # Keys and unique values of captured rows that SQLite has not seen yet (rule: untried rows). Changes:
         # UntriedRows.add(), _roll_back_locally().
         self.held: set[UniqueValues] = set()
-        self._has_tables = False
+        self._has_tables = False  # tables_exist() has found raftlog's tables; it stays true
         # schema_version and the cluster's id when notice_database() last looked.
         self._noticed_version = -1
         self._noticed_cluster = ""
         # Table -> the state of the database in which key_epoch() read its epoch, and that epoch.
         self._epochs: dict[str, tuple[object, int]] = {}
-        # PRAGMA foreign_keys; None: SQLite must be asked. Changes: with every statement that may set it.
+        # PRAGMA foreign_keys; None: SQLite must be asked. Control.execute() sets None at each PRAGMA.
         self._enforced: bool | None = None
-        # Of the transaction that writes, or of the last one that did.
+        # The time limit of the last transaction that began to write. None: it has none, or its interrupt was raised.
         self._deadline: Deadline | None = None
-        # A schema editor is open: no deadline ends its transactions.
+        # A schema editor is open: no deadline ends its transactions. Changes: Control.fence(), Control.unfence().
         self.changes_schema = False
         # The node's own connection. Changes: set by the wrapper that opens it.
         self.is_of_node = False
@@ -135,7 +135,7 @@ class Transaction(BaseTransaction):
         return self._enforced
 
     def key_epoch(self, table: str, positions: Recent | None = None) -> int:
-        """Index of the last entry that set back the table's counter of keys. `positions`: if just read."""
+        """Index of the last entry that set back the table's counter of keys. `positions` saves a query."""
         with self.internal():
             if not self.tables_exist():
                 return 0

@@ -83,13 +83,13 @@ class KnownTable(NamedTuple):
 class UntriedRows:
     """Takes new rows of one connection without running them first. takes() and add() take its lock."""
 
-    # The positions of the log when _look_at() last looked at the schema.
+    # The positions of the log when _look_at() last looked at the schema. It is set once takes() has returned True.
     _positions: Recent
 
     def __init__(self, transaction: Transaction, keys: TransactionKeys) -> None:
         self._transaction = transaction
         self._keys = keys
-        # The tables at this version of the schema. None: its rows go the ordinary way. Changes: _look_at().
+        # The tables at this version of the schema. None: go the ordinary way. Changes: _look_at().
         self._version = -1
         self._tables: dict[str, KnownTable | None] = {}
         # Table -> keys that no row had, at some moment since `_positions` was read. Changes: _look_at(), _is_free().

@@ -31,21 +31,21 @@ _memory_locks: dict[str, threading.Lock] = {}
 
 
 class WriteLock:
-    """One connection's claim on the write lock. Thread-safety: as the connection, but for waits_for().
+    """One connection's claim on the write lock. One thread at a time uses it. Any thread may call waits_for().
 
     Writers queue for the lock `_queue`. Only the first of them waits for the write lock itself, and it lets the state
     machine pass before. So the state machine waits for one open transaction at most, and for no writer in the queue.
     """
 
     def __init__(self, database: str, *, in_memory: bool) -> None:
-        # Changes: take(), give_back(), forked().
+        # Whether this connection has the write lock. Changes: take(), give_back(), forked().
         self.held = False
         # This connection is the node's, and goes before all writers that wait. Changes: ApplyPort, host_write_lock().
         self.goes_first = False
-        # When the state machine began to wait; 0: it does not wait.
+        # When the state machine began to wait; 0: it does not wait. Changes: _take_first().
         self.waiting_since = 0.0
         self._in_memory = in_memory
-        self._holds_queue = False
+        self._holds_queue = False  # whether give_back() must release `_queue`, too
         # Three files. A writer holds `_queue` until it gives the write lock back, and the others wait for `_queue`. The
         # state machine holds `_first` while it waits for the write lock, so that no other writer goes before it.
         self._write_lock, self._queue, self._first = (
@@ -150,7 +150,7 @@ class _Lock:
     def __init__(self, path: str, database: str) -> None:
         self._path = path
         self._database = database
-        self._descriptor = -1
+        self._descriptor = -1  # -1: the file is not open. Changes: open(), close().
 
     def take(self, *, shared: bool = False) -> None:
         fcntl.flock(self.open(), fcntl.LOCK_SH if shared else fcntl.LOCK_EX)
@@ -206,7 +206,7 @@ class Watchdog:
         self._condition = threading.Condition()
         # Write lock -> its deadline, and the callback.
         self._watched: dict[WriteLock, tuple[float, Callable[[], bool]]] = {}
-        self._thread: threading.Thread | None = None
+        self._thread: threading.Thread | None = None  # the first watch() starts it, and it never ends
         # The thread wakes by itself at this time, so do not wake it for a later deadline. inf: it watches nothing.
         self._wakes_at = float("inf")
 
