@@ -85,7 +85,7 @@ class RowSink:
     """
 
     def __init__(self, max_bytes: int) -> None:
-        self.max_bytes = max_bytes  # ApplyPort lifts the limit while the connection applies the log
+        self.max_bytes = max_bytes  # ApplyPort lifts the limit while the connection applies the log.
         # Whether changed rows are ignored: raftlog itself changes them, or a statement that is replayed does. If
         # neither this nor `enabled` is set, a changed row is an error. Changes: muting(), Control._replay().
         self.muted = False

@@ -30,7 +30,7 @@ class Observed:
         self._runs: list[tuple[StatementInfo, Any, bool, bool]] = []
         # A select_for_update() query is running. Its reads count under snapshot isolation, too. Changes: Control.
         self.locks = False
-        self._reads = Reads()  # all reads that are worked out; a rollback to a savepoint takes none back
+        self._reads = Reads()  # all reads that are worked out; a rollback to a savepoint takes none back.
         # The reads of writing statements and select_for_update() alone: all that counts under snapshot isolation.
         self._targets = Reads()
 

@@ -279,6 +279,8 @@ class Transaction(BaseTransaction):
                     raise run_again("the schema changed while the write lock was given back")
                 redo(self._cursor, changes, shapes, savepoints, schema)
         except BaseException as error:
+            if isinstance(error, TransactionConflict):
+                effects.note_conflict()
             self.die(error if isinstance(error, TransactionConflict) else TransactionConflict(str(error)))
             raise
         sink.shapes.update(shapes)

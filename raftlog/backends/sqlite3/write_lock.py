@@ -206,7 +206,7 @@ class Watchdog:
         self._condition = threading.Condition()
         # Write lock -> its deadline, and the callback.
         self._watched: dict[WriteLock, tuple[float, Callable[[], bool]]] = {}
-        self._thread: threading.Thread | None = None  # the first watch() starts it, and it never ends
+        self._thread: threading.Thread | None = None  # the first watch() starts it, and it never ends.
         # The thread wakes by itself at this time, so do not wake it for a later deadline. inf: it watches nothing.
         self._wakes_at = float("inf")
 

@@ -319,6 +319,24 @@ def test_reads_before_the_rows_that_wait_are_certified(cluster):
     assert_whole(cluster)
 
 
+def test_a_conflict_after_a_pause_is_noted_even_if_it_is_caught(cluster):
+    """RetryConflicts needs the note where a view turns the exception into an error response."""
+    one, two = cluster.hosts
+
+    @transaction.atomic(one.name)
+    def work():
+        assert not Sort.objects.using(one.name).exists()
+        Sort.objects.using(one.name).create(name="green")
+        assert waiting(one)
+        Sort.objects.using(two.name).create(name="red")
+        one.catch_up()
+        Sort.objects.using(one.name).count()  # a pause runs the row that waits
+
+    with Effects() as effects, pytest.raises(TransactionConflict, match="while the write lock was given back"):
+        work()
+    assert effects.has_conflicted
+
+
 def test_many_rows_are_run_after_all(cluster):
     host = cluster.hosts[0]
     with transaction.atomic(host.name):
