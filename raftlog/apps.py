@@ -34,5 +34,5 @@ def _local_proposer() -> Proposer:
 
 
 def _load_node() -> None:
-    """Called before each fork. A module is locked while a thread loads it, and no thread of a child would unlock it."""
+    """Finish this import before each fork. If another thread were in it, its import lock would stay held in a child."""
     from raftlog.node import one_voter  # noqa: F401

@@ -6,7 +6,7 @@
 The browser subscribes once: {"subscribe": ["shop.article"], "since": 1234}. `since` is the last index that it has seen.
 It may be left out. The browser then gets these messages:
 
-    {"type": "subscribed", "index": …}
+    {"type": "subscribed", "index": …, "models": […]}
     {"type": "change", "index": …, "rows": [{"model", "operation", "pk", "columns"}]}
     {"type": "reset", "index": …}         it has missed changes, and should load its page again
 
@@ -57,11 +57,11 @@ class Broadcast:
     """Reads the feed for all subscribers of one event loop, while there are any. For the loop's thread only."""
 
     def __init__(self) -> None:
-        # The queues that have received everything since they joined.
+        # The queues that have received everything since they joined. Changes: join(), leave(), _put().
         self._queues: set[asyncio.Queue[Value | None]] = set()
-        # Reads the feed. None: there are no subscribers.
+        # Reads the feed. None: there are no subscribers. Changes: join(), leave().
         self._task: asyncio.Task[None] | None = None
-        # Set once the task has found where to begin, or has failed.
+        # Set once the task has found where to begin, or has failed. join() makes a new event for each task.
         self._has_begun = asyncio.Event()
 
     async def join(self, queue: asyncio.Queue[Value | None]) -> None:
@@ -113,6 +113,7 @@ class Broadcast:
                 queue.put_nowait(value)
 
 
+# Each loop's thread adds only its own item, so the dictionary needs no lock.
 _broadcasts: WeakKeyDictionary[asyncio.AbstractEventLoop, Broadcast] = WeakKeyDictionary()
 
 
@@ -132,7 +133,7 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         return bool(user.is_active and user.is_staff and user.has_perm(f"{options.app_label}.{codename}"))
 
     async def connect(self) -> None:
-        # Sends the changes. None: the browser has not subscribed yet.
+        # Sends the changes. None: the browser has not subscribed yet. Changes: receive(), once.
         self._sending: asyncio.Task[None] | None = None
         user = self.scope.get("user")
         self._is_signed_in = user is not None and user.is_authenticated
@@ -159,7 +160,7 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             return
         for model in models.values():
             if not await database_sync_to_async(self.can_subscribe)(self.scope, model):
-                await self.close(FORBIDDEN, f"not allowed: {model._meta.label_lower}"[:120])
+                await self.close(FORBIDDEN, f"not allowed: {model._meta.label_lower}; ask for its permission"[:120])
                 return
         self._sending = asyncio.create_task(self._send_changes(models, since))
 
@@ -168,7 +169,7 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         queue: asyncio.Queue[Value | None] = asyncio.Queue(self.queue_limit)
         try:
             await broadcast.join(queue)
-            # Changes from before the queue. Those in both are sent once.
+            # The feed gives the changes from before join(). A change that is in the queue too is sent once.
             before = changes(since, tables=models, timeout=0)
             if since is not None:
                 await self._confirm_subscription(since, models)
@@ -187,7 +188,9 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             await self.close(NO_FEED, str(error)[:120])
         else:
             is_slow = not broadcast.has(queue)
-            await self.close(*((TOO_SLOW, "come back with `since`") if is_slow else (NO_FEED, "no more changes")))
+            await self.close(
+                *((TOO_SLOW, "come back with `since`") if is_slow else (NO_FEED, "no more changes; come back later"))
+            )
         finally:
             broadcast.leave(queue)
 

@@ -135,7 +135,7 @@ def check_settings(app_configs: Any = None, **kwargs: Any) -> list[CheckMessage]
 
 @check()
 def check_certificates(settings: Settings) -> Iterator[CheckMessage]:
-    """E010: a wss:// address without them. Not in conf: `raft certificates`, which makes them, reads the settings."""
+    """E010: a wss:// address has no certificate. conf.py allows that, or `raft certificates` could not make one."""
     has_own = settings.tls_certificate and settings.tls_key
     if settings.uses_tls and not has_own and not made_certificates(settings):
         yield error("E010", f"{settings.address} needs a certificate.", f"{HOW_TO_MAKE[0].upper()}{HOW_TO_MAKE[1:]}.")
@@ -143,7 +143,7 @@ def check_certificates(settings: Settings) -> Iterator[CheckMessage]:
 
 @check()
 def check_backups(settings: Settings) -> Iterator[CheckMessage]:
-    """E004: where backups are kept."""
+    """E004: BACKUP_STORAGE names none of Django's STORAGES."""
     known = django_settings.STORAGES
     if settings.backup_storage and settings.backup_storage not in known:
         message = f"RAFTLOG['BACKUP_STORAGE'] is {settings.backup_storage!r}, which is not in STORAGES."
@@ -173,14 +173,14 @@ def check_database(settings: Settings) -> Iterator[CheckMessage]:
     vendor, options = connections[alias].vendor, connections[alias].settings_dict
     if vendor not in ("sqlite", "postgresql"):
         message = f"DATABASES[{alias!r}] is {vendor}, which cannot be replicated."
-        yield error("E013", message, "Use SQLite or PostgreSQL for it, or set RAFTLOG['DATABASE'] to one that does.")
+        yield error("E013", message, "Use SQLite or PostgreSQL for it, or set RAFTLOG['DATABASE'] to such an alias.")
     if vendor == "sqlite" and _is_in_memory(str(options["NAME"])):
         message = f"DATABASES[{alias!r}] is in memory, and would forget what the log says was applied."
         yield error("E012", message, f"Give DATABASES[{alias!r}]['NAME'] the path of a file.")
     if not options["AUTOCOMMIT"]:
         message = f"DATABASES[{alias!r}]['AUTOCOMMIT'] is False, so every proposal is made inside a transaction."
         yield error("E014", message, "Remove it: a proposal inside an open transaction would wait for itself.")
-    # With an ENGINE of raftlog's, only commands cannot be proposed inside a transaction.
+    # With an ENGINE of raftlog's, the option harms only a project that has commands.
     if options["ATOMIC_REQUESTS"] and (not _is_ours(alias) or registry.known()):
         message = f"DATABASES[{alias!r}]['ATOMIC_REQUESTS'] is on, so a view cannot propose a command."
         yield warning(

@@ -1,6 +1,6 @@
 """Reads and checks the project's setting RAFTLOG = {...}. `Settings` has each key with its default and its limits.
 
-All are optional. Without any, the node "node1" serves ws://127.0.0.1:8000 and is a cluster by itself.
+All keys are optional. Without any, the node "node1" serves ws://127.0.0.1:8000 and is a cluster by itself.
 
 Only `load_settings()` reads django.conf.settings.RAFTLOG. It collects every mistake as a `Problem`. The system checks
 show these as raftlog.E001 and so on (docs/reference/settings.md).
@@ -142,7 +142,7 @@ class Settings:
 
     @property
     def certificates_folder(self) -> Path:
-        """The folder of `manage.py raft certificates`. It is beside DATA_DIR, so it stays if that is set aside."""
+        """The folder of `manage.py raft certificates`. It is beside DATA_DIR, and is never set aside with it."""
         return self.data_dir.absolute().with_name(f"{self.data_dir.name}-tls")
 
     @property

@@ -1,6 +1,6 @@
-"""Every exception that raftlog raises, except those of transactions (client/exceptions.py).
+"""The exceptions that several parts of raftlog share. Those of transactions are in client/exceptions.py.
 
-The docstring of a class says what has happened, for the code that catches it.
+The docstring of a class says what has happened, for the code that catches it. The code that raises it adds the remedy.
 """
 
 from __future__ import annotations

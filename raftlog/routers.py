@@ -4,6 +4,7 @@
     RAFTLOG = {"DATABASE": "replicated", …}
 
 Models that derive from `raftlog.models.ReplicatedModel` live in the replicated alias, all others anywhere else.
+The router keeps no state, so any thread may call it.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from raftlog.models import ReplicatedModel
 
 
 def is_replicated(model: type[models.Model]) -> bool:
-    """Whether the model is marked, or raftlog's own, or the table of a ManyToManyField of such a model."""
+    """Whether the model is a ReplicatedModel, or raftlog's own, or the table of a ManyToManyField of such a model."""
     owner = model._meta.auto_created
     if isinstance(owner, type):
         return is_replicated(owner)

@@ -16,10 +16,10 @@ Each entry names the thread in which the receivers run.
     scrubber's thread, once for each place of this node's folder that is not as it was written.
 `rows_changed`: sender the model, None if the project has none for the table; `table`, `model`, `operation`, `keys`
     (list of primary keys), `columns`, `index`, `command`, `from_here`. See raftlog.Change and raftlog.ChangedRow. Sent
-    after the commit, in the order of the log, by the follower's thread. That runs in the node's process, and in
-    processes that have called raftlog.follow_changes().
+    after the commit, in the order of the log, by the thread that follows the change feed. That thread runs in the
+    node's process, and in processes that have called raftlog.follow_changes().
 `changes_reset`: sender None; `index` (int). Some changes before this index were missed. Rebuild everything that was
-    made from changes. Sent by the follower's thread.
+    made from changes. Sent by the thread that follows the change feed.
 """
 
 from __future__ import annotations

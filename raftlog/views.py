@@ -8,7 +8,7 @@ whether to send requests here: there is a leader, and the database is not far be
 Metrics and the texts of problems are for this host, for clients with METRICS_TOKEN, and for staff who may see the
 cluster. Others get only the name of a problem (cluster/conditions.py), since its text may hold paths and addresses.
 
-It runs on the thread that Django gives to the request's synchronous code.
+Each view runs on the thread of its request, and keeps no state.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ TIMEOUT: Final = 1.0  # seconds for the node's answer
 NO_ANSWER: Final = "the node does not answer"
 METRICS_TIMEOUT: Final = 5.0  # seconds for the metrics, for which the node asks its peers first
 MAX_BACKLOG: Final = 1_000  # entries that a ready node may lack
-LOOPBACK: Final = ("127.0.0.1", "::1")  # without "", a Unix socket: a proxy uses that, for any client
+LOOPBACK: Final = ("127.0.0.1", "::1")  # a Unix socket ("") does not count: a proxy sends any client through it
 FORWARDED: Final = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Real-IP")
 
 

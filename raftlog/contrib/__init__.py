@@ -1,6 +1,7 @@
 """Batteries: Django apps on top of the log, built only on what `import raftlog` offers to every project.
 
 Put those that you want into INSTALLED_APPS ("raftlog.contrib.locks"), and run `migrate`.
+The batteries share the helpers below, which any thread may call.
 """
 
 from __future__ import annotations
@@ -43,8 +44,8 @@ def require_app(package: str) -> None:
 def require_tables(label: str) -> None:
     """Raise NotMigrated where this host's database lacks tables of the app with this label.
 
-    A battery calls it before it proposes a command. With an ENGINE of Django's own, all nodes would wait for the tables
-    at that entry. In an open transaction nothing is checked: proposing raises InsideTransaction there.
+    A battery calls this before it proposes a command. Otherwise, with an ENGINE of Django's own, all nodes would wait
+    for the tables at the command's entry. In an open transaction nothing is checked: a proposal is refused there.
     """
     model = next(apps.get_app_config(label).get_models())
     connection = connections[router.db_for_write(model)]

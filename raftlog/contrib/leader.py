@@ -1,7 +1,7 @@
-"""Run exactly one of something in a cluster: docs/howto/leader.md. It needs raftlog.contrib.locks.
+"""Elections choose the one process of a cluster that runs a function: docs/howto/leader.md.
 
-An election is a lock: the process that takes it leads, and keeps it renewed. That need not be the node that leads the
-log.
+An election is a lock of raftlog.contrib.locks. The process that holds the lock leads. That process need not be on the
+host of Raft's leader.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Election:
         self.ttl = ttl
         # Held by stand() and resign(), which change `_fence`. Other methods only read it.
         self._guard = threading.RLock()
-        # Of the lock behind the election. None: this process did not win, or has resigned.
+        # The fence of the last win, which may be lost by now. None: this process did not win, or has resigned.
         self._fence: Fence | None = None
 
     def __repr__(self) -> str:
@@ -132,7 +132,7 @@ def run(main: Callable[[Fence], Any], *, name: str = DEFAULT_NAME, ttl: float = 
     """Wait until this process leads, and call `main(fence)`. Returns its result.
 
     `main` calls `fence.check()` before each piece of work. Once the lead is lost, that raises LockLost: this function
-    waits to lead again, and calls `main` anew. Any other exception ends it, and the lead.
+    waits to lead again, and calls `main` anew. Any other exception gives up the lead, and is raised.
     """
     while True:
         has_ended, result = False, None

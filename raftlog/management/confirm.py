@@ -1,6 +1,6 @@
 """Questions before a verb changes something, on the terminal or answered by options (rule: rows set aside).
 
-It runs on the main thread of a verb.
+The functions run on the main thread of a verb.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def confirm(output: Output, question: str, options: dict[str, Any]) -> None:
 
 
 def confirm_loss(output: Output, question: str, loss: Loss, options: dict[str, Any]) -> None:
-    """Ask as confirm() does. If something would go that nothing else holds, the answer is how much that is, not "yes".
+    """Ask as confirm() does. If the only copy of some rows would go, the user must type their number, not "yes".
 
     Raises CommandError if the answer is another one, or if nobody can be asked.
     """

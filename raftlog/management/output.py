@@ -23,7 +23,7 @@ MEASURED: Final = 1_000  # columns of a terminal in which every table has its fu
 
 
 class Output:
-    """Prints for one verb, on its thread. With `as_json` only result() prints; without, only the other methods do."""
+    """Prints for one verb, on its thread. result() prints only with `as_json`; line() and show() only without."""
 
     def __init__(self, stream: Any, errors: Any = None, *, as_json: bool = False) -> None:
         self.stream: TextIO = getattr(stream, "_out", stream)  # Django's OutputWrapper adds newlines of its own

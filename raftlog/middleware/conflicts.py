@@ -1,6 +1,7 @@
 """The middleware RetryConflicts runs a request again if its transaction conflicted.
 
-It answers 503 if this host cannot write now.
+It answers 503 if this host cannot write now. All state is on the request, so threads share the middleware unlocked.
+Its tests are in tests/client/test_retry.py and tests/middleware/test_unavailable.py.
 """
 
 from __future__ import annotations

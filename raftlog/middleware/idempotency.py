@@ -34,7 +34,7 @@ RETRIABLE: Final = frozenset({401, 403, 408, 409, 423, 425, 429})
 FORMS: Final = ("application/x-www-form-urlencoded", "multipart/form-data")
 # Attributes of a session that a view changes. A login makes a new key.
 SESSION_STATE: Final = ("_session_cache", "_session_key", "accessed", "modified")
-CSRF_FIELD: Final = "csrfmiddlewaretoken"  # another one each time that a form is shown
+CSRF_FIELD: Final = "csrfmiddlewaretoken"  # its value differs each time that a form is shown
 
 
 class Idempotency:
@@ -228,7 +228,7 @@ class _Running:
     """The keys of the requests that this process is handling. A second request with such a key waits."""
 
     def __init__(self) -> None:
-        # Protects `_names`, and wakes the requests that wait for one of them.
+        # Protects `_names`, which only alone() changes, and wakes the requests that wait for one of them.
         self._changed = threading.Condition()
         self._names: set[IdempotencyName] = set()
 

@@ -3,7 +3,7 @@
 After a 503, a load balancer may send the request to another host. So there is a 503 only if nothing was done, or if the
 method may be repeated (RFC 9110, 9.2.2).
 
-Any thread. The warning repeats the error, which says what to do.
+These functions run on the request's thread. The logged warning quotes the error, which tells the operator what to do.
 """
 
 from __future__ import annotations

@@ -1,3 +1,5 @@
+"""This migration makes the table of IdempotencyKey. AppliedIndex and Cluster get no table from Django."""
+
 from django.db import migrations, models
 
 

@@ -1,1 +1,1 @@
-"""Of IdempotencyKey alone: raftlog makes its other tables by itself (state_machine/tables.py)."""
+"""The migrations make only the table of IdempotencyKey. state_machine/tables.py makes raftlog's other tables."""

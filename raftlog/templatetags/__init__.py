@@ -1,1 +1,1 @@
-"""Filters of the admin's pages."""
+"""The template filters that the admin's pages use."""

@@ -1,4 +1,4 @@
-"""Filters for the admin's pages about the cluster: `{% load raftlog_cluster %}`."""
+"""Filters for the admin's pages about the cluster: `{% load raftlog_cluster %}`. Any thread may call them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def number_or_dash(value: Any) -> str:
 
 @register.filter
 def size_or_dash(value: Any) -> str:
-    """A number of bytes for people; a dash where it is not known (what a template finds nothing for is "")."""
+    """A number of bytes for people; a dash where it is not known. A template passes "" for a missing variable."""
     return "–" if value in (None, "") else filesizeformat(value)
 
 

@@ -1,4 +1,4 @@
-"""The app of the cache."""
+"""The Django app of the replicated cache: its tables come with `migrate`, through the log."""
 
 from django.apps import AppConfig
 

@@ -23,7 +23,7 @@ from raftlog.contrib.cache.rows import CHUNK, MISSING, NO_INTEGER, OVERFLOW, chu
 LONGEST_TTL: Final = 10**17  # microseconds, about 3,000 years: added to log time, it stays below 64 bits
 
 _COLUMNS: Final = 'SELECT "name", "number", "data", "expires_at" FROM "raftlog_cache_entry"'
-# In the form that Django writes, so that the database backend knows which rows were read.
+# The condition has the form that Django writes, so that the database backend knows which rows were read.
 _BY_NAME: Final = f'{_COLUMNS} WHERE "raftlog_cache_entry"."name"'
 
 
@@ -141,7 +141,7 @@ class RaftlogCache(BaseCache):
             raise TypeError(f"cache.incr({key!r}): delta is {delta!r}; it must be an int of at most 64 bits")
         answer = self._ask(f"cache.incr({key!r})", ["increment", self._made(key, version), delta])
         if answer == MISSING:
-            raise ValueError(f"Key '{key}' not found")
+            raise ValueError(f"Key '{key}' not found")  # the words of Django's own backends
         if answer == NO_INTEGER:
             raise TypeError(f"cache.incr({key!r}): what is cached there is no int of at most 64 bits; set() one first")
         if answer == OVERFLOW:

@@ -1,4 +1,4 @@
-"""Tables of the cache: its entries, and how many there are. Only the command `raftlog_cache.write` writes them."""
+"""Tables of the cache: its entries, and how many there are. Only the commands of commands.py write them."""
 
 from __future__ import annotations
 
@@ -18,11 +18,12 @@ class Entry(ReplicatedModel):
     # "<location>:<key>", the key as make_key() has it.
     name: models.CharField[str, str] = models.CharField(max_length=LOCATION_LENGTH + 1 + KEY_LENGTH, primary_key=True)
     location: models.CharField[str, str] = models.CharField(max_length=LOCATION_LENGTH)
+    # Invariant: exactly one of `number` and `data` is NULL.
     number: models.BigIntegerField[int | None, int | None] = models.BigIntegerField(null=True)
     data: models.BinaryField[Any, Any] = models.BinaryField(null=True)
     # Microseconds since the epoch, by log time; NULL: never.
     expires_at: models.BigIntegerField[int | None, int | None] = models.BigIntegerField(null=True)
-    # Index of the log entry that wrote it last. Culling begins with the lowest.
+    # Index of the log entry that last set, touched or incremented the key. Culling begins with the lowest.
     written: models.BigIntegerField[int, int] = models.BigIntegerField()
 
     class Meta:

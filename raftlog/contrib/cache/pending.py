@@ -1,4 +1,7 @@
-"""Writes that wait for the commit of an open transaction. The transaction itself sees them already."""
+"""A cache's writes inside a transaction wait here for the commit. The transaction itself sees them already.
+
+Only the thread of that transaction uses them, so no lock is needed.
+"""
 
 from __future__ import annotations
 

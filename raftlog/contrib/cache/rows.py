@@ -37,8 +37,8 @@ class Rows:
         self._sizes = Size.objects.using(using)
         # Key -> its row, as the changes have left it so far. load() reads them without `data`.
         self._rows: dict[str, Entry] = {}
-        self._stored: set[str] = set()  # keys that have a row in the table
-        self._changed: set[str] = set()  # keys whose row save() has to write
+        self._stored: set[str] = set()  # keys that had a row before save(). Changes: load(), clear()
+        self._changed: set[str] = set()  # keys to save(), unless deleted since. Changes: _expire(), increment()
 
     def load(self, keys: set[str]) -> None:
         found = self._entries.defer("data").in_bulk(self._names(keys))
@@ -126,7 +126,7 @@ class Rows:
     # Culling
 
     def make_room(self, keys: AbstractSet[str], max_entries: int, cull_frequency: int) -> None:
-        """Delete entries if those of `keys` that have no row are too many. Then read the loaded rows again."""
+        """Delete entries if adding `keys` would exceed `max_entries`. Then read the loaded rows again."""
         new = len(keys - self._stored)
         if not new or self._size() + new <= max_entries:
             return

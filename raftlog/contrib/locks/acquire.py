@@ -1,8 +1,7 @@
 """The decisions of one attempt to hold a lock: what to propose, when to ask again, when to give up. api.py waits.
 
-A waiter stands in the queue in the log. By asking again from time to time it says that it is still there. In between it
-looks at the rows of the lock in its host's database, which costs no entry. They show that a release has given it the
-lock, or that it is its turn to ask.
+A waiter stands in the queue in the log, and keeps its place by asking again from time to time. In between, the waiter
+reads the lock's rows in its host's database, which costs no entry. The rows show when the lock is handed over or free.
 """
 
 from __future__ import annotations
@@ -102,14 +101,14 @@ class Attempt:
         self._deadline = None if wanted.wait is None else now + wanted.wait
         # Whether it waits in the queue. False with wait=0.
         self._queues = wanted.wait is None or wanted.wait > 0
-        self._ask_at = now  # when to ask, whatever the rows say
-        self._asked_at = now  # when the last question ended, with or without an answer
-        self._answer: dict[str, int] | None = None  # the last one, as `acquire` returned it; None: none came yet
-        # When the newest question was sent whose answer was a place in the queue.
+        self._ask_at = now  # when to ask, whatever the rows say. Changes: answered(), failed()
+        self._asked_at = now  # when the last question ended, or else the start. Changes: answered(), failed()
+        self._answer: dict[str, int] | None = None  # the last result of `acquire`, if any. Changes: answered()
+        # When the newest question was sent whose answer was a place in the queue, if any. Changes: answered().
         self._queued_at: float | None = None
-        self._claims: list[Claim] = []  # of the last look, in the order of the queue
-        self._moved_at = now  # when the holders were last seen to change
-        self._failure: Exception | None = None  # of the last question; None: it was answered
+        self._claims: list[Claim] = []  # in the order of the queue. Changes: look()
+        self._moved_at = now  # when the holders were last seen to change, or else the start. Changes: look()
+        self._failure: Exception | None = None  # failed() sets the last question's error; answered() clears it
 
     # Asking
 
@@ -161,10 +160,10 @@ class Attempt:
         return None
 
     def handed_over(self) -> Fence | None:
-        """The fence, if the rows show that a release has given it the lock.
+        """The fence, if the rows show that a release has given the lock to this attempt.
 
-        That happened after we asked to queue, so it is safe to count the ttl from when we asked. If a third of the ttl
-        is over by now, the answer is None, and asking again renews the lock.
+        The release came after the request to queue, so it is safe to count the ttl from that request. If a third of the
+        ttl is over by now, the answer is None, and asking again renews the lock.
         """
         held = self._held()
         if held is None or self._queued_at is None or held.ttl < microseconds(self.wanted.ttl):
@@ -230,7 +229,7 @@ class Attempt:
         return self._ahead(claims) < self.wanted.limit - sum(bool(claim.token) for claim in claims)
 
     def _ahead(self, claims: list[Claim]) -> int:
-        """How many wait before it."""
+        """How many waiters stand before this attempt."""
         waiting = [claim.owner for claim in claims if not claim.token]
         return waiting.index(self.owner) if self.owner in waiting else len(waiting)
 

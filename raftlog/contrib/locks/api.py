@@ -1,4 +1,4 @@
-"""`raftlog.lock()` and `raftlog.semaphore()`, for `with` and `async with`."""
+"""`raftlog.lock()` and `raftlog.semaphore()` hold a lock of the whole cluster during a `with` or `async with` block."""
 
 from __future__ import annotations
 

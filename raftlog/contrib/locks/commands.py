@@ -1,7 +1,8 @@
-"""The commands of locks. All that they decide by stands in the entry and in the tables, so all nodes decide alike.
+"""The commands of locks. They read only their entry and the tables, so all nodes decide alike.
 
-A lock is a semaphore with the limit 1. Each attempt to hold it has a random id, its `owner`: to ask twice is to ask
-once.
+A lock is a semaphore with the limit 1. Each attempt to hold it has a random id, its `owner`. So a repeated request
+makes no second claim.
+Commands run on each node's thread that applies the log, one at a time.
 """
 
 from __future__ import annotations
@@ -87,7 +88,7 @@ def release(ctx: Any, *, owners: list[str]) -> int:
     freed = set(claims.filter(token__isnull=False).values_list("name", flat=True))
     count = claims.delete()[0]
     for name in sorted(freed):
-        # One of them, whatever the limit is: there are no more holders than before.
+        # Only one waiter gets the lock, whatever the limit is. So there are no more holders than before.
         waiting = Claim.objects.filter(name=name, token=None).order_by("ticket")
         if waiting.exists():
             now = tick(ctx)

@@ -35,9 +35,9 @@ class Fence:
         self.token = token
         self.ttl = ttl  # seconds
         self._guard = threading.Lock()  # protects the next three fields
-        self._sure_until = sent_at + ttl * SURE  # by clock.monotonic(); a renewal moves it on
-        self._lost = ""  # why the lock was lost, which is final; "": it is held
-        self._on_lost = on_lost  # None: there is no callback, or it was called
+        self._sure_until = sent_at + ttl * SURE  # by clock.monotonic(); renewed() only moves it forward
+        self._lost = ""  # why the lock was lost, which is final; "": not noticed. Changes: lost(), _remaining()
+        self._on_lost = on_lost  # None: there is no callback, or lost() has called it
         self._pid = os.getpid()
 
     def __repr__(self) -> str:

@@ -1,6 +1,7 @@
-"""Tables of locks: who holds or waits for which lock, and the clock by which that ends. Only commands write them.
+"""Tables of locks: who holds or waits for which lock, and the clock by which claims expire.
 
-Times are microseconds of the lock clock, `LockClock.elapsed`. It has no meaning outside of these tables.
+guard() of tables.py writes NewestToken, in its caller's transaction. Only commands.py writes the other tables.
+`Claim.expires_at` is in microseconds of the lock clock, `LockClock.elapsed`, which has no meaning elsewhere.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ class LockClock(ReplicatedModel):
     all locks could expire at once. So this clock is never more than a tenth faster than real time.
     """
 
+    # tick() stores the term and log time of its entry, and adds to `elapsed`, which never decreases.
     term: models.BigIntegerField[int, int] = models.BigIntegerField()
     log_time: models.BigIntegerField[int, int] = models.BigIntegerField()
     elapsed: models.BigIntegerField[int, int] = models.BigIntegerField(default=0)
@@ -32,7 +34,7 @@ class LockClock(ReplicatedModel):
 class Claim(ReplicatedModel):
     """One attempt to hold a lock, or a place of a semaphore: it waits in the queue, or it holds."""
 
-    # Index of the entry by which it came. The queue is in this order.
+    # Index of the entry that made the claim. The queue is in this order.
     ticket: models.BigIntegerField[int, int] = models.BigIntegerField(primary_key=True)
     # The fencing token: index of the entry by which the lock was given. NULL: it waits.
     token: models.BigIntegerField[int | None, int | None] = models.BigIntegerField(null=True)
@@ -59,7 +61,7 @@ class Claim(ReplicatedModel):
 
 
 class NewestToken(ReplicatedModel):
-    """The newest fencing token that a protected resource has seen: `locks.guard()`."""
+    """The newest fencing token that a protected resource has seen: `locks.guard()` only ever raises it."""
 
     resource: models.CharField[str, str] = models.CharField(max_length=NAME_LENGTH, primary_key=True)
     token: models.BigIntegerField[int, int] = models.BigIntegerField()

@@ -30,20 +30,20 @@ class Keeper:
 
     def _start_over(self) -> None:
         """Begin without locks. A forked child does that too, because the locks are its parent's."""
-        # Guards all fields below.
+        # Guards every change of the fields below. _renew() and _release() each read `_kept` once without the lock.
         self._changed = threading.Condition()
-        # Owner -> the fence, and when to renew it, by clock.monotonic().
+        # Owner -> the fence, and when to renew it, by clock.monotonic(). Changes: keep(), forget(), _renew(), _main().
         self._kept: dict[str, tuple[Fence, float]] = {}
-        # Owner -> when its claim has expired. Until then it has to be released.
+        # Owner -> when to stop trying to release its claim. Changes: release_later(), _release().
         self._given_up: dict[str, float] = {}
-        # None: this process has had no lock yet, or the thread has died.
+        # None: this process has had no lock yet, or the thread has died. Changes: _wake(), _main().
         self._thread: threading.Thread | None = None
-        # After a failure: no renewal and no release before this moment, by clock.monotonic(). 0.0: none has failed.
+        # Nothing is proposed before this moment, by clock.monotonic(). Changes: _propose(), after a failure.
         self._retry_at = 0.0
 
     def keep(self, fence: Fence) -> None:
         with self._changed:
-            # A third of the ttl after it was asked for, however long the answer took.
+            # The renewal is due a third of the ttl after the request, however long the answer took.
             due = clock.monotonic() + fence.remaining - fence.ttl * (SURE - 1 / 3)
             self._kept[fence.owner] = (fence, due)
             self._wake()

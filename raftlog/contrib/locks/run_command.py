@@ -34,7 +34,7 @@ class Signals:
     """
 
     def __init__(self) -> None:
-        self.received = 0  # the first signal that came; 0: none
+        self.received = 0  # the first signal that came; 0: none. Changes: _take()
         self.target: subprocess.Popen[bytes] | None = None  # the running command, or None. Changes: run_under()
         self._is_waiting = False  # inside end_waiting()
         self._before: dict[int, Any] = {}  # signal -> the handler that __exit__ puts back
@@ -74,8 +74,8 @@ def has_terminal() -> bool:
 def run_under(fence: Fence, command: Sequence[str], signals: Signals, *, say: Callable[[str], None]) -> int:
     """Run a command to its end. Returns its exit code; 128 + N if signal N ended it; LOST.
 
-    The command finds the token in RAFTLOG_FENCE, and the lock's name in RAFTLOG_LOCK. It has a process group of its
-    own, which ends with it. With a terminal it has none, and the processes that it started are not ended.
+    The command finds the token in RAFTLOG_FENCE, and the lock's name in RAFTLOG_LOCK. Without a terminal, the command
+    has a process group of its own, so its children end with it. With a terminal, its children are not ended.
     """
     read_end, write_end = os.pipe()
     os.set_blocking(write_end, False)
@@ -105,7 +105,9 @@ def run_under(fence: Fence, command: Sequence[str], signals: Signals, *, say: Ca
         signals.target = None
         os.close(write_end)
     if code == LOST and not fence.is_valid:
-        say(f"the lock {fence.name!r} (token {fence.token}) was lost, and {command[0]} ended for it")
+        say(
+            f"the lock {fence.name!r} (token {fence.token}) was lost, and {command[0]} ended for it. Try a longer --ttl"
+        )
     return 128 - code if code < 0 else code  # below zero: the warden was killed, and the command with it
 
 

@@ -1,7 +1,7 @@
-"""Waiting, in a thread or in an event loop: locks are written once, as coroutines over either.
+"""Blocking and EventLoop are two ways to wait. With them, one coroutine of api.py serves `with` and `async with`.
 
-fence = at_once(acquire(Blocking(), wanted))
-fence = await acquire(EventLoop(), wanted)
+fence = at_once(_acquire(Blocking(), wanted))
+fence = await _acquire(EventLoop(), wanted)
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The locks as this host's database has them: for waiters, `raft locks`, and guard(), which protects a resource."""
+"""These functions list the claims of locks, take a lock away, and guard a resource against an old token.
+
+They run on the caller's thread, with that thread's connection to this host's database.
+"""
 
 from __future__ import annotations
 
@@ -52,10 +55,10 @@ def force_release(name: str, token: int = 0) -> int:
 
 
 def guard(resource: str, token: int) -> None:
-    """Note that `token` is at `resource`. Refuse it if a newer token has been there.
+    """Record that the holder of `token` changes `resource`. Refuse if a holder with a newer token has done so.
 
     Call it in the transaction, or the command, that changes the resource. Then the check and the change are committed
-    together or not at all. The note is a row of the transaction, so two that pass at the same time conflict.
+    together or not at all. The token is kept in a row, so two transactions that pass at the same time conflict.
 
     Raises:
         StaleToken: a newer token has been here. Let it roll the transaction back.

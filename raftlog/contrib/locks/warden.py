@@ -35,7 +35,7 @@ class Moments:
         self.pipe = pipe
         self.is_open = True  # False: the parent has closed the pipe, or has died
         self.is_lost = False
-        self.until = now() + 3600.0  # the first one is in the pipe already
+        self.until = now() + 3600.0  # a placeholder: main() reads the first message before the command starts
         self._rest = b""  # the beginning of a message whose end was not read yet
 
     def read(self) -> None:
@@ -57,7 +57,7 @@ class Warden:
     def __init__(self, command: list[str], grace: float, group: bool) -> None:
         self.grace = grace
         self.group = group
-        self.kill_at: float | None = None  # set once the lock counts as lost, and SIGTERM was sent for that
+        self.kill_at: float | None = None  # when SIGKILL is due; look() sets it once, as it sends SIGTERM
         self.child = subprocess.Popen(command, process_group=0 if group else None, preexec_fn=die_with_parent)
 
     def send(self, number: int) -> None:
@@ -109,7 +109,7 @@ def main(pipe: int, grace: float, group: bool, command: list[str]) -> int:
     try:
         warden = Warden(command, grace, group)
     except OSError as error:
-        sys.stderr.write(f"{command[0]}: {error.strerror}\n")
+        sys.stderr.write(f"{command[0]}: {error.strerror}. Check the command's name, its mode, and PATH\n")
         return NOT_STARTED
     for number in PASSED_ON:
         signal.signal(number, lambda received, _: warden.send(received))

@@ -1,4 +1,4 @@
-"""The queue in Django's admin: it shows tasks, and can try dead letters again.
+"""The queue in Django's admin: it shows and deletes tasks, and can try dead letters again.
 
 Each view runs on the thread of its request.
 """

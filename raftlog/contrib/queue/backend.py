@@ -4,7 +4,7 @@
 
 OPTIONS are those of @raftlog.contrib.queue.task: max_attempts, backoff, visibility, keep, transactional.
 
-It runs on the caller's thread, with that thread's connection.
+The backend runs on the caller's thread, with that thread's connection.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ def claim(ctx: Any, *, worker: str, queues: list[str], count: int) -> list[str]:
     """Give `worker` up to `count` due tasks of `queues` (none named: of all). Returns their ids as hex, in order.
 
     Tasks of high priority come first, then those that were due first. The token of each claim is this entry's index.
-    Expired claims are taken back before.
+    Expired claims are taken back first.
     """
     count = max(0, min(count, MAX_CLAIMS))
     take_back(ctx.now)
@@ -118,7 +118,7 @@ def finished_before(claims: list[list[Any]], held: dict[tuple[str, int], QueuedT
 
 
 def holds(task: QueuedTask, token: int) -> bool:
-    """Whether the claim with this token is the current one. It may be late, if no other worker has claimed the task."""
+    """Whether the claim with this token is the current one. An expired claim stays current until take_back()."""
     return task.state == State.RUNNING and task.claim == token
 
 
@@ -154,7 +154,7 @@ def later(now: datetime.datetime, seconds: float) -> datetime.datetime:
 
 @command(name="raftlog_queue.release")
 def release(ctx: Any, *, claims: list[list[Any]]) -> int:
-    """Give back claimed tasks that have not begun. These are no attempts. Returns how many claims were current."""
+    """Give back claimed tasks that have not begun. No attempt is counted. Returns how many claims were current."""
     ids = [task.pk for task in current(claims).values()]
     return QueuedTask.objects.filter(pk__in=ids).update(
         state=State.READY, claimed_until=None, attempts=F("attempts") - 1
@@ -165,8 +165,7 @@ def release(ctx: Any, *, claims: list[list[Any]]) -> int:
 def time_set_back(ctx: Any, *, before: int, by: int) -> None:
     """`raft time` has set log time back from `before` by `by` microseconds: move the dates of tasks along.
 
-    A time that the caller chose for a task stays. The others are the time of enqueueing, or of a failed attempt and its
-    pause.
+    A `run_after` that the caller chose stays. It moves only if enqueueing or a failed attempt has set it.
     """
     if ctx.log_time >= before:
         return

@@ -1,5 +1,8 @@
-"""The one table of the queue. Callers insert rows. Commands change them, and so do the transactions of transactional
-tasks."""
+"""The one table of the task queue: a row for each call of a task.
+
+tasks.py and backend.py insert rows. commands.py changes and prunes them. An operator can retry or delete them
+(reports.py, admin.py). Each writer works in a database transaction, and needs no other lock.
+"""
 
 from __future__ import annotations
 
@@ -36,12 +39,12 @@ class QueuedTask(ReplicatedModel):
     # Alias in TASKS of the backend that enqueued it; "": raftlog's own @task.
     backend: models.CharField[str, str] = models.CharField(max_length=64, blank=True)
     queue: models.CharField[str, str] = models.CharField(max_length=QUEUE_LENGTH, default="default")
-    # Higher ones first.
+    # Tasks with a higher priority are claimed first.
     priority: models.SmallIntegerField[int, int] = models.SmallIntegerField(default=0)
     # {"args": […], "kwargs": {…}}
     arguments: models.JSONField[Any, Any] = models.JSONField()
     state: models.CharField[str, str] = models.CharField(max_length=10, choices=State.choices, default=State.READY)
-    # It does not run before. Changes: a failed attempt sets it into the future.
+    # The task is not claimed before this time. Changes: fail(), time_set_back(), retry().
     run_after: models.DateTimeField[datetime.datetime, datetime.datetime] = models.DateTimeField()
     max_attempts: models.PositiveSmallIntegerField[int, int] = models.PositiveSmallIntegerField(default=1)
     # Seconds until the second attempt, doubled for each further one.
@@ -54,20 +57,21 @@ class QueuedTask(ReplicatedModel):
     transactional: models.BooleanField[bool, bool] = models.BooleanField(default=False)
 
     enqueued_at: models.DateTimeField[datetime.datetime, datetime.datetime] = models.DateTimeField()
+    # The times of the first claim, of the last claim, and of the end. NULL: that has not happened yet.
     started_at: models.DateTimeField[Any, Any] = models.DateTimeField(null=True, blank=True)
     last_attempted_at: models.DateTimeField[Any, Any] = models.DateTimeField(null=True, blank=True)
     finished_at: models.DateTimeField[Any, Any] = models.DateTimeField(null=True, blank=True)
-    # Claims so far, without those that were given back.
+    # Claims so far, without those that were given back. retry() sets it to 0.
     attempts: models.PositiveSmallIntegerField[int, int] = models.PositiveSmallIntegerField(default=0)
-    # Token of the current claim: the index of its entry. 0: never claimed. It stays when the task is finished.
+    # Token and worker of the last claim, current only while RUNNING. At first and after retry(): 0, "".
     claim: models.BigIntegerField[int, int] = models.BigIntegerField(default=0)
     worker: models.CharField[str, str] = models.CharField(max_length=NAME_LENGTH, blank=True)
     # By log time. Invariant: not null exactly while RUNNING.
     claimed_until: models.DateTimeField[Any, Any] = models.DateTimeField(null=True, blank=True)
     result: models.JSONField[Any, Any] = models.JSONField(null=True, blank=True)
-    # [worker, class of the exception, traceback] of each failed attempt, the newest last.
+    # [worker, class of the exception, traceback] of the last MAX_ERRORS failed attempts, the newest last.
     errors: models.JSONField[Any, Any] = models.JSONField(default=list, blank=True)
-    # When it may be pruned. Invariant: not null exactly once it is finished.
+    # When it may be pruned. Invariant: not null exactly while the task is finished.
     keep_until: models.DateTimeField[Any, Any] = models.DateTimeField(null=True, blank=True)
 
     class Meta:

@@ -2,7 +2,7 @@
 
 retry() and purge() are plain writes of rows, so they join the transaction of their caller.
 
-It runs on the caller's thread, with that thread's connection.
+Each function runs on the caller's thread, with that thread's connection.
 """
 
 from __future__ import annotations

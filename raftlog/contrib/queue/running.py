@@ -20,7 +20,7 @@ from raftlog.contrib.queue.models import QueuedTask
 from raftlog.contrib.queue.tasks import Task, get_task
 
 MAX_RESULT_BYTES: Final = 256 << 10
-MAX_TRACEBACK: Final = 8_000  # characters, the end of it
+MAX_TRACEBACK: Final = 8_000  # characters; a longer traceback loses its beginning
 
 _current: contextvars.ContextVar[Attempt | None] = contextvars.ContextVar("raftlog_queue_attempt", default=None)
 
@@ -33,7 +33,7 @@ class Attempt:
         self.id = row.id
         self.token = row.claim
         self.number = row.attempts
-        # The result that task_transaction() records.
+        # The result that task_transaction() records. Changes: the task's own code, or _run() for a transactional task.
         self.result: Any = None
         # Whether task_transaction() has completed the task, or may have. Then no outcome is recorded.
         self.is_settled = False

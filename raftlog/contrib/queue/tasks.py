@@ -118,7 +118,7 @@ class Task:
                 kind = "a whole number" if is_whole else "a number"
                 raise TypeError(f"task {self.name}: {key} must be {kind}, not {value!r}")
             if not low <= value <= high:
-                raise ValueError(f"task {self.name}: {key} is {value!r}, outside {low} to {high}")
+                raise ValueError(f"task {self.name}: {key} is {value!r}, outside {low} to {high}: use that range")
         for key, length in (("name", NAME_LENGTH), ("queue", QUEUE_LENGTH)):
             value = getattr(self, key)
             if not isinstance(value, str) or not 0 < len(value) <= length or "," in value:
@@ -141,7 +141,7 @@ def enqueue_described(ctx: Any, call: dict[str, Any]) -> QueuedTask:
 
 
 def check_described(call: dict[str, Any]) -> None:
-    """Raises TypeError or ValueError if describe() cannot have returned it, with field, value and limit."""
+    """Raises TypeError or ValueError if describe() cannot have returned `call`. The message names the field."""
     if unknown := sorted(set(call) - set(_DESCRIBED)):
         raise TypeError(f"a described task has the fields {', '.join(_DESCRIBED)}; not {', '.join(map(str, unknown))}")
     if missing := [key for key in ("name", "arguments") if key not in call]:

@@ -98,22 +98,22 @@ class Worker:
         self._tell_interval = tell_interval
         self._threads = [self._thread(f"queue-{n + 1}", self._work) for n in range(threads)]
         self._recorder = self._thread("queue-record", self._record)
-        # How many tasks the next claim may ask for. Changes: the thread of run(), see _adapt().
+        # How many tasks the next claim may ask for. Changes: the thread of run(), in _adapt() and _give_back().
         self._batch = threads
         self._stopping = threading.Event()
         self._reported_at = self._pruned_at = self._claimed_at = clock.monotonic()  # changed by the thread of run()
         # Guards all fields below.
         self._changed = threading.Condition()
-        # By id and token. A claim is here until its outcome is recorded, or the claim is given back.
+        # By id and token. _claim() adds; _recorded(), _ran(), _forget() and _give_back() remove.
         self._open: dict[tuple[str, int], OpenClaim] = {}
-        # Those of them that no thread has begun, the next one first.
+        # The claims of `_open` that no thread has begun, the next one first. _next() takes them.
         self._todo: deque[OpenClaim] = deque()
-        # Arguments of `complete` for attempts that have ended, and are not recorded yet.
+        # Arguments of `complete` for attempts that have ended. _ran() appends; _take_outcomes() removes.
         self._outcomes: list[list[Any]] = []
-        # These two tell the threads of tasks, and then the recorder, to end once they have nothing left to do.
+        # _finish() or a dying thread sets these. Then the threads of tasks, and the recorder, end once they are idle.
         self._no_more_tasks = False
         self._no_more_outcomes = False
-        self.counts = Counts()
+        self.counts = Counts()  # _count() replaces the whole tuple, so readers need no lock
         # The first error that ended a thread, which run() raises. None: all is well.
         self._died: BaseException | None = None
 
@@ -223,7 +223,7 @@ class Worker:
         )
 
     def _forget(self, claim: OpenClaim) -> None:
-        """Its claim has ended. A task that runs already goes on, and its completion is refused."""
+        """Drop a claim that has ended. A task that runs already goes on, and its completion is refused."""
         with self._changed:
             if claim in self._todo:
                 self._todo.remove(claim)
@@ -257,14 +257,14 @@ class Worker:
             except SessionExpired:
                 return None
             except CommandFailed as failed:
-                end, reason = "%s failed on every node alike: %s", str(failed)
+                end, reason = "%s failed on every node alike: %s. Mend that error: tasks may run again", str(failed)
                 break
             fields = log_fields("command_retried", about=command.name, reason=reason)
             logger.warning("%s is proposed again: %s", command.name, reason, extra=fields)
             if self._stopping.is_set():
                 stopped_at = stopped_at or clock.monotonic()
                 if clock.monotonic() - stopped_at > PATIENCE:
-                    end = "%s is given up, because this worker stops: %s"
+                    end = "%s is given up, because this worker stops: %s. See `raft status`: tasks may run again"
                     break
             clock.sleep(pause)
             pause = min(pause * 2, LAST_PAUSE)
@@ -290,7 +290,12 @@ class Worker:
 
     def _log_unusable(self, error: DatabaseError) -> None:
         fields = log_fields("database_unusable", about=self.name, reason=str(error))
-        logger.warning("worker %s cannot use its database, and tries again: %s", self.name, error, extra=fields)
+        logger.warning(
+            "worker %s cannot use its database, and tries again: %s. If this lasts, see `raft status`",
+            self.name,
+            error,
+            extra=fields,
+        )
 
     # The threads that run tasks
 

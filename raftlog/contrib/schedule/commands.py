@@ -1,7 +1,7 @@
 """The commands of jobs: register new ones, and fire them.
 
-`fire` names the due time before, and does nothing unless the table has that one as the job's last. Several nodes may
-propose the same due time, as an old and a new leader do. One proposal gets through, and no due time is skipped.
+A call of `fire` names the job's previous due time, and does nothing unless the table agrees. An old and a new leader
+may propose the same due time. Then one proposal gets through, and no due time is skipped.
 
 Commands run on each node's thread that applies the log, one at a time.
 """
@@ -43,7 +43,7 @@ def fire(
         after: the job's last due time, as the caller knows it.
         error: the command has failed. The error is recorded, and nothing is run.
 
-    Returns whether the job was fired. False: it has gone on already, or it is too early.
+    Returns whether the job was fired. False: `after` is not its last due time, or `due` has not come.
     """
     if not may_fire(job, after, due) or due > ctx.now + EARLY:
         return False
@@ -53,7 +53,7 @@ def fire(
         run.task = enqueue_described(ctx, call["task"]).pk.hex
     elif not error:
         name, version = call["command"], call["version"]
-        found = find_command(name, version)  # it may be scheduled no more
+        found = find_command(name, version)  # not among the jobs: this node's code may no longer schedule it
         if found is None:  # after an ImportError the node waits at this entry for newer code
             raise ImportError(
                 f"a job needs the command {name!r} version {version}, which this node's code lacks: install newer code"

@@ -15,8 +15,8 @@ class JobState(ReplicatedModel):
     """The last due time of a job. A leader makes the row when it first finds the job in its code."""
 
     name: models.CharField[str, str] = models.CharField(max_length=NAME_LENGTH, primary_key=True)
-    # The due time that was fired last. Before the first one: when the row was made.
-    # Changes: `fire`, which names this value and a later one. Invariant: it goes back with log time only.
+    # The due time that was fired last. Or else the log time of see(), or of time_set_back(), which set it too.
+    # Invariant: fire() only moves it forward, and only time_set_back() moves it back.
     last_due: models.DateTimeField[datetime.datetime, datetime.datetime] = models.DateTimeField()
 
     class Meta:
@@ -28,7 +28,7 @@ class JobState(ReplicatedModel):
 
 
 class Run(ReplicatedModel):
-    """A due time that was fired."""
+    """A due time that was fired. The row never changes. fire() keeps the newest KEPT_RUNS of each job."""
 
     # The index of the entry.
     index: models.BigIntegerField[int, int] = models.BigIntegerField(primary_key=True)
@@ -40,7 +40,7 @@ class Run(ReplicatedModel):
     node: models.CharField[str, str] = models.CharField(max_length=64)
     # Id of the enqueued task, as hex. "" for a command, which runs in the entry.
     task: models.CharField[str, str] = models.CharField(max_length=32, blank=True)
-    # The error of a command that failed.
+    # The error of a command that failed; else "".
     error: models.TextField[str, str] = models.TextField(blank=True)
 
     class Meta:

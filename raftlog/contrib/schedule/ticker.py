@@ -1,7 +1,7 @@
 """A thread of each node. While the node leads, the thread fires the jobs that are due.
 
-It goes by the clock and the database of this host, which may both be behind. The command `fire` checks again, so a
-mistake costs one entry and nothing else.
+The thread goes by the clock and the database of this host, which may both be behind. The command `fire` checks
+again, so a mistake costs one entry and nothing else.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def run(node: Any) -> None:
             pause = tick(node.node_id, timezone.now(), lambda: node.is_leader() and not node.stopping.is_set())
         except (DatabaseError, RaftlogError) as error:
             logger.warning(
-                "jobs are looked at again in %g s: %s",
+                "jobs are looked at again in %g s: %s. If this lasts, run `migrate` and see `raft status`",
                 *(TROUBLE_PAUSE, error),
                 extra=log_fields("database_unusable", reason=str(error)),
             )

@@ -1,6 +1,7 @@
 """When a job is due: `Cron` by the wall clock of a time zone, `Every` so many seconds. Moments are aware, in UTC.
 
-Both are immutable. after(moment) is the first due time after it. last(moment) is the last one that is not after it.
+Both classes are immutable, so any thread may use them.
+The method after() gives the first due time after a moment. last() gives the last due time up to a moment.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ NICKNAMES: Final = {
 
 
 class Cron:
-    """By a cron expression and the wall clock of a time zone (its name; default UTC), as Debian's cron has it.
+    """The due times of a cron expression, by the wall clock of the named time zone, as in Debian's cron.
 
     Raises ValueError for an expression that cannot be read or is never due, and for an unknown time zone.
     """
@@ -59,7 +60,7 @@ class Cron:
         return self._first(due for due in self._walk(moment) if due > moment)
 
     def last(self, moment: datetime.datetime) -> datetime.datetime:
-        # It begins later: in the hour that comes twice, cronsim looks at the wall clock alone.
+        # The walk back begins after `moment`: in the hour that comes twice, cronsim looks at the wall clock alone.
         return self._first(due for due in self._walk(moment + CHANGE + SECOND, reverse=True) if due <= moment)
 
     def _walk(self, start: datetime.datetime, *, reverse: bool = False) -> Iterator[datetime.datetime]:

@@ -1,6 +1,6 @@
-"""Draw numbers: in the caller's transaction, as a change of one row, or inside a command.
+"""These functions draw gapless numbers. Each number changes one row, in the caller's transaction or command.
 
-It runs on the caller's thread, with that thread's connection.
+Each function runs on the caller's thread, with that thread's connection.
 """
 
 from __future__ import annotations
@@ -70,8 +70,7 @@ def reset(
 ) -> None:
     """Set the number that counts as used last: the next one is `last` + 1. Part of the open transaction, if any.
 
-    Forward, it leaves a gap. Backward, it would give numbers again, and raises ValueError. Say `may_repeat` if those
-    numbers are free.
+    A higher `last` leaves a gap. A lower one would give numbers again, so it raises ValueError without `may_repeat`.
     """
     if isinstance(last, bool) or not isinstance(last, int) or not 0 <= last < LARGEST:
         raise ValueError(f"reset({name!r}): last is {last!r}; it must be a whole number from 0 to {LARGEST - 1}")

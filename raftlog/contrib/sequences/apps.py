@@ -1,4 +1,4 @@
-"""The app of gapless numbers."""
+"""The Django app of gapless numbers: its table comes with `migrate`, through the log."""
 
 from django.apps import AppConfig
 

@@ -1,6 +1,6 @@
 """A model field that draws a number when its row is saved for the first time.
 
-It runs on the caller's thread, with that thread's connection.
+The field draws on the caller's thread, with that thread's connection.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class SequenceNumberField(models.BigIntegerField):
         kwargs.setdefault("unique", restart == "never")
         kwargs.setdefault("blank", True)
         super().__init__(*args, **kwargs)
-        api.key_of(sequence, restart, datetime.date(2000, 1, 1))
+        api.key_of(sequence, restart, datetime.date(2000, 1, 1))  # raises ValueError for a wrong name or restart
 
     def deconstruct(self) -> Any:
         name, path, args, kwargs = super().deconstruct()

@@ -8,11 +8,11 @@ from raftlog.models import ReplicatedModel
 
 
 class Sequence(ReplicatedModel):
-    """One counter. Only api.py changes it, in the transaction or the command that draws a number."""
+    """One counter. Only api.py changes it, in the transaction or the command that draws or resets a number."""
 
     # "invoice", or "invoice:2026" if it begins anew each year.
     key: models.CharField[str, str] = models.CharField(max_length=150, primary_key=True)
-    # 0: no number was used yet.
+    # The next number is one more. Only reset() can lower it or leave a gap.
     last: models.BigIntegerField[int, int] = models.BigIntegerField(default=0)
 
     class Meta:

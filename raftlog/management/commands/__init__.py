@@ -1,0 +1,1 @@
+"""Django finds raftlog's one management command here: `raft`."""

@@ -38,7 +38,7 @@ class Command(BaseCommand):
     help = "Runs and looks after this host's node of the replicated log. `raft VERB --help` explains each verb."
     requires_system_checks: list[str] = []  # `run` and `check` do them; `status` works in any state
 
-    _wanted = ""  # the verb of the command line; "": none is known, so all are loaded
+    _wanted = ""  # run_from_argv() sets the word after `raft`; unless that is a verb, all verbs are loaded
 
     def run_from_argv(self, argv: list[str]) -> None:
         self._wanted = "".join(argv[2:3])

@@ -79,7 +79,9 @@ def run(options: dict[str, Any], output: Output) -> int:
 
 def back_up(settings: Settings, options: dict[str, Any], output: Output) -> None:
     if settings.state_machine != "database":
-        raise CommandError(f"STATE_MACHINE is {settings.state_machine!r}: there is no database to back up. Remove it")
+        raise CommandError(
+            f"STATE_MACHINE is {settings.state_machine!r}: there is no database to back up. Remove that setting"
+        )
     describe, name = describe_here(settings), options["file"]
     deleted: list[str] = []
     with output.progress("backup") as on_progress:

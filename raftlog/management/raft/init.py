@@ -55,7 +55,9 @@ def run(options: dict[str, Any], output: Output) -> None:
     refuse_running_node(settings)
     BaseCommand().check(databases=[])  # as `raft run`
     if settings.state_machine != "database":
-        raise CommandError(f"STATE_MACHINE is {settings.state_machine!r}: there is no database to adopt. Remove it")
+        raise CommandError(
+            f"STATE_MACHINE is {settings.state_machine!r}: there is no database to adopt. Remove that setting"
+        )
     tables = prepare(settings, options, output)
     configuration = adopt(settings)
     # No node runs. So this process acts as the node until `migrate` ends, and applies the entry.

@@ -124,7 +124,7 @@ def matching(options: dict[str, Any]) -> Matches:
 
 
 def moment(text: str | None, option: str) -> datetime.datetime | None:
-    """The value of an option that is a time. Raises CommandError if the text is none."""
+    """The value of an option that is a time. Raises CommandError if the text is no time."""
     if text is None:
         return None
     try:

@@ -61,7 +61,9 @@ def make_key(settings: Settings, wanted: str) -> tuple[str, str, str]:
                 raise CommandError(f"{problem}. Start this node, or name another one") from error
     rows = report_of_cluster(settings)["members"]
     if wanted and wanted not in [row["node_id"] for row in rows]:
-        raise CommandError(f"{wanted} is no member; there are {', '.join(row['node_id'] for row in rows)}")
+        raise CommandError(
+            f"{wanted} is no member; there are {', '.join(row['node_id'] for row in rows)}. Name one of them"
+        )
     for row in rows:
         if row["node_id"] == wanted or (not wanted and row["reachable"]):
             try:

@@ -39,7 +39,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     before = cluster.configuration
     incarnation = cluster.incarnation_at(address, new)
     if before.servers[old].incarnation == incarnation:
-        raise CommandError(f"{old} at {address} is the member itself: nothing is to be replaced")
+        raise CommandError(f"{old} at {address} is the member itself: nothing is to be replaced. Name a new node")
     without = before.without(old)
     target = without.with_server(new, Server(address, incarnation, before.servers[old].priority), voter=was_voter)
     steps = [without, target] if old == new and was_voter else [target]

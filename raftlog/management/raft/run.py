@@ -106,7 +106,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     except (RaftlogError, OSError, DatabaseError) as error:
         condition, reason, member = refusal(settings, error)
         keep_last_end(settings, condition, reason)
-        if logger.hasHandlers():  # else its words would stand there twice
+        if logger.hasHandlers():  # without a handler, logging would print the error a second time
             fields = log_fields("start_refused", node=settings.node_id, reason=str(error))
             logger.critical("%s is not started: %s", settings.node_id, error, extra=fields)
         words = describe_condition(condition, settings.node_id, address=settings.address, member=member, detail=reason)

@@ -89,6 +89,7 @@ def propose_to_apps(*, before: int, by: int) -> list[str]:
                 command.propose(before=before, by=by)
             except RaftlogError as error:
                 again = f"Propose it again, with before={before} and by={by}"
+                again += f". Do the same for each other time_set_back that is not among those done: {proposed}"
                 raise CommandError(f"log time was set back, but {name} failed: {error}. {again}") from error
             proposed.append(name)
     return proposed

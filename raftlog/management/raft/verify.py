@@ -37,7 +37,7 @@ from raftlog.storage.folder import METADATA
 from raftlog.storage.verify import Finding, check_directory, still_found, total_bytes
 
 WHOLE, DAMAGED, NOTHING_THERE = 0, 1, 2
-LOOK_AGAIN: Final = (0.2, 1.0)  # seconds until a finding is checked again that may be a write under way
+LOOK_AGAIN: Final = (0.2, 1.0)  # seconds before a finding is checked again, if a running write may explain it
 MAX_PROBLEMS: Final = 20  # of each kind, in a database
 
 
@@ -70,6 +70,8 @@ def run(options: dict[str, Any], output: Output) -> int:
         database = {"vendor": connections[settings.database].vendor, "checked": words, "problems": problems}
         for text in problems or [words]:
             output.line(f"database {settings.database}: {text}", style="red" if problems else "green")
+        if problems:
+            output.line("If the database is damaged, stop the node, then: manage.py raft repair --database", "red")
     ok = not checked.findings and not problems
     findings = [finding_as_data(finding) for finding in checked.findings]
     output.result({"ok": ok, "directory": directory, **asdict(checked), "findings": findings, "database": database})
@@ -78,7 +80,7 @@ def run(options: dict[str, Any], output: Output) -> int:
 
 @dataclass(slots=True)
 class CheckedFolder:
-    """The result of check_folder(). `entries` also counts entries that a truncation has removed."""
+    """check_folder() alone fills this in. `entries` also counts entries that a truncation has removed."""
 
     findings: list[Finding] = field(default_factory=list)
     segments: int = 0
@@ -87,7 +89,7 @@ class CheckedFolder:
 
 
 def check_folder(filesystem: FileSystem, directory: str, output: Output) -> CheckedFolder:
-    """Read everything, then check findings again that a running node may have been writing. Raises OSError."""
+    """Read everything, then look again at damage that may be a running node's unfinished write. Raises OSError."""
     checked = CheckedFolder()
     paths = set()
     total = total_bytes(filesystem, directory)

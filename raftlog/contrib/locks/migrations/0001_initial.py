@@ -1,3 +1,5 @@
+"""This migration makes the tables of locks. ../models.py explains the columns."""
+
 from django.db import migrations, models
 
 

@@ -1,0 +1,34 @@
+"""`raft members` during a change, with a stand-in for the cluster: c is to take the place of b."""
+
+import io
+from unittest import mock
+
+import pytest
+from django.core.management import call_command
+
+from raftlog.consensus.configuration import Configuration, Server
+from raftlog.management.raft import members
+
+
+@pytest.fixture
+def cluster(monkeypatch):
+    made = mock.Mock(leader_id="a", status={"configuration_index": 7, "configuration": {}})
+    servers, goal = dict.fromkeys("abc", Server("ws://host:1")), ("a", "c")
+    made.configuration = Configuration("", servers, ("a", "b"), learners=("c",), goal_voters=goal, goal_members=goal)
+    alike = {"connected": True, "may_lead": True, "priority": 0, "lag": 0, "address": "ws://host:1"}
+    made.members = {name: {"voter": name != "c", **alike} for name in servers}
+    monkeypatch.setattr(members, "Cluster", lambda settings: made)
+    return made
+
+
+def test_the_table_says_who_is_to_leave_and_who_is_to_vote(cluster):
+    call_command("raft", "members", stdout=(output := io.StringIO()))
+    shown = " ".join(output.getvalue().split())
+    assert "b voter, to leave" in shown
+    assert "c learner, to become a voter" in shown
+    cluster.request.assert_not_called()
+
+
+def test_abandon_asks_the_leader_and_then_reads_the_members_again(cluster):
+    call_command("raft", "members", "--abandon", stdout=io.StringIO())
+    assert cluster.mock_calls == [mock.call.request("abandon_change", {}), mock.call.refresh()]
