@@ -1,7 +1,9 @@
 """A number is used if and only if its transaction commits. Numbers begin at 1 with each period."""
 
 import datetime
+import pickle
 import threading
+from contextlib import nullcontext
 
 import pytest
 from django.db import IntegrityError, connection, connections, models, transaction
@@ -99,6 +101,28 @@ def test_fields_draw_when_a_row_is_saved_for_the_first_time(database):
     assert (given.number, sequences.last_number("invoice")) == (100, 3)
     with pytest.raises(TransactionManagementError):
         Invoice.objects.create(issued=NEW_YEAR[0])
+
+
+@pytest.mark.parametrize("around", [nullcontext, transaction.atomic], ids=["transaction", "savepoint"])
+def test_a_field_draws_again_after_a_rollback(database, around):
+    invoice = Invoice(pk=100, issued=NEW_YEAR[0])
+    with around():
+        with transaction.atomic():
+            invoice.save()
+            transaction.set_rollback(True)
+        invoice.number = 50  # a value that the caller sets stays
+        with transaction.atomic():
+            Invoice.objects.create(pk=101, issued=NEW_YEAR[0])
+            invoice.save()
+    assert sorted(Invoice.objects.values_list("number", "of_year")) == [(1, 1), (50, 2)]
+
+
+def test_a_field_keeps_a_number_that_was_not_rolled_back(database):
+    invoice, field = Invoice(), Invoice._meta.get_field("number")
+    with transaction.atomic():
+        assert field.pre_save(invoice, add=True) == field.pre_save(invoice, add=True) == 1
+    invoice._state = pickle.loads(pickle.dumps(invoice._state))  # as in a cache
+    assert field.pre_save(invoice, add=True) == 1
 
 
 def test_fields_can_stand_in_migrations():
