@@ -13,7 +13,7 @@ from raftlog.client import propose
 from raftlog.consensus.entries import COMMAND, TRANSACTION
 from raftlog.contrib.queue import Worker, commands, current_attempt, run_all, running, task, task_transaction
 from raftlog.contrib.queue.models import QueuedTask, State
-from raftlog.contrib.queue.running import Attempt
+from raftlog.contrib.queue.running import Attempt, encode_result
 from raftlog.contrib.queue.signals import task_finished
 from raftlog.contrib.queue.tasks import get_task, id_in_command, uuid7
 from raftlog.state_machine.context import CommandContext
@@ -447,3 +447,10 @@ def test_a_commit_of_unknown_outcome_leaves_the_task_to_its_claim(node):
     row.refresh_from_db()
     assert row.state == State.RUNNING
     assert claim()[0] == []
+
+
+@pytest.mark.parametrize("result", ["a\0", {"\\\0": 1}, ["\udc80"]], ids=["NUL", "in a key", "surrogate"])
+def test_a_result_that_postgresql_cannot_store_is_refused(result):
+    with pytest.raises(ValueError, match="NUL or a lone surrogate"):
+        encode_result("t", result)
+    assert encode_result("t", "\\u0000 \U0001f600") == r'"\\u0000 \ud83d\ude00"'

@@ -7,6 +7,7 @@ import uuid
 
 import pytest
 from django.core.management import CommandError, call_command
+from django.db import OperationalError
 from django.utils import timezone
 
 from raftlog.contrib.queue import Worker, reports, task
@@ -100,3 +101,14 @@ def test_errors_name_the_wrong_field_of_a_described_task(changed, says):
 def test_a_described_task_without_a_name_is_refused():
     with pytest.raises(TypeError, match="lacks name, arguments"):
         enqueue_described(CommandContext(index=5, term=1, log_time=1_700_000_000_000_000), {})
+
+
+def test_a_purge_that_fails_says_that_tasks_may_have_changed(node, monkeypatch):  # noqa: F811
+    def purge_and_fail(rows):
+        rows.delete()
+        raise OperationalError("no leader")
+
+    note.enqueue("a")
+    monkeypatch.setattr(reports, "purge", purge_and_fail)
+    with pytest.raises(CommandError, match="some tasks may have been changed: no leader"):
+        raft("queue", "purge", "--state", "READY", "--noinput")

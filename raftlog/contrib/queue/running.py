@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import json
+import re
 import sys
 import traceback
 from collections.abc import Iterator
@@ -21,6 +22,8 @@ from raftlog.contrib.queue.tasks import Task, get_task
 
 MAX_RESULT_BYTES: Final = 256 << 10
 MAX_TRACEBACK: Final = 8_000  # characters; a longer traceback loses its beginning
+# NUL or a surrogate, in JSON text that is not limited to ASCII and has no escaped backslashes.
+_UNSTORABLE: Final = re.compile(r"\\u0000|[\ud800-\udfff]")
 
 _current: contextvars.ContextVar[Attempt | None] = contextvars.ContextVar("raftlog_queue_attempt", default=None)
 
@@ -136,4 +139,7 @@ def encode_result(name: str, value: Any) -> str | None:
     if len(text) > MAX_RESULT_BYTES:
         text = f"{name}: its result takes {len(text)} bytes as JSON, the limit is {MAX_RESULT_BYTES}: return less"
         raise ValueError(text)
+    # PostgreSQL would refuse the whole `complete`, with the outcomes of other tasks.
+    if "\\u" in text and _UNSTORABLE.search(json.dumps(value, ensure_ascii=False).replace("\\\\", "")):
+        raise ValueError(f"{name}: its result has NUL or a lone surrogate in a text. Remove it, or return base64")
     return text

@@ -77,6 +77,9 @@ def _change(options: dict[str, Any], output: Output) -> None:
         )
     if found and not is_retry:
         confirm(output, f"Remove {found} {state} tasks?", options)
-    count = (reports.retry if is_retry else reports.purge)(rows) if found else 0
+    try:
+        count = (reports.retry if is_retry else reports.purge)(rows) if found else 0
+    except DatabaseError as error:  # a purge has many transactions, and the outcome of any commit can be unknown
+        raise CommandError(f"some tasks may have been changed: {error}. See `raft queue`, and run it again") from error
     output.result({"retried" if is_retry else "purged": count})
     output.line(f"{count} {'will be tried again' if is_retry else 'removed'}")
