@@ -197,10 +197,10 @@ def test_errors_name_the_wrong_option_or_the_missing_app(lock_node, monkeypatch)
 # The warden alone
 
 
-def start_warden(tmp_path, script, *, grace="0.2"):
+def start_warden(tmp_path, script, *, grace="0.2", group="1"):
     read_end, write_end = os.pipe()
     process = subprocess.Popen(
-        [sys.executable, "-I", "-S", warden.__file__, str(read_end), grace, "1", "sh", "-c", script],
+        [sys.executable, "-I", "-S", warden.__file__, str(read_end), grace, group, "sh", "-c", script],
         pass_fds=[read_end],
     )
     os.close(read_end)
@@ -238,6 +238,23 @@ def test_the_warden_ends_the_processes_that_the_command_has_started(tmp_path):
     os.close(pipe)
     pid = int(log.read_text())
     wait_until(lambda: is_gone(pid))
+
+
+@pytest.mark.parametrize(("group", "passed_on"), [("0", []), ("1", ["int"])])
+def test_the_warden_passes_ctrl_c_on_only_to_another_process_group(tmp_path, group, passed_on):
+    log = tmp_path / "log"
+    traps = f"trap 'echo int >> {log}' INT; trap 'echo hup >> {log}' HUP; trap exit TERM"
+    with running.Signals():  # a shell cannot trap a signal that this process ignores
+        process, pipe = start_warden(tmp_path, f"{traps}; : > {log}; while true; do sleep 0.02; done", group=group)
+    say(pipe, 60)
+    wait_until(log.exists)
+    process.send_signal(signal.SIGHUP)
+    wait_until(log.read_text)  # the warden has its handlers now
+    process.send_signal(signal.SIGINT)
+    process.terminate()
+    process.wait(60)
+    os.close(pipe)
+    assert log.read_text().split() == ["hup", *passed_on]
 
 
 def is_gone(pid):

@@ -67,6 +67,12 @@ class Warden:
             else:
                 self.child.send_signal(number)
 
+    def pass_on(self, number: int) -> None:
+        """Ctrl-C in a terminal reaches the warden's whole process group. A command in that group has it already."""
+        with suppress(ProcessLookupError):
+            if number != signal.SIGINT or os.getpgid(self.child.pid) != os.getpgrp():
+                self.send(number)
+
     def look(self, moments: Moments) -> float:
         """Send the signals that are due. Returns the seconds until the next look."""
         at = now()
@@ -111,8 +117,10 @@ def main(pipe: int, grace: float, group: bool, command: list[str]) -> int:
     except OSError as error:
         sys.stderr.write(f"{command[0]}: {error.strerror}. Check the command's name, its mode, and PATH\n")
         return NOT_STARTED
+    if signal.SIGINT in signal.sigpending():  # it may have come before the command was there
+        warden.send(signal.sigwait([signal.SIGINT]))
     for number in PASSED_ON:
-        signal.signal(number, lambda received, _: warden.send(received))
+        signal.signal(number, lambda received, _: warden.pass_on(received))
     signal.pthread_sigmask(signal.SIG_UNBLOCK, PASSED_ON)
     while warden.child.poll() is None:
         timeout = warden.look(moments)
