@@ -207,3 +207,8 @@ def test_database_check_finds_a_broken_reference(tmp_path, monkeypatch, name):
     monkeypatch.setitem(connection.settings_dict, "NAME", str(path))
     _, problems = check_database("default", Output(io.StringIO()))
     assert problems == ["foreign_key_check: row 1 of b has no row of a that it refers to"]
+
+
+def test_from_peers_is_refused_without_database(folder):
+    with pytest.raises(CommandError, match="--from-peers needs --database"):
+        raft("repair", "--from-peers")

@@ -74,6 +74,8 @@ def run(options: dict[str, Any], output: Output) -> int:
     if options["database"]:
         output.result(repair_database(settings, output, options))
         return DONE
+    if options["from_peers"]:
+        raise CommandError("--from-peers needs --database. Add that, or leave both out to repair the log")
     directory, filesystem = os.fspath(settings.data_dir), RealFileSystem()
     if not os.path.isdir(directory):
         raise CommandError(f"{directory} is not there: this host has no log to repair. Check DATA_DIR")
