@@ -356,7 +356,10 @@ class ConsensusState(LogWriter):
             self.measures.apply.passed(index, now)
             afterwards = self.proposals.resolve(outcomes, now, self.measures.total) + self.reads.applied()
             if self.write_locks.asked:
+                last_index = self.raft.log.last_index
                 afterwards += self._move_write_locks(now)
+                if self.raft.log.last_index > last_index:  # a lock has expired: its held entries must be sent
+                    afterwards += self.settle(now)
         run(afterwards)
 
     # Withdrawing and stopping

@@ -44,7 +44,7 @@ class LogWriter:
         # True while a thread waits to compact the log (snapshots.py). The log-sync thread lets it go first.
         self.log_writer_wanted = False
         self.log_writer_idle = monitor.condition()
-        # write() sets it for good when the disk fails. The log-sync thread then ends, and storage takes no more writes.
+        # A failed write or compaction sets it for good. The log-sync thread then ends, and storage takes no writes.
         self.log_is_lost = False
         # When the present write outside the monitor began, or inf. watch_disk() puts words into `disk_stalled` if that
         # write takes too long. end_log_write() clears both.

@@ -268,13 +268,13 @@ class RaftServer:
 
     def peer_connected(self, peer_id: str) -> None:
         logger.info("%s: %s has connected", self.state.raft.node_id, peer_id)
-        if peer_id in self.peers:
-            self.peers[peer_id].retry_now()
+        if (peer := self.peers.get(peer_id)) is not None:
+            peer.retry_now()
 
     def look_again(self, peer_id: str) -> None:
         """See Peer.look_again(). Monitor: takes it."""
-        if peer_id in self.peers:
-            self.peers[peer_id].look_again()
+        if (peer := self.peers.get(peer_id)) is not None:
+            peer.look_again()
 
     def peer_disconnected(self, peer_id: str) -> None:
         """The inbound connection of this peer has ended. Monitor: takes it.

@@ -11,7 +11,7 @@ from math import inf
 from typing import Final
 
 from raftlog.consensus.log_base import LogBase, SnapshotWanted, Transfer
-from raftlog.exceptions import DiskFull
+from raftlog.exceptions import DiskFull, StorageFailed
 from raftlog.log_fields import log_fields
 from raftlog.runtime.afterwards import run
 from raftlog.runtime.consensus_state import ConsensusState
@@ -86,6 +86,9 @@ def compact(state: ConsensusState, index: int) -> int:
             extra=log_fields("compaction_failed", node=state.raft.node_id, reason=str(error)),
         )
         index = 0
+    except StorageFailed:
+        state.log_is_lost = True  # `log_writer_busy` stays set, as after a failed write
+        raise
     with state.monitor:
         state.log_writer_busy = False
         state.log_writer_idle.notify()

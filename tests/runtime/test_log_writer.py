@@ -2,23 +2,26 @@
 
 import random
 import threading
+from unittest.mock import Mock
 
 import pytest
 
 from raftlog.consensus import roles
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
-from raftlog.consensus.entries import CLIENT_KINDS, EntryBatch, Run
+from raftlog.consensus.entries import CLIENT_KINDS, TRANSACTION, EntryBatch, Run, client_payload
 from raftlog.consensus.log import RaftLog, UnstableEntries
 from raftlog.consensus.messages import AppendEntriesResponse
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.server_state import Candidacy
 from raftlog.consensus.settings import RaftSettings
 from raftlog.consensus.state import HardState, Role
-from raftlog.exceptions import DiskFull
+from raftlog.exceptions import DiskFull, StorageFailed
 from raftlog.node.status import node_status
-from raftlog.runtime import clock
+from raftlog.runtime import clock, snapshots
 from raftlog.runtime.consensus_state import ConsensusState
+from raftlog.runtime.log_sync import log_sync_main
 from raftlog.runtime.ports import APPLIED, NOT_PROPOSED
+from raftlog.runtime.write_lock_queue import LEASE
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster
 from tests.runtime.scripted import ScriptedMonitor
 from tests.storage.memory import MemoryHardState, MemoryLog
@@ -230,3 +233,27 @@ def test_messages_of_a_newer_term_wait_while_the_disk_stalls(leader):
         leader.end_log_write(UnstableEntries(0, 0, EntryBatch(2, [], [])), succeeded=True)
         assert not leader.must_wait([newer])
         assert not leader.raft.unfit
+
+
+def test_the_log_sync_thread_ends_after_the_disk_fails_in_a_compaction(leader, monkeypatch):
+    leader.log_writer_busy = False
+    leader.raft.commit_index = leader.raft.last_applied = 1
+    monkeypatch.setattr(Raft, "compaction_floor", lambda raft, now: 1)
+    leader.log_store = Mock(compactable_to=lambda index: index, compact_to=Mock(side_effect=StorageFailed("broken")))
+    with pytest.raises(StorageFailed):
+        snapshots.compact(leader, 1)
+    leader.stop("the node is stopping")
+    log_sync_main(leader, print)  # the scripted monitor fails if this waits
+
+
+def test_entries_are_sent_when_their_write_lock_expires_during_apply(leader):
+    leader.raft.commit_index = 1
+    for key in (b"h" * 24, b"w" * 24):
+        leader.steer(lambda raft, now, key=key: leader.write_locks.take(key, False, 60.0, print, now))
+    leader.propose([([client_payload(TRANSACTION, b"o" * 16, 1, 0, b"x")], 60.0, print)])
+    assert leader.raft.log.last_index == 2
+    leader.peers = {"b": Mock(take=Mock(return_value=[]))}
+    leader.monitor.now = LEASE
+    leader.applied(1, [])
+    assert leader.raft.log.last_index == 3
+    assert leader.peers["b"].take.called

@@ -289,3 +289,15 @@ def test_waiting_callers_are_answered_when_a_node_withdraws():
         node.withdraw(REASON)
         assert answered.wait(10)
         assert [outcome.status for outcome in outcomes] == [UNKNOWN]  # the entry may already be in the log
+
+
+def test_a_peer_may_be_removed_just_as_it_connects():
+    class JustRemoved(dict):
+        def __contains__(self, peer_id):
+            return True
+
+    with Cluster(1) as cluster:
+        server = cluster.servers["a"]
+        server.peers = JustRemoved()
+        server.peer_connected("b")
+        server.look_again("b")
