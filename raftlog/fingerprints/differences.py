@@ -185,19 +185,21 @@ def answer_sum(reader: TableReader, arguments: dict[str, Any]) -> bytes:
 
 
 def answer_row(reader: TableReader, arguments: dict[str, Any]) -> dict[str, Any]:
-    """One row, and by which index it was written."""
+    """One row and its key, both without secrets, and by which index it was written."""
     table, key = arguments["table"], arguments["key"]
     with reader.snapshot() as snapshot:
         image = snapshot.image(table, key)
-        shown = None
-        if image is not None:
+        shown = shown_key = None
+        if image is not None and (shape := snapshot.shape(table)) is not None:
             values = without_secrets(table, dict(zip(snapshot.columns(table), image, strict=True)))
+            shown_key = [values[shape.columns[position]] for position in shape.key]
             shown = {name: value[:SHOWN] if isinstance(value, str | bytes) else value for name, value in values.items()}
         return {
             "applied": snapshot.applied_index,
             "written": snapshot.last_written(table, key),
             "hash": row_hash(image) if image is not None else b"",
             "row": shown,
+            "key": shown_key,
         }
 
 
@@ -229,8 +231,7 @@ def row_difference(ask_here: Ask, ask_there: Ask, table: str, key: list[Any]) ->
     at_one_index = here["applied"] == there["applied"]
     if not at_one_index and max(here["written"], there["written"]) > min(here["applied"], there["applied"]):
         return None
-    shown = without_secrets(table, {str(number): value for number, value in enumerate(key)})  # as a session's key
-    return RowDifference(table, list(shown.values()), here["row"], there["row"])
+    return RowDifference(table, here["key"] or there["key"], here["row"], there["row"])
 
 
 def row_differences(

@@ -14,6 +14,7 @@ from raftlog.backends.sqlite3.reading import TableReader
 from raftlog.exceptions import ApplyStopped
 from raftlog.fingerprints import differences
 from raftlog.fingerprints.differences import ANSWERS, asking, differing_tables, row_difference, row_differences
+from raftlog.fingerprints.secrets import hide
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.certify import VerdictKind, decode_verdict
 from raftlog.state_machine.tables import read_diverged
@@ -238,3 +239,13 @@ def test_another_connections_commit_is_noticed(replicated_sqlite):
         assert machine.watch.changes == before + 1
         assert machine.watch.take_changed_at() == 4
         machine.close()
+
+
+def test_a_key_is_hidden_if_its_column_has_a_secret_name(two):
+    a, b = two
+    for database in two:
+        database.raw.execute("CREATE TABLE invite (token text, team integer, PRIMARY KEY (team, token)) WITHOUT ROWID")
+    b.raw.execute("INSERT INTO invite VALUES ('sesame', 7)")
+    for here, there in ((a, b), (b, a)):
+        [found] = row_differences(here.ask, there.ask, "invite")
+        assert found.key == [7, hide("sesame")]
