@@ -121,8 +121,9 @@ class Registry:
     def _name_all(self) -> None:
         with self._lock:
             while self._unnamed:
-                command = self._unnamed.pop()
+                command = self._unnamed[-1]
                 other = self._commands.setdefault((command.name, command.version), command)
+                self._unnamed.pop()  # only now: get() must find the command in one of the two fields
                 if other is not command:
                     raise TypeError(
                         f"the command {command.name!r} version {command.version} is declared twice: by {other!r} and "

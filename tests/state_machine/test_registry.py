@@ -179,3 +179,17 @@ def test_an_argument_too_large_names_size_and_limit():
     small = Command(lambda ctx, *, text: None, name="small", max_bytes=30)
     with pytest.raises(PayloadTooLarge, match="the limit is 30"):
         small.encode({"text": "x" * 30}, 1 << 20)
+
+
+def test_a_reader_waits_for_a_command_that_is_being_named():
+    """get() takes the lock only if it sees an unnamed command."""
+    ours = Registry()
+
+    class Watched(Command):
+        @property
+        def name(self):
+            assert ours._unnamed == [self]
+            return "a"
+
+    ours.add(Watched(lambda ctx: 1))
+    assert ours.get("a", 1)
