@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import logging
+import os
 import threading
 
 from django.db import connections
@@ -17,13 +18,14 @@ logger = logging.getLogger("raftlog.feed")
 
 # The thread that sends signals. None: none was started. It is dead in a forked child. Changes: follow_changes().
 _thread: threading.Thread | None = None
+_lock = threading.Lock()  # held to change `_thread`. A forked child must not inherit it locked
+os.register_at_fork(after_in_child=lambda: _lock.release() if _lock.locked() else None)
 
 
 def follow_changes(since: int | None = None) -> None:
     """Send `raftlog.signals.rows_changed` in this process, for changes from now on or after an index.
 
-    This starts a thread, unless that thread runs. There is no lock, so do not call this from two threads at once. A
-    node's process calls it by itself if there are receivers.
+    This starts a thread, unless that thread runs. A node's process calls it by itself if there are receivers.
 
     In other processes, call it when they begin to serve: in asgi.py, or in post_fork of gunicorn. AppConfig.ready() is
     too early, since every manage.py runs it. So is any place before a fork, since threads do not survive one.
@@ -32,8 +34,11 @@ def follow_changes(since: int | None = None) -> None:
     """
     global _thread
     if _thread is None or not _thread.is_alive():
-        _thread = threading.Thread(target=_send_all, args=(changes(since),), name="raftlog-follower", daemon=True)
-        _thread.start()
+        feed = changes(since)  # this reads the database, so it stays outside the lock
+        with _lock:
+            if _thread is None or not _thread.is_alive():
+                _thread = threading.Thread(target=_send_all, args=(feed,), name="raftlog-follower", daemon=True)
+                _thread.start()
 
 
 def _send_all(feed: ChangeFeed) -> None:

@@ -178,3 +178,16 @@ def test_progress_that_is_always_due_keeps_neither_changes_nor_the_end_away(node
     values = list(islice(feed, 10))
     assert sum(isinstance(value, reading.Change) for value in values) == 1
     assert len(values) < 10
+
+
+def test_two_callers_at_once_start_one_thread(monkeypatch):
+    both, end = threading.Barrier(2), threading.Event()
+    monkeypatch.setattr(following, "_thread", None)
+    monkeypatch.setattr(following, "changes", lambda since: both.wait(10))
+    monkeypatch.setattr(following, "_send_all", lambda feed: end.wait(10))
+    before = set(threading.enumerate())
+    for result in [in_a_thread(follow_changes) for _ in range(2)]:
+        result()
+    started = set(threading.enumerate()) - before
+    end.set()
+    assert started == {following._thread}
