@@ -279,6 +279,9 @@ class Capture:
         numbers = [int(name.rpartition("_")[2]) for (name,) in names]
         self.installed = {self.sink.shapes[number].name: number for number in numbers}
         self.schema.forget()
+        if numbers:  # the rollback may have brought triggers back, but not the settings that drop() has changed
+            self._set_recursion(on=not self.schema.has_triggers())
+            self.sees_replaced = bool(self._cursor.execute(_TRIGGERS_LIKE, ("raftlog_bi_*",)).fetchall())
 
     def rolled_back(self) -> None:
         """Make the triggers again that the transaction's rollback took away. Outside a transaction, they stay."""

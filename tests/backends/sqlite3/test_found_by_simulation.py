@@ -3,6 +3,7 @@
 The second host has not applied the first one's last commit.
 """
 
+import contextlib
 import os
 import sqlite3
 from pathlib import Path
@@ -159,3 +160,22 @@ def test_a_closed_connection_has_closed_its_files(make_database):
     database.connection.close()
     database.connection.close()
     assert not [link for link in map(os.path.realpath, Path("/proc/self/fd").iterdir()) if link.startswith(path)]
+
+
+@pytest.mark.parametrize("has_trigger", [False, True])
+@pytest.mark.parametrize("in_savepoint", [False, True])
+@pytest.mark.parametrize("undone", ["CREATE TABLE passing (a)", "REPLACE INTO pair VALUES (1, 'a', 2)"])
+def test_a_replace_is_captured_whole_after_a_rollback_has_brought_old_triggers_back(
+    cluster, has_trigger, in_savepoint, undone
+):
+    """The entry lacked the row that was replaced, so each host refused it."""
+    host = cluster.hosts[0]
+    if has_trigger:
+        host.run("CREATE TRIGGER own AFTER INSERT ON plain BEGIN SELECT 1; END")
+    host.run("INSERT INTO pair VALUES (1, 'a', 1)")
+    with transaction.atomic(host.name) if in_savepoint else contextlib.nullcontext():
+        with transaction.atomic(host.name):
+            host.run(undone)
+            transaction.set_rollback(True, using=host.name)
+        host.run("REPLACE INTO pair VALUES (1, 'a', 3)")
+    assert host.run("SELECT v FROM pair") == [(3,)]
