@@ -159,7 +159,8 @@ def varying(tokens: Sequence[Token], views: Mapping[str, list[Token]], parameter
     """The word by which a statement gets another value on each host; "": there is none."""
     tokens = _with_views(tokens, views)
     values = [*parameters, *(token.text for token in tokens if token.kind in (Kind.STRING, Kind.NAME))]
-    says_now = any(isinstance(value, str) and value.lower() in _OF_THE_HOST for value in values)
+    texts = (value.decode("latin-1") if isinstance(value, bytes) else value for value in values)
+    says_now = any(isinstance(text, str) and text.lower() in _OF_THE_HOST for text in texts)
     words = Words(tokens)
     for place, token in enumerate(tokens):
         called = token.text.upper() if words[place + 1] == "(" else ""

@@ -1,4 +1,4 @@
-"""Makes a step of the entry from an application's statement that writes to a derived table (rule: derived tables).
+"""A write to a derived table travels as its statement, and every host runs that again (rule: derived tables).
 
 Control calls this with the connection's lock held.
 """
@@ -28,12 +28,12 @@ def travelling(cursor: sqlite3.Cursor, derived: Derived, info: StatementInfo, sq
     table = derived.named(info.target)
     is_named = isinstance(parameters, Mapping)
     values = list(parameters.values() if is_named else parameters)
+    if any(type(value) not in _STORED for value in values):
+        values = cursor.execute(f"SELECT {', '.join('?' * len(values))}", values).fetchone()
     if function := varying(sqlite_tokens(sql), derived.views, values):
         raise NotReplicable(
             f"{function} in a statement on {table} gives another value on each host; pass the value as a parameter"
         )
     info.trigger_reads.add(table)
-    if any(type(value) not in _STORED for value in values):
-        values = cursor.execute(f"SELECT {', '.join('?' * len(values))}", values).fetchone()
     run = dict(zip(parameters, values, strict=True)) if is_named else list(values)
     return Derive(table, sql, [run], read_pragmas(cursor))

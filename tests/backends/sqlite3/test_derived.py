@@ -362,6 +362,7 @@ def test_two_hosts_never_get_the_same_rowid(cluster):
         ["INSERT INTO own SELECT * FROM outer_view"],
         ['INSERT INTO own VALUES ("random"())'],
         ["INSERT INTO own VALUES (datetime(%s))", "now"],
+        ["INSERT INTO own VALUES (datetime(%s))", memoryview(b"now")],
         ["INSERT INTO own VALUES (datetime(0, 'unixepoch', 'localtime'))"],
         ["CREATE TRIGGER t AFTER INSERT ON note WHEN random() > 0 BEGIN INSERT INTO own VALUES (1); END"],
         ["CREATE TRIGGER t AFTER INSERT ON note BEGIN INSERT INTO own SELECT * FROM outer_view; END"],
