@@ -51,7 +51,7 @@ def may_have_promised(state: ServerState) -> bool:
 
     This server may be the only voter that is left. A former leader may not know that yet, and may count on a promise.
     The log still has the configuration with that leader, so the answer is yes. Compaction removes it only after the
-    newer configuration was applied here. By then that leader knows of it, or a newer one does.
+    newer configuration was applied here. By then that leader, or a newer leader, knows that configuration.
     """
     configurations = state.log.configurations
     is_alone = configurations and all(each.all_voters == {state.node_id} for _, each in configurations)

@@ -7,7 +7,8 @@ this order:
 - `_receive_lock`: the thread that reads the socket holds it.
 - `_send_lock`: a thread holds it while it sends a frame, which may block.
 
-An error ends the connection, and the side that opened it connects again. close_codes.py has the remedies.
+An error ends the connection, and the side that opened it connects again. So a lost or stuck connection needs no action
+of a person. close_codes.py has the remedies for refusals.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ class FramedSocket(Generic[T]):
         self._tls: TlsWire | None = None  # None: the bytes go over the socket as they are
         self._session = session  # None: the handshake is not over
         self._closed = False  # set by close() or abandon(), and never unset
-        # Send lock: held, for the next two. Frames may leave from the upgrade until a close frame or a failed write.
+        # Send lock: held, for the next two. The upgrade sets this; a close frame or a failed write unsets it.
         self._may_send = session is not None
         self._masks = itertools.chain.from_iterable(  # one system call draws many
             struct.iter_unpack("4s", os.urandom(4096)) for _ in itertools.count()
@@ -78,7 +79,8 @@ class FramedSocket(Generic[T]):
         self._fragments: bytearray | None = None  # the beginning of a message in several frames
         self._silent_for = 0.0  # seconds that reads have waited since the last byte
         self._messages: list[T] = []  # for the next receive()
-        self._failure: Exception | None = None  # receive() raises it after those. Nothing more is read
+        # receive() raises it after those, and reads no more. It is set once, so a sender may read it without the lock.
+        self._failure: Exception | None = None
 
     # Sending
 
@@ -183,7 +185,7 @@ class FramedSocket(Generic[T]):
             return messages
 
     def read_ahead(self) -> Sequence[T]:
-        """The messages that have come in while the receiving thread is busy. Any thread; does not wait.
+        """The messages that have come in while the receiving thread is busy. Any thread; waits for no message.
 
         The next receive() returns them too, or raises the error that was found here.
         """

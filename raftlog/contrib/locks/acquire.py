@@ -23,7 +23,7 @@ from raftlog.contrib.locks.fence import SURE, Fence, microseconds
 from raftlog.contrib.locks.models import NAME_LENGTH, Claim
 from raftlog.exceptions import NodeUnavailable, NoLeader, NotLeader, OutcomeUnknown, Overloaded
 
-# Seconds after which a silent waiter loses its place. The first FRONT waiters beyond the limit have less time, because
+# Seconds after which a silent waiter loses its place. The next FRONT waiters to get the lock have fewer, because
 # a free lock waits for them.
 PATIENCE: Final = 6.0
 FRONT_PATIENCE: Final = 2.0
@@ -104,7 +104,7 @@ class Attempt:
         self._ask_at = now  # when to ask, whatever the rows say. Changes: answered(), failed()
         self._asked_at = now  # when the last question ended, or else the start. Changes: answered(), failed()
         self._answer: dict[str, int] | None = None  # the last result of `acquire`, if any. Changes: answered()
-        # When the newest question was sent whose answer was a place in the queue, if any. Changes: answered().
+        # When this waiter last asked, and got a place in the queue. None: it got none. Changes: answered().
         self._queued_at: float | None = None
         self._claims: list[Claim] = []  # in the order of the queue. Changes: look()
         self._moved_at = now  # when the holders were last seen to change, or else the start. Changes: look()
@@ -185,7 +185,7 @@ class Attempt:
         )
 
     def failed(self, error: Exception) -> None:
-        """The proposal failed, or got no answer. Raises LockNotAcquired when `wait` is over."""
+        """The proposal failed, or got no answer. Raises LockNotAcquired when `wait` is over; `error` if it is 0."""
         self._asked_at = clock.monotonic()
         self._ask_at = self._asked_at + SHORTEST_ASK
         if not self._queues:

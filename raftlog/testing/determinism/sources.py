@@ -85,7 +85,7 @@ class Run:
         return condition in self.conditions and self.site in ("", site)
 
     def stopwatch(self) -> float:
-        """Shifted only if the condition is not for a single line: two lines read a stopwatch."""
+        """A duration needs two readings. So a condition for a single line leaves the stopwatch alone."""
         self._calls += 1
         is_shifted = "clock" in self.conditions and not self.site
         return MOMENT / 1_000 + self._calls * TICK + (SHIFT if is_shifted else 0.0)
