@@ -1,6 +1,7 @@
 """A comparison names the nodes and tables that differ, and the entry since which they do."""
 
 import contextlib
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -20,6 +21,9 @@ class FakeSnapshot:
 
     def columns(self, table):
         return ["id", "v"]
+
+    def shape(self, table):
+        return SimpleNamespace(columns=["id", "v"], key=[0])
 
     def rows(self, table, after, upto, limit):
         keys = [k for k in sorted(self._rows) if (not after or k > after[0]) and (not upto or k <= upto[0])]
