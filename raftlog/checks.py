@@ -174,8 +174,8 @@ def check_database(settings: Settings) -> Iterator[CheckMessage]:
     if vendor not in ("sqlite", "postgresql"):
         message = f"DATABASES[{alias!r}] is {vendor}, which cannot be replicated."
         yield error("E013", message, "Use SQLite or PostgreSQL for it, or set RAFTLOG['DATABASE'] to such an alias.")
-    if vendor == "sqlite" and _is_in_memory(str(options["NAME"])):
-        message = f"DATABASES[{alias!r}] is in memory, and would forget what the log says was applied."
+    if vendor == "sqlite" and _is_no_path(str(options["NAME"])):
+        message = f"DATABASES[{alias!r}] is in memory or a file: URI, so the node cannot sync it to disk."
         yield error("E012", message, f"Give DATABASES[{alias!r}]['NAME'] the path of a file.")
     if not options["AUTOCOMMIT"]:
         message = f"DATABASES[{alias!r}]['AUTOCOMMIT'] is False, so every proposal is made inside a transaction."
@@ -188,11 +188,11 @@ def check_database(settings: Settings) -> Iterator[CheckMessage]:
         )
 
 
-def _is_in_memory(name: str) -> bool:
+def _is_no_path(name: str) -> bool:
     # Django's test runner uses this name. It is no mistake of the settings.
     if name.startswith("file:memorydb_"):
         return False
-    return name == ":memory:" or "mode=memory" in name
+    return name == ":memory:" or name.startswith("file:")
 
 
 @check(deploy=True)

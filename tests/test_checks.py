@@ -61,7 +61,7 @@ def test_a_database_in_a_file_has_no_error(options):
     assert checks.check_database(None) == []
 
 
-@pytest.mark.parametrize("name", [":memory:", "file:x?mode=memory&cache=shared"])
+@pytest.mark.parametrize("name", [":memory:", "file:x?mode=memory&cache=shared", "file:db.sqlite3"])
 def test_a_database_in_memory_is_an_error(options, name):
     options["NAME"] = name
     assert ids(checks.check_database(None)) == ["raftlog.E012"]

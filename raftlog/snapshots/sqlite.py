@@ -79,8 +79,7 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
         _copy(_with_pages_of(target, source, path, stack), target, on_progress)
         if is_file:
             target.execute("PRAGMA journal_mode = WAL").fetchall()
-            # Else the WAL keeps the size of the whole snapshot. It does so too while another connection reads an old
-            # state.
+            # The WAL is as large as the snapshot now. This frees its space, unless a reader still needs the old state.
             target.execute("PRAGMA busy_timeout = 0")
             target.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
         return read_position(target, name, sqlite3.OperationalError)
@@ -138,7 +137,8 @@ def _with_pages_of(
     """
     (wanted,) = target.execute("PRAGMA page_size").fetchone()
     (mode,) = target.execute("PRAGMA journal_mode").fetchone()
-    if mode != "wal" or (wanted,) == source.execute("PRAGMA page_size").fetchone():
+    (given,) = source.execute("PRAGMA page_size").fetchone()
+    if mode != "wal" or wanted == given:
         return source
     converted = path.with_name(f"{path.name}.pages")
     stack.callback(converted.unlink, missing_ok=True)
@@ -153,9 +153,10 @@ def _with_pages_of(
         is_indexed = table.watched is not None and "WITHOUT ROWID" not in schema.definition(table.name)
         if (table.hidden_key or is_indexed) and _has_other_rowids(made, table):
             raise SnapshotError(
-                f"this host's file has pages of {wanted} bytes, the snapshot has others. SQLite "
-                f"{sqlite3.sqlite_version} changes the rowids of {table.name} in the conversion. Give that table a "
-                "primary key. Or stop the processes of this host, and make its file anew with the snapshot's page size"
+                f"this host's file has pages of {wanted} bytes, the snapshot has pages of {given}. SQLite "
+                f"{sqlite3.sqlite_version} changes the rowids of {table.name} in the conversion. Stop the processes of "
+                "this host, and run `manage.py raft repair --database`. Then make the new file with "
+                f"`sqlite3 FILE 'PRAGMA page_size = {given}; VACUUM'`, and start the node"
             )
     made.execute("DETACH snapshot")
     return made
@@ -168,7 +169,10 @@ def _has_other_rowids(connection: sqlite3.Connection, table: TableShape) -> bool
 
 
 def _name(alias: str) -> str:
+    """The path of the database. Only a database in memory, as tests have it, goes by a URI. Raises SnapshotError."""
     name = str(connections[alias].settings_dict["NAME"])
+    if name.startswith("file:") and "mode=memory" not in name:
+        raise SnapshotError(f"DATABASES[{alias!r}]['NAME'] is the URI {name!r}, which cannot be synced. Give a path")
     return name if name.startswith("file:") else str(Path(name).absolute())
 
 

@@ -12,6 +12,7 @@ from django.db import connections, transaction
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.key_blocks import KeyBlocks
 from raftlog.consensus.log_base import LogBase
+from raftlog.exceptions import SnapshotError
 from raftlog.snapshots import make as snapshots
 from raftlog.snapshots import sqlite
 from raftlog.snapshots.file import BLOCK_BYTES
@@ -223,3 +224,11 @@ def test_a_snapshot_is_made_while_others_write(replicated, tmp_path):
     assert made.rows["parent"] == 1
     assert names(replicated) == ["first", "meanwhile"]
     assert progress[-1][0] == progress[-1][1]
+
+
+def test_a_file_that_is_named_by_a_uri_does_not_pass_for_durable(replicated, monkeypatch):
+    """Compaction would drop entries that a power cut takes from the database, too."""
+    settings = connections[ALIAS].settings_dict
+    monkeypatch.setitem(settings, "NAME", f"file:{settings['NAME']}")
+    with pytest.raises(SnapshotError, match=r"is the URI .* Give a path"):
+        sqlite.make_durable(ALIAS)
