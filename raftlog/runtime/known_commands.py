@@ -41,11 +41,12 @@ _decoder = msgspec.msgpack.Decoder(_Body)
 
 
 class Abilities:
-    """The monitor protects all fields.
+    """The commands that each node has named in its last hello. The monitor protects all fields.
 
-    `own`: the commands of this node's code. `remembered`: those of the members, from before its last restart.
-
-    `remember` is called with those of the members when they have changed.
+    Args:
+        own: the commands of this node's code.
+        remembered: the commands of other nodes, as `remember` got them before the last restart.
+        remember: gets the commands of all other nodes after each change. It runs in the monitor, so it must not block.
     """
 
     def __init__(
@@ -75,12 +76,8 @@ class Abilities:
                 return
             self._known[node_id] = pairs
             self._reasons = {}
-            members = {
-                each: _as_data(known)
-                for each, known in self._known.items()
-                if each != self._raft.node_id and each in self._raft.configuration.servers
-            }
-        self._remember(members)
+            # A node that is no member counts too: it may become one, and its later hellos bring no change.
+            self._remember({each: _as_data(known) for each, known in self._known.items() if each != self._raft.node_id})
 
     def refusal(self, payload: bytes) -> str:
         """Why a leader must not append `payload`. "": it may. Monitor: held."""

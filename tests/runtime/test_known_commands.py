@@ -152,3 +152,8 @@ def test_a_command_with_an_idempotency_key_is_appended_only_where_every_voter_he
     assert abilities.refusal(keyed) == ""
     unknown = client_payload(COMMAND, SESSION, 3, 0, msgspec.msgpack.encode(["shop.buy", 1, {}, None, "more"]))
     assert "no command that can be decoded" in abilities.refusal(unknown)
+
+
+def test_a_hello_from_before_a_node_became_a_member_is_remembered(abilities, remembered):
+    hear(abilities, d=OLD)
+    assert remembered == [{"d": OLD}]
