@@ -18,7 +18,7 @@ class Command(CommandFunction):
         *,
         timeout: float | None = None,
         proposal_id: str = "",
-        idempotency_key: str = "",
+        idempotency_key: str | None = None,
         idempotency_scope: str = "",
     ) -> Bound:
         """The same command with options, such as `buy.with_options(timeout=2).propose(item_id=3)`.
@@ -32,7 +32,7 @@ class Command(CommandFunction):
 
         Nothing is checked here. propose() raises InvalidArguments for a bad key, ValueError for a bad timeout or id.
         """
-        key = IdempotencyName(idempotency_scope, idempotency_key) if idempotency_key else None
+        key = IdempotencyName(idempotency_scope, idempotency_key) if idempotency_key is not None else None
         return Bound(self, timeout=timeout, proposal_id=proposal_id, key=key)
 
     def propose(self, /, **arguments: Any) -> Any:
@@ -82,8 +82,8 @@ def command(function: Function | None = None, /, **options: Any) -> Command | Ca
         version: raise it when arguments or effect change. Keep the old version as long as it may be in a log.
         raises: exceptions that are an outcome of the command. The caller gets them as they are.
         max_bytes: largest encoded arguments, in place of RAFTLOG["MAX_COMMAND_BYTES"].
-        is_numbered: False for a command whose answer is true for a moment only, such as taking a lock. Then a request
-            that is repeated under its idempotency key (raftlog.middleware.Idempotency) runs the command again.
+        is_numbered: whether raftlog.middleware.Idempotency gives each proposal the request's key with a number. Then a
+            repeated request gets the recorded result. Pass False where an answer holds for a moment, as for a lock.
     """
 
     def declare(function: Function) -> Command:

@@ -89,7 +89,7 @@ def test_an_answer_that_was_lost_is_found_by_the_key(nails, table):
     assert stock() == 97
 
 
-@pytest.mark.parametrize("key", ["x" * 201, "a\n", "\x00", "\ud800", 7])
+@pytest.mark.parametrize("key", ["", "x" * 201, "a\n", "\x00", "\ud800", 7])
 def test_a_key_that_cannot_be_one_is_refused_before_anything_is_proposed(nails, key):
     proposed = len(nails.proposed)
     with pytest.raises(InvalidArguments, match="1 to 200 printable characters"):
