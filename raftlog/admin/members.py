@@ -17,7 +17,7 @@ from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
 from raftlog import conf
 from raftlog.admin.cluster import colours
 from raftlog.admin.pages import may, refuse_unless, render, report_of_cluster
-from raftlog.cluster.members import Cluster, describe, tolerance
+from raftlog.cluster.members import ChangeUnconfirmed, Cluster, describe, tolerance
 from raftlog.conf import load_settings
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.exceptions import ConfigurationChangeRefused, RaftlogError
@@ -189,7 +189,8 @@ def begin_and_record(request: HttpRequest, change: Change) -> None:
     try:
         change.carry_out(request.user.get_username())
     except RaftlogError as error:
-        complete(row, f"{change.words} (failed: {error})")
+        outcome = "not confirmed" if isinstance(error, ChangeUnconfirmed) else "failed"
+        complete(row, f"{change.words} ({outcome}: {error})")
         raise
     complete(row, f"{change.words} (begun)")
 

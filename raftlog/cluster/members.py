@@ -16,11 +16,15 @@ from raftlog.runtime import clock
 POLL_INTERVAL: Final = 0.1  # seconds between two looks at a change under way
 
 
+class ChangeUnconfirmed(RaftlogError):
+    """The leader has not said in time that the change is done. It may have begun, and may still end."""
+
+
 class Cluster:
     """The cluster as its leader sees it. One thread uses it, and only refresh() changes its fields.
 
-    All methods raise ConfigurationChangeRefused if the change cannot be made, and NodeUnavailable if no leader can be
-    reached within `patience` seconds.
+    The methods raise ConfigurationChangeRefused if the change cannot be made, and ChangeUnconfirmed if its end is not
+    known. refresh() raises NodeUnavailable if no leader can be reached within `patience` seconds.
     """
 
     def __init__(self, settings: Settings, *, patience: float = 10.0) -> None:
@@ -92,6 +96,10 @@ class Cluster:
         """Ask the leader."""
         try:
             return ask(self.settings, name, dict(arguments), target=self._address, timeout=self._patience)
+        except NodeUnavailable as error:
+            raise ChangeUnconfirmed(
+                f"{self.leader_id} gave no answer, and may have done it: {error}. See `manage.py raft members` first"
+            ) from error
         except RaftlogError as error:
             raise ConfigurationChangeRefused(
                 f"{self.leader_id} refused: {error}. See `manage.py raft members`"
@@ -111,8 +119,8 @@ class Cluster:
         down = [n for n in target.voters if n != self.leader_id and not self.members.get(n, {}).get("connected", True)]
         if 2 * len(down) >= len(target.voters):
             raise ConfigurationChangeRefused(
-                f"refused: of the voters {', '.join(target.voters)} then, {', '.join(sorted(down))} cannot be reached "
-                "now, so nothing could be written any more. Bring them back first, or remove those instead."
+                f"refused: the voters would be {', '.join(target.voters)}. But {', '.join(sorted(down))} cannot be "
+                "reached now, so nothing could be written any more. Bring them back first, or remove those instead."
             )
 
     def change_to(self, target: Configuration) -> None:
@@ -135,7 +143,7 @@ class Cluster:
                 lag, node_id = max((self.members[node_id]["lag"] or 0, node_id) for node_id in joining)
                 on_progress(self.status["last_index"] - lag, self.status["last_index"], node_id)
             if clock.monotonic() >= deadline:
-                raise ConfigurationChangeRefused(
+                raise ChangeUnconfirmed(
                     f"it is not done after {timeout:g} s and goes on: {describe(self.configuration)}. "
                     "Follow it with `manage.py raft members`; `raft members --abandon` gives it up."
                 )
@@ -147,8 +155,8 @@ class Cluster:
             return bool(self.status["configuration_committed"])
         if not configuration.goal_voters:
             raise ConfigurationChangeRefused(
-                f"the change was given up, or another came first; now: {describe(configuration)}. The log of "
-                f"{self.leader_id} says why."
+                f"the change was given up, or another came first; now: {describe(configuration)}. The output of "
+                f"`raft run` on {self.leader_id} says why."
             )
         return False
 

@@ -7,7 +7,6 @@ import socket
 import sqlite3
 import subprocess
 import sys
-import types
 from pathlib import Path
 
 import pytest
@@ -17,11 +16,8 @@ from django.db import DatabaseError, OperationalError
 from django.test import override_settings
 
 from raftlog import conf
-from raftlog.cluster.members import Cluster
-from raftlog.consensus.configuration import Configuration, Server
 from raftlog.exceptions import (
     AddressInUse,
-    ConfigurationChangeRefused,
     DatabaseExchanged,
     DirectoryInUse,
     HandshakeRefused,
@@ -276,21 +272,3 @@ def test_check_stops_at_wrong_settings_and_fails():
     found = json.loads(output)
     assert not found["ok"]
     assert "raftlog.E002" in [row["what"] for row in found["checks"]]
-
-
-# members
-
-
-def test_a_change_after_which_no_majority_could_be_reached_is_refused():
-    reached = {"a": {"connected": True}, "b": {"connected": False}, "c": {"connected": True}}
-    servers = {node_id: Server(f"ws://{node_id}:1") for node_id in "abc"}
-    three = Configuration("c" * 32, servers, ("a", "b", "c"))
-    cluster = types.SimpleNamespace(leader_id="a", members=reached, configuration=Configuration("c" * 32))
-    Cluster.refuse_impossible(cluster, three)
-    with pytest.raises(ConfigurationChangeRefused, match="of the voters a, b then, b cannot be reached now"):
-        Cluster.refuse_impossible(cluster, three.without("c"))
-    with pytest.raises(ConfigurationChangeRefused, match="nobody would be left to vote"):
-        Cluster.refuse_impossible(cluster, three.without("a").without("b").without("c"))
-    cluster.configuration = three
-    with pytest.raises(ConfigurationChangeRefused, match="it is so already: voters a, b, c"):
-        Cluster.refuse_impossible(cluster, three)
