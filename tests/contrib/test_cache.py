@@ -145,6 +145,14 @@ def test_culling_deletes_expired_keys_first_and_then_the_oldest(cache):
     assert sorted(Entry.objects.values_list("number", flat=True)) == [7, 8]
 
 
+def test_culling_makes_room_for_a_key_whose_old_row_it_deletes(cache):
+    cache._max_entries = 3
+    for key in "abc":
+        cache.set(key, 0)
+    cache.set_many({"a": 1, "d": 1})
+    assert cache.get_many("abcd") == {"a": 1, "c": 0, "d": 1}
+
+
 def test_culling_corrects_a_wrong_count_of_entries(cache):
     cache._max_entries = 3
     cache.set_many({"a": 1, "b": 2, "c": 3})

@@ -1,6 +1,6 @@
 """The rows that one `raftlog_cache.write` entry changes: read together, changed in memory, and written together.
 
-So a batch costs three queries, however many keys it has. Stored bytes are not read, because no change needs them.
+All new values share one query. A touched or incremented key costs one more. No change needs the stored bytes.
 """
 
 from __future__ import annotations
@@ -142,6 +142,8 @@ class Rows:
             count = ours.count()
         self._set_size(count)
         self.load(self._stored)
+        if count and len(keys - self._stored) > new:  # rows of some of `keys` are gone, so these are new, too
+            self.make_room(keys, max_entries, cull_frequency)
 
     def _size(self) -> int:
         return self._sizes.filter(pk=self._location).values_list("entries", flat=True).first() or 0
