@@ -37,8 +37,8 @@ def commit_notice_deadline(state: ServerState, progress: Progress) -> float:
     """When to send a newer commit_index to a follower that has every entry; inf if it knows the newest.
 
     It is due at once if callers on the follower wait for it. Else it waits for commit_delay, since new entries may
-    carry it along. The delay counts from the commit: callers whose entries were committed often have the next ones
-    soon, however long the disks took.
+    carry it along. The delay counts from the commit, not from the last message. The commit answers callers, who often
+    propose again at once.
     """
     news = min(state.commit_index, progress.match_index)
     if progress.next_index <= state.log.last_index or progress.sent_commit >= news:

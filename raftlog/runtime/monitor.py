@@ -60,7 +60,7 @@ class MonitorCondition:
     def wait_until(self, deadline: float) -> None:
         """Leave the monitor until a notify() or until `deadline` (monotonic seconds, or inf). Then enter it again.
 
-        After that, check everything again: other threads were inside meanwhile.
+        A deadline in the past returns at once. Else check everything again: other threads were inside meanwhile.
         """
         monitor = self._monitor
         monitor.assert_held()

@@ -7,7 +7,7 @@ entry. For a failure it is the kind without the text, since texts differ between
 says by how much the entry moved the sum of each table.
 
 The value moves in the transaction of the entry, and does not depend on batches. So two nodes that have different values
-at one index hold different data.
+at one index have got different rows or results.
 """
 
 from __future__ import annotations
@@ -102,7 +102,9 @@ class History:
 def first_difference(
     ours: Callable[[int], bytes | None], theirs: Callable[[int], bytes | None], differing: int, first_index: int = 1
 ) -> tuple[int, bool]:
-    """The first index at which two histories differ, given a later one at which they do. False: it may be an older one.
+    """The first index at which two histories differ, and whether it is exact. They are known to differ at `differing`.
+
+    An index that is not exact is the oldest that both nodes remember.
 
     This is a binary search. Each value follows from all values before it, so two histories that differ once differ from
     there on. A function returns None for an index that its node does not remember. The search then goes on after it.
