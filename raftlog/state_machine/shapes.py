@@ -407,6 +407,13 @@ class Schema:
                 found.append((columns, all(row[4] == "BINARY" for row in parts)))
         return found
 
+    def has_computed_index(self, name: str) -> bool:
+        """Whether an index of the table is partial, or on an expression."""
+        return any(
+            is_partial or any(column is None for *_, column in self._rows(f"PRAGMA main.index_info({quoted(index)})"))
+            for _, index, _, _, is_partial in self._rows(f"PRAGMA main.index_list({quoted(name)})")
+        )
+
     def definition(self, name: str) -> str:
         """The statement that made a table; "" where there is none of this name."""
         found = self._rows("SELECT sql FROM main.sqlite_master WHERE type = 'table' AND name = ?", name)

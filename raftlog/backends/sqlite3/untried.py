@@ -25,8 +25,10 @@ from raftlog.state_machine.marks import Recent
 from raftlog.state_machine.shapes import TableShape, affinity, quoted
 from raftlog.state_machine.write_set import FORMAT, UNTRIED, Inserts, Value, WriteSet, encode_write_set
 
-# A constraint that lets an INSERT pass without its row, or removes another row.
-_ON_CONFLICT: Final = re.compile(r"\bON\s+CONFLICT\b", re.IGNORECASE)
+# The checks that Django's own fields bring. They may refuse a row, but they raise no other error.
+_FIELD_CHECKS: Final = re.compile(r'CHECK \(("\w+" >= 0|\(JSON_VALID\("\w+"\) OR "\w+" IS NULL\))\)')
+# ON CONFLICT lets an INSERT pass without its row, or removes another row. Any other CHECK may raise an error.
+_UNCERTAIN: Final = re.compile(r"\b(ON\s+CONFLICT|CHECK)\b", re.IGNORECASE)
 # These words refuse a row for its own values, as NOT NULL does.
 _REFUSES: Final = re.compile(r"\b(CHECK|STRICT)\b", re.IGNORECASE)
 _DIGITS: Final = 15  # of a decimal number that a float holds exactly
@@ -207,14 +209,19 @@ class UntriedRows:
             return self._tables[table]
 
     def _read(self, table: str) -> KnownTable | None:
-        """None for a table whose rows SQLite may change or drop, or where it is not sure which rows are alike."""
+        """None for a table whose rows SQLite may change or drop, or where it is not sure which rows are alike.
+
+        The same holds for a table with an expression. Its error is no verdict, and would stop apply on every host.
+        """
         schema = self._transaction.capture.schema
         shape = shape_of(schema, table)
         definition, unique = schema.definition(table), schema.unique_indexes(table)
-        if shape is None or not shape.autoincrement or table in schema.triggered or _ON_CONFLICT.search(definition):
-            return None
-        if any("" in columns or not is_exact for columns, is_exact in unique):
-            return None
         declared, required = schema.declared_types(table), schema.required(table)
+        if shape is None or not shape.autoincrement or table in schema.triggered or schema.has_computed_index(table):
+            return None
+        if _UNCERTAIN.search(_FIELD_CHECKS.sub("", definition)) or not all(is_exact for _, is_exact in unique):
+            return None
+        if declared.keys() != shape.positions.keys():  # it has a generated column
+            return None
         affinities = [affinity(declared[name]) for name in shape.columns]
         return KnownTable(shape, affinities, [each for each, _ in unique], required, bool(_REFUSES.search(definition)))

@@ -2,11 +2,12 @@
 
 import sqlite3
 import uuid
+from contextlib import nullcontext
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 
 import pytest
-from django.db import IntegrityError, models, transaction
+from django.db import IntegrityError, OperationalError, models, transaction
 from django.test.utils import CaptureQueriesContext
 from hypothesis import given
 from hypothesis import strategies as st
@@ -35,6 +36,9 @@ TYPES = (
     "datetime",
 )
 NUMBERS = st.from_regex(r"\A[ +-]?[0-9]{0,18}[.]?[0-9]{0,4}(e[0-9])?\Z")
+SORT_ANEW = (
+    "DROP TABLE tests_untried_sort; CREATE TABLE tests_untried_sort (id integer PRIMARY KEY AUTOINCREMENT, name text"
+)
 
 
 class Sort(models.Model):
@@ -148,6 +152,30 @@ def test_errors_are_those_of_the_ordinary_way(cluster):
         Leaf.objects.using(host.name).create(sort_id=77)
     assert not host.applier.unexplained
     assert Tea.objects.using(host.name).create().pk
+    assert_whole(cluster)
+
+
+@pytest.mark.parametrize("block", [nullcontext, transaction.atomic], ids=["alone", "in a transaction"])
+@pytest.mark.parametrize(
+    "change",
+    [
+        "CREATE INDEX computed ON tests_untried_sort (json(name))",
+        "CREATE INDEX partial ON tests_untried_sort (name) WHERE json(name) = '1'",
+        f"{SORT_ANEW}, parsed text AS (json(name)) STORED)",
+        f"{SORT_ANEW} CHECK (json(name) <> ''))",
+    ],
+    ids=["an index", "a partial index", "a generated column", "a check"],
+)
+def test_an_error_of_an_expression_in_the_schema_comes_before_the_log(cluster, change, block):
+    """In the log, the row would stop every host."""
+    host = cluster.hosts[0]
+    for statement in change.split(";"):
+        host.run(statement)
+    Sort.objects.using(host.name).create(name="1")
+    entries = len(cluster.entries)
+    with block(host.name), pytest.raises(OperationalError, match="malformed JSON"):
+        Sort.objects.using(host.name).create(name="green")
+    assert len(cluster.entries) == entries
     assert_whole(cluster)
 
 
