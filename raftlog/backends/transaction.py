@@ -69,8 +69,8 @@ class BaseTransaction(ABC):
         # The log is applied through this connection: its transactions are committed, not proposed. See ApplyPort.
         self.applies = False
         self.state = State.IDLE
-        # The applied index on which the entry builds. PostgreSQL sets it in begin(), SQLite at the first write and
-        # after a pause. Until then it is an earlier transaction's.
+        # The applied index on which the entry builds. PostgreSQL sets it in begin() and look(), SQLite at the first
+        # write and after a pause. Until then it is an earlier transaction's.
         self.base = 0
         # Why the state is DEAD; None in every other state.
         self._death: Exception | None = None

@@ -150,7 +150,7 @@ class TransactionApplier(BaseApplier):
         if isinstance(error, sqlite3.IntegrityError):
             kind = VerdictKind.UNIQUE_CONFLICT if error.sqlite_errorname in _UNIQUE_ERRORS else VerdictKind.INTEGRITY
             return Verdict(kind, str(error))
-        if is_refusal(error) and (write_set.is_schema or self.schema.derived.modules):
+        if is_refusal(error) and (write_set.is_schema or write_set.flags & UNTRIED or self.schema.derived.modules):
             return Verdict(VerdictKind.REFUSED, refusal_words(error))
         raise error
 

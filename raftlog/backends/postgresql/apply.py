@@ -30,6 +30,7 @@ from raftlog.state_machine.transactions import BaseApplier
 from raftlog.state_machine.write_set import (
     DELETE,
     INSERT,
+    UNTRIED,
     Captured,
     Deletes,
     SequenceSet,
@@ -108,7 +109,7 @@ class TransactionApplier(BaseApplier):
         if isinstance(error, psycopg.IntegrityError):
             violated = diagnostics.constraint_name or f"NOT NULL of column {diagnostics.column_name}"
             return Verdict(VerdictKind.INTEGRITY, f"table {diagnostics.table_name}: {violated} does not hold")
-        if write_set.is_schema and is_refusal(error):
+        if (write_set.is_schema or write_set.flags & UNTRIED) and is_refusal(error):
             return Verdict(VerdictKind.REFUSED, refusal_words(error))
         raise error
 

@@ -22,6 +22,7 @@ from raftlog.backends.postgresql.settings import read as read_settings
 from raftlog.backends.postgresql.setup import CANONICAL, EFFECTS_OF_CODE, NOT_CAPTURING, READ_ONLY
 from raftlog.backends.postgresql.statements import ADVISORY_REFUSAL, StatementInfo, describe, replayable, savepoint_name
 from raftlog.backends.postgresql.transaction import Transaction
+from raftlog.backends.postgresql.untried import UntriedRows
 from raftlog.backends.statements import Kind
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
@@ -45,6 +46,7 @@ class Control(Transaction):
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
         self.keys: TransactionKeys = TransactionKeys(self)
+        self.untried_rows = UntriedRows(self, self.keys)
         # The session's own values of settings that differ while entries are applied. Changes: applying().
         self._own_settings: dict[str, str] = {}
         # Words that may name settings that the project has made in this session. It only grows.

@@ -11,8 +11,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from psycopg import errors
-
 from raftlog.backends.keys import TakenKeys
 from raftlog.backends.postgresql.transaction import Transaction
 from raftlog.client.key_blocks import KeyBlocks
@@ -33,21 +31,19 @@ class TransactionKeys(TakenKeys):
 
     def take(self, table: str, count: int) -> list[int] | None:
         """None: PostgreSQL gives the keys. Raises TransactionConflict, and the errors of the log."""
-        with self._transaction.internal():
-            return self._take(self._transaction, table, count)
+        transaction = self._transaction
+        with transaction.internal():
+            if transaction.applies:
+                return transaction.next_keys(table, count) if self._takes_keys(table) else None
+            blocks = transaction.log.key_blocks
+            return self.take_or_reserve(blocks, table, count) if blocks is not None and transaction.look() else None
 
-    def _take(self, transaction: Transaction, table: str, count: int) -> list[int] | None:
-        if transaction.applies:
-            return transaction.next_keys(table, count) if self._takes_keys(table) else None
-        blocks = transaction.log.key_blocks
-        if blocks is None:
-            return None
-        try:
-            epoch = transaction.key_epoch(table)  # first, since it also finds out which tables there are
-        except errors.UndefinedTable:  # of raftlog: the statement itself will make them
-            return None
+    def take_or_reserve(self, blocks: KeyBlocks, table: str, count: int) -> list[int] | None:
+        """As take(), after Transaction.look() and inside internal()."""
+        transaction = self._transaction
         if not self._takes_keys(table):
             return None
+        epoch = transaction.key_epoch(table, has_looked=True)
         if transaction.capture.has_set_keys:
             return self._from_the_counter(table, count)
         if blocks.missing(table, count, epoch):

@@ -11,7 +11,8 @@ from django.db.backends.postgresql.compiler import (
     SQLUpdateCompiler,
 )
 
-from raftlog.backends.overrides import FencedSchemaEditor, InlineTestDatabases, InsertsWithKeys, OwnTablesHidden
+from raftlog.backends.overrides import FencedSchemaEditor, InlineTestDatabases, OwnTablesHidden
+from raftlog.backends.untried import UntriedInserts
 
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
 
@@ -32,5 +33,5 @@ class DatabaseSchemaEditor(FencedSchemaEditor, schema.DatabaseSchemaEditor):
     """See FencedSchemaEditor."""
 
 
-class SQLInsertCompiler(InsertsWithKeys, compiler.SQLInsertCompiler):
-    """See InsertsWithKeys."""
+class SQLInsertCompiler(UntriedInserts, compiler.SQLInsertCompiler):
+    """See UntriedInserts."""

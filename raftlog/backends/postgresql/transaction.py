@@ -158,19 +158,28 @@ class Transaction(BaseTransaction):
         self._key_epochs = database.key_epochs.after(recent.last_key_epoch)
         return recent.applied
 
-    def key_epoch(self, table: str) -> int:
-        """Index of the last entry that set back the counter of the table's automatic keys, as this transaction sees."""
+    def look(self) -> bool:
+        """Outside a snapshot, take base and shapes from the newest state. False: begin() must make the books first."""
+        if self.state is State.OPEN:
+            return True
+        sql = f"SELECT marks, tableoid FROM {self._own}raftlog_appliedindex"
+        try:
+            row = self._cursor.execute(sql.encode()).fetchone()
+        except errors.UndefinedTable:
+            return False
+        if row is None or row[0] is None:
+            return False
+        self.base = self._see(*row)
+        return True
+
+    def key_epoch(self, table: str, *, has_looked: bool = False) -> int:
+        """Index of the last entry that set back the table's counter of keys. `has_looked` saves a look()."""
         with self.internal():
-            if self.state is not State.OPEN:
-                sql = f"SELECT marks, tableoid FROM {self._own}raftlog_appliedindex"
-                row = self._cursor.execute(sql.encode()).fetchone()
-                if row is None or row[0] is None:  # as where the table is missing: begin() mends that
-                    raise errors.UndefinedTable("raftlog_appliedindex has no marks")  # TransactionKeys catches it
-                self._see(*row)
-            epoch = self._key_epochs.get(table)
-            if epoch is None:
-                epoch = self._key_epochs[table] = self.applier.marks.table(table).key_epoch
-        return epoch
+            if not has_looked and not self.look():
+                return 0
+            if table not in self._key_epochs:
+                self._key_epochs[table] = self.applier.marks.table(table).key_epoch
+            return self._key_epochs[table]
 
     def next_keys(self, table: str, count: int) -> list[int]:
         with self.internal():

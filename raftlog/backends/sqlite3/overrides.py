@@ -13,17 +13,16 @@ from typing import Any, Final
 
 from django.db import IntegrityError
 from django.db.backends.sqlite3 import creation, features, introspection, operations, schema
-from django.db.models import AutoField, BigAutoField, BinaryField, SmallAutoField
 from django.db.models.constants import OnConflict
 from django.db.models.sql import compiler
 from django.db.models.sql.compiler import SQLAggregateCompiler, SQLDeleteCompiler, SQLUpdateCompiler
 from django.utils.functional import cached_property
 
-from raftlog.backends.overrides import FencedSchemaEditor, InlineTestDatabases, InsertsWithKeys, OwnTablesHidden
+from raftlog.backends.overrides import FencedSchemaEditor, InlineTestDatabases, OwnTablesHidden
+from raftlog.backends.untried import UntriedInserts
 
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
 
-_PLAIN_KEYS: Final = (AutoField, BigAutoField, SmallAutoField)  # a subclass may convert its values
 _TAKEN: Final = "UNIQUE constraint failed: {}.{}"  # SQLite's error for a key that a row has
 MAX_ATTEMPTS: Final = 3  # of an INSERT that met a row with one of its automatic keys
 
@@ -98,57 +97,18 @@ class SQLCompiler(compiler.SQLCompiler):
             return super().execute_sql(*arguments, **keywords)
 
 
-def _has_placeholder(field: Any) -> bool:
-    """Whether the field writes SQL of its own around its value. The second name is that of Django 6.0."""
-    has_one = hasattr(field, "get_placeholder") or hasattr(field, "get_placeholder_sql")
-    return has_one and not isinstance(field, BinaryField)
+class SQLInsertCompiler(UntriedInserts):
+    """A reserved key is skipped if a row has it already, from raw SQL for instance."""
 
-
-class SQLInsertCompiler(InsertsWithKeys):
-    """Proposes new rows without running them first, where that is possible (rule: untried rows).
-
-    A reserved key is skipped if a row has it already, from raw SQL for instance.
-    """
-
-    def execute_sql(self, returning_fields: Any = None) -> Any:  # type: ignore[override]  # as Django's own
-        if (added := self._add_untried(returning_fields or ())) is not None:
-            return added
+    def run_sql(self, returning_fields: Any) -> Any:
         for _ in range(MAX_ATTEMPTS):
             try:
-                return super().execute_sql(returning_fields)
+                return super().run_sql(returning_fields)
             except IntegrityError as error:
                 meta: Any = self.query.get_meta()
                 if not self.took_keys or str(error) != _TAKEN.format(meta.db_table, meta.auto_field.column):
                     raise
-        return super().execute_sql(returning_fields)
-
-    def _add_untried(self, returning_fields: Sequence[Any]) -> list[tuple[Any, ...]] | None:
-        """The result of execute_sql() for untried rows. None: nothing was done."""
-        query: Any = self.query
-        connection = self.connection
-        # DEBUG, assertNumQueries() and wrappers of the project want to see a statement.
-        if query.raw or query.on_conflict is not None or connection.queries_logged or connection.execute_wrappers:
-            return None
-        meta = query.get_meta()
-        if type(meta.auto_field) not in _PLAIN_KEYS or meta.auto_field in query.fields:
-            return None
-        if list(returning_fields) not in ([], [meta.auto_field]) or any(map(_has_placeholder, query.fields)):
-            return None
-        connection.validate_thread_sharing()
-        connection.validate_no_broken_transaction()
-        connection.ensure_connection()
-        with connection.wrap_database_errors:
-            untried = connection.connection.control.untried_rows
-            if not untried.takes(meta.db_table, len(query.objs)):
-                return None
-            rows = [
-                {field.column: self.prepare_value(field, field.pre_save(obj, add=True)) for field in query.fields}
-                for obj in query.objs
-            ]
-            keys = untried.add(meta.db_table, rows)
-        if keys is None:
-            return None
-        return list(zip(keys)) if returning_fields else []
+        return super().run_sql(returning_fields)
 
     def automatic_keys(self, count: int) -> list[int] | None:
         keys = super().automatic_keys(count)

@@ -1,8 +1,4 @@
-"""A row that is only added is not tried first: `create()` and `bulk_create()` propose it as it is.
-
-Other statements run on this host, are captured and taken back, and then travel. For new rows that would cost more than
-all the rest. Here the values that SQLite will store are known before any SQL runs. Where they are not certain, the
-INSERT goes the ordinary way. So does a row that the log refuses: then the error comes from where Django expects it.
+"""Untried rows on SQLite (backends/untried.py): the new rows of `create()` and `bulk_create()`.
 
 In a transaction, new rows wait for the commit. Another statement has to see them, so they run before it.
 
@@ -20,10 +16,11 @@ from typing import Any, Final, NamedTuple
 from raftlog.backends.sqlite3.capture import shape_of
 from raftlog.backends.sqlite3.keys import TransactionKeys
 from raftlog.backends.sqlite3.transaction import Transaction, UniqueValues
-from raftlog.state_machine.certify import VerdictKind, has_row
+from raftlog.backends.untried import Uncertain, propose_rows
+from raftlog.state_machine.certify import has_row
 from raftlog.state_machine.marks import Recent
 from raftlog.state_machine.shapes import TableShape, affinity, quoted
-from raftlog.state_machine.write_set import FORMAT, UNTRIED, Inserts, Value, WriteSet, encode_write_set
+from raftlog.state_machine.write_set import Value
 
 # The checks that Django's own fields bring. They may refuse a row, but they raise no other error.
 _FIELD_CHECKS: Final = re.compile(r'CHECK \(("\w+" >= 0|\(JSON_VALID\("\w+"\) OR "\w+" IS NULL\))\)')
@@ -33,10 +30,6 @@ _UNCERTAIN: Final = re.compile(r"\b(ON\s+CONFLICT|CHECK)\b", re.IGNORECASE)
 _REFUSES: Final = re.compile(r"\b(CHECK|STRICT)\b", re.IGNORECASE)
 _DIGITS: Final = 15  # of a decimal number that a float holds exactly
 _MAX_KEY: Final = 2**63 - 1
-
-
-class Uncertain(Exception):
-    """SQLite may refuse the row, or store another value than the one that was given."""
 
 
 def stored(value: Any, affinity: str) -> Value:
@@ -131,7 +124,7 @@ class UntriedRows:
             try:
                 images = [self._image(known, key, row, unique) for key, row in zip(keys, rows, strict=True)]
                 if is_alone:
-                    return keys if self._propose(known.shape, images) else None
+                    return keys if propose_rows(transaction, self._positions.applied, known.shape, images) else None
             except Uncertain:
                 return None
             finally:
@@ -175,17 +168,6 @@ class UntriedRows:
             [(taken,)] = self._transaction._cursor.execute(sql, (key, _MAX_KEY)).fetchall()
             self._free[shape.name] = range(key, _MAX_KEY if taken is None else int(taken))
         return key in self._free[shape.name]
-
-    def _propose(self, shape: TableShape, images: list[list[Value]]) -> bool:
-        transaction, base = self._transaction, self._positions.applied
-        write_set = WriteSet(FORMAT, base, UNTRIED, [(shape.name, shape.digest)], [Inserts(0, images)], [], [])
-        body = encode_write_set(write_set)
-        if len(body) > transaction.max_bytes:
-            return False
-        verdict = transaction.verdict_of(write_set, body)
-        if verdict.kind is VerdictKind.UNIQUE_CONFLICT:
-            self._keys.collided()
-        return verdict.kind is VerdictKind.APPLIED
 
     def _look_at(self, table: str) -> KnownTable | None:
         """Read the applied index, and the schema where it has changed."""

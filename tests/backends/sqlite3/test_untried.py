@@ -13,7 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftlog.backends.sqlite3.transaction import MAX_HELD
-from raftlog.backends.sqlite3.untried import Uncertain, stored
+from raftlog.backends.sqlite3.untried import stored
+from raftlog.backends.untried import Uncertain
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.state_machine.fingerprint import EMPTY, scan
