@@ -32,7 +32,7 @@ from raftlog.exceptions import FrameRefused, NodeUnavailable, Overloaded, Payloa
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.runtime.backoff import Backoff
-from raftlog.runtime.ports import NOT_PROPOSED, UNKNOWN, Done, Outcome, not_proposed
+from raftlog.runtime.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome, not_proposed
 from raftlog.transport.client_messages import (
     CLIENT_CODEC,
     Answer,
@@ -68,8 +68,8 @@ class Proposal(msgspec.Struct):
     deadline: float
     done: Done
     sent: bool = False  # whether the node may have it
-    # An earlier copy was sent over a connection that was lost, and may be in the log. So the node's "not proposed" is
-    # about the newer copy only, and the outcome of the proposal is unknown.
+    # An earlier copy was sent over a connection that was lost, and may be in the log. So "not proposed" and "refused"
+    # are about the newer copy only, and the outcome of the proposal is unknown.
     in_doubt: bool = False
 
 
@@ -370,7 +370,8 @@ class NodeClient:
                 if not proposal.payloads:
                     del self._proposals[message.request_id]
             if proposal.in_doubt:  # only this thread changes that
-                outcomes = [Outcome(o.key, UNKNOWN, 0, o.result) if o.status == NOT_PROPOSED else o for o in outcomes]
+                not_done = NOT_PROPOSED, REFUSED
+                outcomes = [Outcome(o.key, UNKNOWN, 0, o.result) if o.status in not_done else o for o in outcomes]
             if outcomes:
                 _call(proposal.done, outcomes)
         elif type(message) is Answer:

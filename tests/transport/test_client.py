@@ -12,8 +12,9 @@ import pytest
 from raftlog.consensus.entries import KEY
 from raftlog.exceptions import NodeUnavailable, Overloaded, PayloadTooLarge
 from raftlog.runtime import clock
-from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, UNKNOWN, Outcome
-from raftlog.transport.client import NodeClient
+from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome
+from raftlog.transport import client_messages
+from raftlog.transport.client import NodeClient, Proposal
 from raftlog.transport.client_messages import RequestFailed
 from tests.transport.conftest import SECRET, WAIT, EchoNode, proposal
 
@@ -170,6 +171,15 @@ def test_a_node_that_came_back_cannot_say_that_nothing_was_proposed(start_echo_n
     client.propose([proposal(2)], 30.0, after)
     assert after.wait(1)[0].status == NOT_PROPOSED
     client.close()
+
+
+@pytest.mark.parametrize(("in_doubt", "status"), [(False, REFUSED), (True, UNKNOWN)])
+def test_an_expired_session_says_nothing_about_an_earlier_copy(in_doubt: bool, status: int) -> None:
+    """After REFUSED the caller proposes under a new session. That would apply the entry of an earlier copy twice."""
+    client, outcomes, payload = NodeClient("/unused", [SECRET], "c"), Outcomes(), proposal(1)
+    client._proposals[1] = Proposal({payload[KEY]: payload}, 0.0, outcomes, sent=True, in_doubt=in_doubt)
+    client._dispatch(client_messages.Outcomes(1, [Outcome(payload[KEY], REFUSED, 0, b"")]))
+    assert [outcome.status for outcome in outcomes.all] == [status]
 
 
 def test_a_lost_node_leaves_the_outcome_unknown(start_echo_node: Callable[..., EchoNode]) -> None:
