@@ -268,11 +268,13 @@ class NodeClient:
                         proposal.sent = True
             try:
                 connection.send(messages)
-            except (OSError, TransportError):
+            except BaseException as error:  # a signal's handler may raise too, after a part of a frame has left
                 connection.close()  # the reader notices, and connects again
                 with self._lock:
                     self._sending = False
-                return
+                if isinstance(error, OSError | TransportError):
+                    return
+                raise
 
     def _sender_main(self, connection: Connection[ClientMessage]) -> None:
         """Body of the sender thread. Each connection has one."""

@@ -6,6 +6,7 @@ import os
 import signal
 import threading
 from collections.abc import Callable
+from unittest.mock import patch
 
 import pytest
 
@@ -213,6 +214,18 @@ def test_a_node_that_is_stopped_leaves_the_outcome_unknown(start_echo_node: Call
         assert outcomes.wait(1)[0].status == UNKNOWN
     finally:
         os.kill(node.process.pid, signal.SIGCONT)
+    client.close()
+
+
+def test_the_client_goes_on_after_a_signal_has_interrupted_a_send(echo_node: EchoNode) -> None:
+    """Ctrl-C or Celery's soft time limit raises in the caller's thread, which may be sending."""
+    client = client_of(echo_node)
+    client._connect()
+    with patch.object(client._connection, "send", side_effect=KeyboardInterrupt), pytest.raises(KeyboardInterrupt):
+        client.propose([proposal(1)], 5.0, Outcomes())
+    outcomes = Outcomes()
+    client.propose([proposal(2)], 5.0, outcomes)
+    assert outcomes.wait(1)[0].status == APPLIED
     client.close()
 
 
