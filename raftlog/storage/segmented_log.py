@@ -234,6 +234,7 @@ class SegmentedLog:
             self._base.save(BaseRecord(base, oldest))
 
     def _remove(self, paths: list[str]) -> None:
+        self._load_table.cache_clear()  # a removed file keeps its disk space while it is open
         with self._errors_of(f"segments in {self._directory}", "removed"):
             remove_segments(self._filesystem, self._directory, paths)
 

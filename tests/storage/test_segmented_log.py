@@ -221,6 +221,17 @@ def test_compaction_removes_whole_old_segments(tmp_path, storage):
     storage.close()
 
 
+@pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="needs Linux' list of open files")
+@pytest.mark.parametrize("remove", [lambda log: compact(log, 100), lambda log: log.reset_to(LogBase(500, 1))])
+def test_removed_segments_are_closed_so_that_their_space_is_free(tmp_path, storage, remove):
+    for index in range(1, 200, 10):
+        storage.log.append(batch(index, count=10, size=100))
+    all_entries(storage.log)
+    remove(storage.log)
+    held = [os.path.realpath(f"/proc/self/fd/{number}") for number in os.listdir("/proc/self/fd")]
+    assert [path for path in held if path.startswith(str(tmp_path)) and path.endswith("(deleted)")] == []
+
+
 def test_compaction_of_everything_keeps_the_open_segment(tmp_path, storage):
     for index in range(1, 200, 10):
         storage.log.append(batch(index, count=10, size=100))
