@@ -194,7 +194,7 @@ class FramedSocket(Generic[T]):
         try:
             while self._failure is None and not self._closed and self._is_ready(select.POLLIN):
                 self._read()
-            return self._messages[:]
+            return () if self._closed else self._messages[:]  # else an old heartbeat would count forever
         finally:
             self._receive_lock.release()
 

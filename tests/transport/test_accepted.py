@@ -148,6 +148,14 @@ def test_read_ahead_finds_nothing_in_a_closed_socket(pair: Pair) -> None:
     assert list(pair.connection.read_ahead()) == []
 
 
+def test_read_ahead_finds_nothing_after_the_connection_has_ended(pair: Pair) -> None:
+    """Else the election timer would count a dead leader's last heartbeat again and again."""
+    pair.client.send([vote(1)])
+    assert terms(pair.connection.read_ahead()) == [1]
+    pair.connection.release()
+    assert list(pair.connection.read_ahead()) == []
+
+
 def test_read_ahead_does_not_wait_for_the_receiving_thread(pair: Pair) -> None:
     """While the connection's thread receives, no message is unread. A look returns at once."""
     found: list[int] = []
