@@ -41,6 +41,7 @@ class Target:
         port = parts.port
         if parts.scheme not in ("ws", "wss") or not parts.hostname or parts.path not in ("", "/"):
             raise ValueError(f"address {address!r} is neither ws://host:port, wss://host:port nor unix:/path")
+        parts.hostname.encode("idna")  # raises for an empty or long label here, instead of in getaddrinfo()
         return cls(parts.scheme, parts.hostname, port or (443 if parts.scheme == "wss" else 80))
 
     def url(self, path: str) -> str:

@@ -234,7 +234,7 @@ def test_each_form_of_an_address_is_parsed(address: str, target: Target) -> None
     assert Target.parse(address) == target
 
 
-@pytest.mark.parametrize("address", ["http://h:1", "h:1", "", "ws://", "ws://h/path", "ws://h:99999"])
+@pytest.mark.parametrize("address", ["http://h:1", "h:1", "", "ws://", "ws://h/path", "ws://h:99999", "ws://a..b:1"])
 def test_wrong_addresses_are_transport_errors(address: str) -> None:
     """The peer thread must not die because of a wrong setting. After a TransportError it tries again later."""
     with pytest.raises(TransportError, match="address of b"):
