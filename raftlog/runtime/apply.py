@@ -13,7 +13,7 @@ from math import inf
 from typing import Final
 
 from raftlog.consensus.log_base import NO_TRANSFER
-from raftlog.exceptions import ApplyStopped, DatabaseReplaced, NeedsSnapshot
+from raftlog.exceptions import ApplyStopped, DatabaseReplaced, LogCompacted, NeedsSnapshot
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.ports import MachineCare, Outcome, StateMachine
 
@@ -103,7 +103,10 @@ class StateMachineThread:
             batch = state.raft.log.slice(first_index, last_index, MAX_APPLY_BYTES)
         if batch is None:
             now_doing("reading entries from disk")
-            batch = state.log_store.read(first_index, last_index, MAX_APPLY_BYTES)
+            try:
+                batch = state.log_store.read(first_index, last_index, MAX_APPLY_BYTES)
+            except LogCompacted:
+                return  # a snapshot has replaced the log meanwhile, and a later round installs it
         last_index, applied = batch.last_index, self._machine.last_applied
         now_doing(f"applying entries {first_index}-{last_index}")
         # After a repair, the machine may be ahead of the log. No caller of this process waits for those entries.

@@ -10,17 +10,19 @@ from raftlog.consensus import roles
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.consensus.entries import CLIENT_KINDS, TRANSACTION, EntryBatch, Run, client_payload
 from raftlog.consensus.log import RaftLog, UnstableEntries
+from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.messages import AppendEntriesResponse
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.server_state import Candidacy
 from raftlog.consensus.settings import RaftSettings
 from raftlog.consensus.state import HardState, Role
-from raftlog.exceptions import DiskFull, StorageFailed
+from raftlog.exceptions import DiskFull, LogCompacted, StorageFailed
 from raftlog.node.status import node_status
 from raftlog.runtime import clock, snapshots
+from raftlog.runtime.apply import StateMachineThread
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.log_sync import log_sync_main
-from raftlog.runtime.ports import APPLIED, NOT_PROPOSED
+from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, NoCare
 from raftlog.runtime.write_lock_queue import LEASE
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster
 from tests.runtime.scripted import ScriptedMonitor
@@ -257,3 +259,19 @@ def test_entries_are_sent_when_their_write_lock_expires_during_apply(leader):
     leader.applied(1, [])
     assert leader.raft.log.last_index == 3
     assert leader.peers["b"].take.called
+
+
+def test_apply_goes_on_if_a_snapshot_replaces_the_log_that_it_reads(leader):
+    raft, machine = leader.raft, Mock(max_entries=10)
+    raft.resign(0.0, "a test")
+    raft.commit_index = 1
+    raft.log._drop_oldest(1)  # entry 1 is on disk only
+
+    def read(first_index, last_index, max_bytes):
+        leader.steer(lambda raft, now: raft.restore_snapshot(LogBase(9, 2), now))
+        raise LogCompacted("entry 1 is no more held: the log begins at 10")
+
+    leader.log_store = Mock(read=read)
+    StateMachineThread(leader, machine, print, NoCare(), print).round()
+    assert raft.lacks_database
+    assert not machine.apply.called
