@@ -92,8 +92,8 @@ def compaction_floor(state: ServerState, now: float) -> int:
     """The highest index up to which this server's log may be compacted now. The host may keep more, never less.
 
     It is at most the index that the database has applied. A follower may be pulling a snapshot, or catching up after
-    it. While that follower gets on, the leader keeps the entries that it needs next. If the answer is log.base.index,
-    the caller must not compact the files either: a reset to that base may still wait for the log's writer.
+    it. While that follower gets on, the leader keeps the entries that it needs next. The caller must also stay within
+    log.stable_index: a reset to log.base may still wait for the log's writer.
     """
     floor = state.last_applied
     for progress in state.progress.values():

@@ -71,7 +71,8 @@ def compact(state: ConsensusState, index: int) -> int:
         raft = state.raft
         index = min(index, raft.compaction_floor(state.monitor.monotonic()), raft.log.stable_index)
         index = state.log_store.compactable_to(index)
-        if index <= raft.log.base.index or state.stopping:
+        # After a compaction that found the disk full, the core's base is ahead of the disk's.
+        if index <= state.log_store.base.index or index < raft.log.base.index or state.stopping:
             state.log_writer_idle.notify()
             return 0
         base = raft.base_at(index)

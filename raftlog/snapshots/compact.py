@@ -105,7 +105,7 @@ class Compactor:
         kept_after = [needs() for needs in self.floors]
         index = min(floor, keep_from(self._settings, files, last_index) - 1, *kept_after)
         index = self._state.log_store.compactable_to(index)
-        if index <= self._state.raft.log.base.index:
+        if index <= self._state.log_store.base.index:
             return 0
         # make_durable() makes the disk work, so it comes last.
         base = snapshots.compact(self._state, min(index, self._make_durable()))

@@ -242,6 +242,7 @@ def test_the_log_sync_thread_ends_after_the_disk_fails_in_a_compaction(leader, m
     leader.raft.commit_index = leader.raft.last_applied = 1
     monkeypatch.setattr(Raft, "compaction_floor", lambda raft, now: 1)
     leader.log_store = Mock(compactable_to=lambda index: index, compact_to=Mock(side_effect=StorageFailed("broken")))
+    leader.log_store.base = LogBase()
     with pytest.raises(StorageFailed):
         snapshots.compact(leader, 1)
     leader.stop("the node is stopping")

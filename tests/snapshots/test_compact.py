@@ -1,10 +1,11 @@
 """A node compacts its log when that passes a limit. It keeps all entries that it or another node may need."""
 
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
-from raftlog.exceptions import DatabaseLost, SnapshotError
+from raftlog.exceptions import DatabaseLost, DiskFull, SnapshotError
 from raftlog.snapshots.compact import LogFile, keep_from, why_compact
 from raftlog.snapshots.heal import refuse_lost
 from tests.snapshots.cluster import SnapshotCluster
@@ -69,6 +70,15 @@ def test_compaction_keeps_entries_that_another_part_needs(cluster):
     compactor.floors += [lambda: 60, lambda: 30]
     assert compactor.look() == 30
     assert compactor.look() == 0
+
+
+def test_a_compaction_that_found_the_disk_full_is_tried_again(cluster):
+    """A full disk has no room for a newer segment, so the next attempt has the same base."""
+    compactor, store = cluster.compactors["a"], cluster.log_stores["a"]
+    compactor.floors.append(lambda: 30)
+    with patch.object(store, "compact_to", side_effect=DiskFull("no room")):
+        assert compactor.look() == 0
+    assert compactor.look() == store.base.index == 30
 
 
 def test_compaction_fails_if_the_database_cannot_be_made_durable(cluster):
