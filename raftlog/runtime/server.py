@@ -20,7 +20,15 @@ from raftlog.consensus.entries import CLIENT_KINDS, HEADER_BYTES, KEY
 from raftlog.consensus.events import ConfigurationChanged, Event, MemberLeft
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
-from raftlog.exceptions import InvalidEntry, LogCompacted, LogTruncated, NodeDiverged, NotProposed, PayloadTooLarge
+from raftlog.exceptions import (
+    InvalidEntry,
+    LogCompacted,
+    LogTruncated,
+    NodeDiverged,
+    NodeUnavailable,
+    NotProposed,
+    PayloadTooLarge,
+)
 from raftlog.runtime import ports
 from raftlog.runtime.apply import OnApplied, StateMachineThread
 from raftlog.runtime.consensus_state import ConsensusState
@@ -290,7 +298,12 @@ class RaftServer:
 
     # Callers: see ports.Proposer
 
+    def _refuse_if_stopping(self) -> None:
+        if self.state.stopping:
+            raise NodeUnavailable("the node is stopping. Try again once it runs, or on another host")
+
     def propose(self, payloads: list[bytes], timeout: float, done: ports.Done) -> None:
+        self._refuse_if_stopping()
         self._proposals += self._valid([(payloads, timeout, done)])
         self._calls.put(self._propose_waiting)
 
@@ -343,11 +356,13 @@ class RaftServer:
         return good
 
     def read(self, timeout: float, done: ReadDone) -> None:
+        self._refuse_if_stopping()
         deadline = self.state.monitor.monotonic() + timeout
         self._calls.put(lambda: self.state.read(deadline, done))
 
     def ask_write_lock(self, key: bytes, is_fence: bool, timeout: float, done: WriteLockDone) -> None:
         """As take_write_lock(), but do not wait. `done` gets whether the lock was granted."""
+        self._refuse_if_stopping()
         deadline = self.state.monitor.monotonic() + timeout
         take = partial(self.state.write_locks.take, key, is_fence, deadline, done)
         self._calls.put(lambda: self.state.steer(lambda raft, now: take(now)))

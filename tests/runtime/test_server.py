@@ -3,10 +3,11 @@
 import threading
 
 import msgspec
+import pytest
 
 from raftlog.consensus.entries import CLIENT_KINDS
 from raftlog.consensus.state import Role
-from raftlog.exceptions import DiskFull, NodeCannotApply, StorageFailed
+from raftlog.exceptions import DiskFull, NodeCannotApply, NodeUnavailable, StorageFailed
 from raftlog.node.status import node_status
 from raftlog.runtime import clock
 from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, UNKNOWN
@@ -301,3 +302,16 @@ def test_a_peer_may_be_removed_just_as_it_connects():
         server.peers = JustRemoved()
         server.peer_connected("b")
         server.look_again("b")
+
+
+def test_a_node_that_has_stopped_refuses_calls_at_once():
+    """No thread would answer. The caller would wait for its whole time limit, and not know that nothing was done."""
+    with Cluster(1) as cluster:
+        server = cluster.servers["a"]
+        server.stop(5)
+        with pytest.raises(NodeUnavailable, match="the node is stopping"):
+            server.propose(cluster.payloads(), 60.0, print)
+        with pytest.raises(NodeUnavailable, match="the node is stopping"):
+            server.read(60.0, print)
+        with pytest.raises(NodeUnavailable, match="the node is stopping"):
+            server.take_write_lock(b"k" * 24, is_fence=False, timeout=60.0)
