@@ -116,8 +116,7 @@ def _plan_log(filesystem: FileSystem, plan: RepairPlan, names: list[tuple[int, i
     _plan_cut(filesystem, plan, needed, record.base.index)
     is_lost = bool(plan.findings) and not needed
     if is_lost or (plan.cut_from and (plan.cut_from <= record.base.index or not plan.replaced)):
-        plan.moved += [plan.replaced] if plan.replaced else []
-        plan.moved.sort()
+        plan.moved = [segment_name(*name) for name in names]  # one that stayed would leave a gap before the new one
         plan.replaced, plan.truncates = "", False
         plan.cut_from = record.base.index + 1
         plan.begins_anew = max([record.oldest, *(sequence + 1 for sequence, _ in names)])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from unittest.mock import patch
 
 import pytest
 
@@ -13,7 +14,7 @@ from raftlog.storage import folder
 from raftlog.storage.filesystem import SECTOR_BYTES
 from raftlog.storage.repair import carry_out, plan_repair
 from tests.simulation.crash_disk import CrashDisk
-from tests.storage.helpers import all_entries, batch, opened, powered_off
+from tests.storage.helpers import all_entries, base_at, batch, opened, powered_off
 from tests.storage.test_damage import copy_of, data_of, disk, newest
 
 __all__ = ["disk"]
@@ -245,3 +246,18 @@ def test_damage_at_or_before_the_base_leaves_nothing_after_it(disk):
     storage = opened("d", filesystem=damaged)
     assert storage.log.first_index == storage.log.last_index + 1 == table.firsts[1] + 1
     assert f"d/damaged-1/{path.removeprefix('d/')}" in damaged.names
+
+
+def test_a_log_that_begins_anew_keeps_no_segment_of_an_unfinished_compaction():
+    """Such a segment would leave a gap before the new one, and the repaired folder would be refused."""
+    disk = CrashDisk()
+    storage = opened("d", filesystem=disk)
+    for index in range(1, 100, 10):
+        storage.log.append(batch(index, count=10, size=100))
+    storage.log.sync()
+    with patch.object(storage.log, "_remove"):  # the power fails before the segments are removed
+        storage.log.compact_to(base_at(storage.log, 95))
+    damaged = powered_off(disk)
+    flip(damaged, newest(damaged), SECTOR_BYTES + 100)
+    assert repair(damaged).begins_anew
+    assert entries_of(damaged) == []
