@@ -6,14 +6,16 @@ import os
 import signal
 import threading
 from collections.abc import Callable
+from unittest.mock import patch
 
 import pytest
 
 from raftlog.consensus.entries import KEY
 from raftlog.exceptions import NodeUnavailable, Overloaded, PayloadTooLarge
 from raftlog.runtime import clock
-from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, UNKNOWN, Outcome
-from raftlog.transport.client import NodeClient
+from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome
+from raftlog.transport import client_messages
+from raftlog.transport.client import NodeClient, Proposal
 from raftlog.transport.client_messages import RequestFailed
 from tests.transport.conftest import SECRET, WAIT, EchoNode, proposal
 
@@ -172,6 +174,15 @@ def test_a_node_that_came_back_cannot_say_that_nothing_was_proposed(start_echo_n
     client.close()
 
 
+@pytest.mark.parametrize(("in_doubt", "status"), [(False, REFUSED), (True, UNKNOWN)])
+def test_an_expired_session_says_nothing_about_an_earlier_copy(in_doubt: bool, status: int) -> None:
+    """After REFUSED the caller proposes under a new session. That would apply the entry of an earlier copy twice."""
+    client, outcomes, payload = NodeClient("/unused", [SECRET], "c"), Outcomes(), proposal(1)
+    client._proposals[1] = Proposal({payload[KEY]: payload}, 0.0, outcomes, sent=True, in_doubt=in_doubt)
+    client._dispatch(client_messages.Outcomes(1, [Outcome(payload[KEY], REFUSED, 0, b"")]))
+    assert [outcome.status for outcome in outcomes.all] == [status]
+
+
 def test_a_lost_node_leaves_the_outcome_unknown(start_echo_node: Callable[..., EchoNode]) -> None:
     """A proposal that was sent may have been applied. One that was not sent was not applied."""
     node = start_echo_node()
@@ -203,6 +214,18 @@ def test_a_node_that_is_stopped_leaves_the_outcome_unknown(start_echo_node: Call
         assert outcomes.wait(1)[0].status == UNKNOWN
     finally:
         os.kill(node.process.pid, signal.SIGCONT)
+    client.close()
+
+
+def test_the_client_goes_on_after_a_signal_has_interrupted_a_send(echo_node: EchoNode) -> None:
+    """Ctrl-C or Celery's soft time limit raises in the caller's thread, which may be sending."""
+    client = client_of(echo_node)
+    client._connect()
+    with patch.object(client._connection, "send", side_effect=KeyboardInterrupt), pytest.raises(KeyboardInterrupt):
+        client.propose([proposal(1)], 5.0, Outcomes())
+    outcomes = Outcomes()
+    client.propose([proposal(2)], 5.0, outcomes)
+    assert outcomes.wait(1)[0].status == APPLIED
     client.close()
 
 
