@@ -34,7 +34,8 @@ class MediaFiles:
         self.root = Path(settings.MEDIA_ROOT).absolute()
 
     def pack(self, stream: BinaryIO) -> None:
-        with tarfile.open(fileobj=stream, mode="w|", format=tarfile.PAX_FORMAT) as archive:
+        # Without `dereference` the second name of a file is packed as a link, which unpack() takes for no file.
+        with tarfile.open(fileobj=stream, mode="w|", format=tarfile.PAX_FORMAT, dereference=True) as archive:
             for path in self._files():
                 with contextlib.suppress(FileNotFoundError):  # deleted meanwhile
                     archive.add(path, path.relative_to(self.root).as_posix(), recursive=False)

@@ -301,3 +301,13 @@ def test_an_error_while_a_hook_is_loaded_becomes_a_snapshot_error(settings, tmp_
     settings.RAFTLOG = {"SNAPSHOT_HOOKS": {"x": f"{module}.Hook"}}
     with pytest.raises(SnapshotError, match=rf"\['x'\].*failed: {error}"):
         load_hooks()
+
+
+def test_an_uploaded_file_with_two_names_keeps_both(tmp_path, settings):
+    settings.MEDIA_ROOT = tmp_path
+    (tmp_path / "first").write_text("picture")
+    (tmp_path / "second").hardlink_to(tmp_path / "first")
+    MediaFiles().pack(stream := io.BytesIO())
+    stream.seek(0)
+    MediaFiles().unpack(stream)
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"first": "picture", "second": "picture"}
