@@ -73,12 +73,15 @@ class BackupStore:
         with _errors(self.folder):
             if self.storage.exists(target):  # else Django would store it under another name
                 self.storage.delete(target)
-            saved = self.storage.save(target, File(source, name=target))
-            if saved != target or self.storage.size(target) != size:
-                raise BackupError(
-                    f"the storage kept {target} incomplete, or under another name ({saved}). Look whether it is full, "
-                    "and try again"
-                )
+            saved = target
+            try:
+                saved = self.storage.save(target, File(source, name=target))
+                if saved != target or self.storage.size(target) != size:
+                    raise BackupError(f"{target} was stored incomplete, or as {saved}. Make room there, and try again")
+            except BaseException:
+                with contextlib.suppress(Exception):  # by its name alone, a part would pass for the whole file
+                    self.storage.delete(saved)
+                raise
 
     def opened(self, name: str) -> BinaryIO:
         """The caller closes the file."""

@@ -189,3 +189,23 @@ def test_entries_that_are_compacted_meanwhile_raise_a_backup_error(make, storage
     service.raft.base_at = lambda index: [][index]
     with pytest.raises(BackupError, match="does not hold entry 3"):
         describe_applied(service, log, 3)
+
+
+@pytest.mark.parametrize("raises", [True, False])
+def test_a_file_that_was_not_stored_whole_does_not_stay(make, storage, log, monkeypatch, raises):
+    """A restore would choose it, and the next leader would go on after it."""
+    schedule, save = make(), storage.save
+
+    def runs_full(name, content):
+        save(name, ContentFile(content.read(20)))
+        if raises:
+            raise OSError("No space left on device")
+        return name
+
+    with monkeypatch.context() as patched:
+        patched.setattr(storage, "save", runs_full)
+        with pytest.raises(BackupError, match=r"No space left|incomplete"):
+            schedule.archive()
+    append(log, 2)
+    make().archive()
+    assert stored(storage) == [(1, 7, 0)]
