@@ -24,12 +24,13 @@ from raftlog.backup.store import BackupError, BackupStore, StoredPiece, StoredSn
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration
 from raftlog.consensus.entries import EntryBatch
-from raftlog.snapshots.file import Progress, SnapshotHeader, read_header
-from raftlog.snapshots.make import install_snapshot
+from raftlog.snapshots.file import Progress, SnapshotHeader, read_header, verify_snapshot
+from raftlog.snapshots.make import check_installable, install_snapshot
 from raftlog.snapshots.unreplicated import look
 from raftlog.storage.folder import METADATA
 
 Keys = Sequence[bytes] | None  # one of these keys must have signed the files; None: any may have
+Entries = Callable[[SnapshotHeader], Iterator[EntryBatch]]  # reads the entries after a snapshot
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,20 +164,26 @@ def refuse_data(settings: Settings) -> None:
         raise BackupError(f"this host has {' and '.join(found)}: with --replace they are set aside first")
 
 
-def restore(
-    settings: Settings, path: Path, entries: Callable[[SnapshotHeader], Iterator[EntryBatch]], on_progress: Progress
-) -> Restored:
-    """Make the folder and the database of this host from the snapshot at `path` and the entries after it.
-
-    The host has neither of them yet, and the caller has checked the signature of the snapshot. Raises BackupError,
-    PieceDamaged, WrongSignature, SnapshotError, StorageError, OSError, DirectoryInUse.
-    """
-    header = read_header(path)
+def refuse_unusable(settings: Settings, path: Path, entries: Entries, on_progress: Progress) -> None:
+    """Read the snapshot and the entries after it, and change nothing. Raises RaftlogError, OSError."""
+    header = verify_snapshot(path, on_progress)
     if header.cluster != settings.cluster:
         raise BackupError(
             f"{path.name} is of the cluster {header.cluster!r}, RAFTLOG['CLUSTER'] is {settings.cluster!r}: "
             "set it to the backup's name"
         )
+    check_installable(settings.database, path, header)
+    for _ in entries(header):
+        pass
+
+
+def restore(settings: Settings, path: Path, entries: Entries, on_progress: Progress) -> Restored:
+    """Make the folder and the database of this host from the snapshot at `path` and the entries after it.
+
+    The host has neither of them yet. The caller has run check_signature() and refuse_unusable(). Raises BackupError,
+    PieceDamaged, WrongSignature, SnapshotError, StorageError, OSError, DirectoryInUse.
+    """
+    header = read_header(path)
     with open_folder(settings, cluster_id=uuid.uuid4().hex, new_incarnation=uuid.uuid4().hex) as storage:
         storage.log.reset_to(header.base)
         last_term, last_log_time = header.base.term, header.base.log_time

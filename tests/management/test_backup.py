@@ -6,6 +6,7 @@ import json
 import pytest
 from django.core.management import CommandError, call_command
 
+from raftlog.backup.store import piece_name
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.log_base import LogBase
 from raftlog.management.raft import backup
@@ -84,3 +85,25 @@ def test_the_newest_backup_in_a_storage_is_verified_listed_and_restored_by_name(
     with pytest.raises(CommandError, match="there is no backup other"):
         raft(*restore, "--snapshot", "other")
     assert "has the backup of entry 4" in raft(*restore, "--snapshot", name)
+
+
+@pytest.mark.parametrize(
+    ("fault", "text"),
+    [("content", "is not what was written"), ("piece", "no file of archived"), ("name", "set it to the backup's name")],
+)
+def test_a_restore_sets_nothing_aside_for_a_backup_that_it_cannot_use(applied, tmp_path, settings, fault, text):
+    location = {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": tmp_path / "store"}}
+    settings.STORAGES = {"backups": location}
+    settings.RAFTLOG = {"DATA_DIR": tmp_path / "raft", "SECRET_KEYS": ["k" * 32]}
+    raft("backup", "--storage", "backups")
+    [path] = (tmp_path / "store").rglob("snapshot-*")
+    source = ["--storage", "backups"]
+    if fault == "content":
+        path.write_bytes(b"?" + path.read_bytes()[1:])
+    elif fault == "piece":
+        path.with_name(piece_name(5, 6)).write_bytes(b"")
+    else:
+        settings.RAFTLOG, source = settings.RAFTLOG | {"CLUSTER": "other"}, [str(path), "--unsigned"]
+    with pytest.raises(CommandError, match=text):
+        raft("restore", *source, "--replace", "--noinput", "--set-aside", "1")
+    assert not list(tmp_path.rglob("*.before-*"))

@@ -19,7 +19,7 @@ examples:
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +28,7 @@ from django.core.management.base import CommandError, CommandParser
 from raftlog.backup.empty import set_aside
 from raftlog.backup.losses import rows_that_no_log_holds
 from raftlog.backup.restore import (
+    Entries,
     Goal,
     Keys,
     Restored,
@@ -35,15 +36,15 @@ from raftlog.backup.restore import (
     choose_pieces,
     choose_snapshot,
     refuse_data,
+    refuse_unusable,
     restore,
 )
 from raftlog.backup.store import BackupError, BackupStore, open_storage_named, stores_of
 from raftlog.conf import Settings, load_settings
-from raftlog.consensus.entries import EntryBatch
 from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
 from raftlog.management.output import Output, utc
 from raftlog.management.raft.log import moment
-from raftlog.snapshots.file import SnapshotHeader, check_signature
+from raftlog.snapshots.file import check_signature
 from raftlog.snapshots.signing import signing_keys
 
 INCOMING = "restore-incoming"
@@ -74,13 +75,12 @@ def run(options: dict[str, Any], output: Output) -> None:
     with source(settings, goal, keys, options, output) as (path, entries):
         if keys is not None:
             check_signature(path, keys)
+        with output.progress("verify") as on_progress:
+            refuse_unusable(settings, path, entries, on_progress)
         make_room(settings, options, output)
         with output.progress("restore") as on_progress:
             made = restore(settings, path, entries, on_progress)
     show_result(settings, made, output)
-
-
-Entries = Callable[[SnapshotHeader], Iterator[EntryBatch]]
 
 
 @contextlib.contextmanager
