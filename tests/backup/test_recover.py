@@ -221,3 +221,10 @@ def test_a_survivor_with_a_cut_log_does_not_make_up_a_majority():
     cut = msgspec.structs.replace(survivor("b"), is_recovering=True)
     plan = make_plan(survivor("a"), [cut])
     assert (plan.others, plan.lost, plan.may_lose) == ((cut,), ("c",), True)
+
+
+def test_nobody_is_sent_to_a_survivor_with_a_cut_log():
+    """That survivor would refuse, and send the user back."""
+    local, cut = survivor("a"), msgspec.structs.replace(survivor("b", last_index=12), is_recovering=True)
+    plan = make_plan(local, [cut])
+    assert (plan.survivor, plan.may_lose) == (local, True)
