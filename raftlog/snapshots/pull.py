@@ -179,7 +179,7 @@ class Puller:
             self._source = peer
             try:
                 about, header = self._fetch(peer, wanted)
-            except (RequestFailed, TransportError) as error:
+            except (RequestFailed, SnapshotError, TransportError) as error:  # the peer's file may be damaged
                 problems.append(f"{peer}: {error}")
                 fields = log_fields("snapshot_failed", node=self._node_id, peer=peer, reason=str(error))
                 logger.info("%s: no snapshot from %s: %s", self._node_id, peer, error, extra=fields)

@@ -297,3 +297,22 @@ def test_two_pullers_share_one_snapshot(cluster):
         cluster.start(node_id)
     cluster.wait_equal()
     assert made == [1]
+
+
+def test_a_puller_asks_another_peer_if_the_file_of_the_first_is_damaged(cluster):
+    """The first peer would serve the same file for as long as somebody reads it."""
+    follower = cluster.followers()[0]
+    begun = []
+
+    def before(asker, peer, name, arguments):
+        if name == "snapshot_read" and arguments["offset"] == 0:
+            if not begun:
+                [snapshot] = cluster.snapshot_servers[peer]._snapshots.values()
+                snapshot.path.write_bytes(b"?" + snapshot.path.read_bytes()[1:])
+            begun.append(peer)
+
+    cluster.before_request = before
+    lose_database(cluster, follower)
+    cluster.wait(lambda: len(begun) > 1, "a second pull begins")
+    assert begun[1] != begun[0]
+    wait_healed(cluster, follower)
