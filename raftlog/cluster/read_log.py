@@ -147,17 +147,19 @@ def address_of(settings: Settings, node_id: str | None) -> str | None:
 @contextlib.contextmanager
 def columns_of(alias: str) -> Iterator[ColumnsOf]:
     """Gives a function that names the columns of a table, as this host's database has them now."""
-    port = port_of(connections[alias])
+    errors = connections[alias].Database.Error, DatabaseError  # type: ignore[attr-defined]
     with contextlib.ExitStack() as stack:
-        snapshot = None
-        if port.captures:
-            with contextlib.suppress(connections[alias].Database.Error, DatabaseError):  # type: ignore[attr-defined]
+        reader = None
+        if (port := port_of(connections[alias])).captures:
+            with contextlib.suppress(*errors):
                 reader = stack.enter_context(contextlib.closing(port.table_reader()))
-                snapshot = stack.enter_context(reader.snapshot())
 
         @cache
         def find(table: str, digest: bytes) -> Columns | None:
-            shape = snapshot.shape(table) if snapshot is not None else None
+            shape = None
+            if reader is not None:  # one snapshot for all of `--follow` would hold back checkpoints and VACUUM
+                with contextlib.suppress(*errors), reader.snapshot() as snapshot:
+                    shape = snapshot.shape(table)
             return Columns(shape.columns, shape.key) if shape is not None and shape.digest == digest else None
 
         yield find
