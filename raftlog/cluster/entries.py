@@ -85,7 +85,7 @@ def _entry(
         if kind == kinds.COMMAND:
             body = codec.decode_command(memoryview(payload)[HEADER_BYTES:])
             entry |= {"command": body.name, "version": body.version, "arguments": body.arguments if arguments else None}
-            if body.keyed is not None:
+            if body.keyed is not None and arguments:
                 entry |= {"idempotency_scope": body.keyed.scope, "idempotency_key": body.keyed.key}
         elif kind in WRITE_SET_KINDS:
             entry |= _write_set(decode_write_set(payload[HEADER_BYTES:]), columns_of, arguments)

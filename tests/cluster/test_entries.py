@@ -109,7 +109,8 @@ def test_values_are_named_by_position_where_the_table_had_another_shape():
 
 
 def test_without_arguments_no_value_is_shown():
-    command = entry_of(client(COMMAND, codec.encode_command("shop.buy", 1, {"card": "4111"})), arguments=False)
+    body = codec.encode_command("shop.buy", 1, {"card": "4111"}, codec.Keyed("user 4111", "order-4111", b""))
+    command = entry_of(client(COMMAND, body), arguments=False)
     changed = [
         Inserts(0, [[1, "4111", 5]]),
         Updates(0, [1], [["4111", b"h" * 16, "4111"]]),
