@@ -263,7 +263,6 @@ def compare(reference: MemberDigest, member: MemberDigest, known: list[Data], fa
 
 def differing_since(reference: MemberDigest, member: MemberDigest) -> Data:
     """The entry since which the running hashes of the two differ. If they are equal, no entry was the cause."""
-
     begun: set[int] = set()
 
     def value_at(node: MemberDigest, index: int) -> bytes | None:
@@ -324,7 +323,7 @@ def difference_lines(difference: dict[str, Any], reference: str | None) -> list[
 def sentence(found: dict[str, Any]) -> str:
     rows = sum(each["rows"] for each in found["tables"].values())
     if found["reference"] is None:
-        return "No node could be asked: is `manage.py raft run` running anywhere?"
+        return "No node could hash its rows: mend what the table names, and compare again."
     if found["differences"]:
         nodes = ", ".join(sorted({each["node"] for each in found["differences"]}))
         if not found["majority"]:

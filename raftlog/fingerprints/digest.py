@@ -124,7 +124,7 @@ class Digest(threading.Thread):
     def _hash(self) -> None:
         snapshot = self._reader.pin()
         self.index, kept = snapshot.applied_index, snapshot.kept()
-        for table in sorted(self._tables or snapshot.tables()):
+        for table in sorted({*snapshot.tables(), *kept} & {*self._tables} if self._tables else snapshot.tables()):
             rows, total = sum_rows(self._reader.snapshot, table, on_chunk=self._count)
             self.found[table] = {"rows": rows, "sum": total, "kept": kept.get(table)}
         with self._reader.snapshot() as snapshot:
@@ -132,6 +132,8 @@ class Digest(threading.Thread):
                 if not self._tables or table in self._tables:
                     total = sum_of(self._with_rests(answers))
                     self.found[table] = {"rows": 0, "sum": total, "kept": total if is_whole else DAMAGED}
+        if unknown := sorted({*self._tables} - self.found.keys()):
+            raise RaftlogError(f"there is no replicated table {', '.join(unknown)}: correct --tables")
 
     def _with_rests(self, answers: Iterator[Sequence[Any]]) -> Iterator[Sequence[Any]]:
         while chunk := list(islice(answers, CHUNK)):

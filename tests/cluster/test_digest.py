@@ -9,7 +9,7 @@ import pytest
 from raftlog.cluster.digest import ALIKE, DIFFERENT, INCOMPLETE, ClusterDigest, difference_lines, report, sentence
 from raftlog.exceptions import NodeUnavailable
 from raftlog.fingerprints.differences import ANSWERS, MAX_ROWS, Row, sum_rows
-from raftlog.fingerprints.digest import PinnedReader
+from raftlog.fingerprints.digest import FAILED, Digest, PinnedReader
 
 
 class FakeSnapshot:
@@ -245,3 +245,13 @@ def test_a_member_that_has_failed_is_still_told_to_let_its_snapshot_go(monkeypat
         digest.follow(lambda members: None)
     assert [call.args[0] for call in client.request.call_args_list] == ["digest_prepare", "digest_status", "digest_end"]
     client.close.assert_called_once()
+
+
+def test_a_table_that_is_not_there_does_not_pass_for_an_empty_one():
+    snapshot = Mock(**{"tables.return_value": ["t"], "rows.return_value": [], "answers.return_value": []})
+    snapshot.kept.return_value = {}
+    digest = Digest(PinnedReader(FakeReader(snapshot)), ["t", "typo"], "")
+    digest._asked_at = float("-inf")  # so that it ends at once
+    digest.run()
+    assert digest.state == FAILED
+    assert "no replicated table typo" in digest.error
