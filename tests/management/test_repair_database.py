@@ -154,3 +154,18 @@ def test_a_user_confirms_with_the_number_of_rows(settings, database, monkeypatch
     assert "1 table with 1 row" in asked[0]
     assert "manage.py raft init --adopt" in asked[0]
     assert database.exists() is not goes
+
+
+def test_from_peers_takes_a_database_that_is_older_than_the_log(settings, database, peers, monkeypatch):
+    for applied in (20, 10):
+        monkeypatch.setattr(module, "applied_index", lambda alias, applied=applied: applied)
+        database.touch()
+        repair(settings, from_peers=True)
+        assert not database.exists()
+
+
+def test_from_peers_refuses_a_database_that_is_ahead_of_the_log(settings, database, peers, monkeypatch):
+    monkeypatch.setattr(module, "applied_index", lambda alias: 31)
+    with pytest.raises(CommandError, match=r"entry 31, which the log lacks: repair without --from-peers"):
+        repair(settings, from_peers=True)
+    assert database.exists()

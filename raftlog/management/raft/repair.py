@@ -185,6 +185,8 @@ def repair_database(settings: Settings, output: Output, options: dict[str, Any])
         raise CommandError(f"the log must be repaired first: {error}. Run `manage.py raft repair`") from error
     try:
         applied = applied_index(settings.database) if from_peers else 0
+        if applied > storage.log.last_index:
+            raise CommandError(f"the database has entry {applied}, which the log lacks: repair without --from-peers")
         source = find_source(settings, storage, output, from_peers=from_peers)
         output.line("comparing the tables with what the log made of them …")
         loss = rows_that_no_log_holds(settings, storage)
@@ -193,7 +195,7 @@ def repair_database(settings: Settings, output: Output, options: dict[str, Any])
         if loss.count:
             question += " (To keep its rows, and begin the cluster anew with them: manage.py raft init --adopt.)"
         confirm_loss(output, question, loss, options)
-        if applied:
+        if applied > storage.log.base.index:
             storage.log.compact_to(load_raft_log(storage.log).base_at(applied))
         kept = "; ".join(empty_database(settings, now_stamp()))
     finally:
