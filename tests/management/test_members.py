@@ -4,7 +4,7 @@ import io
 from unittest import mock
 
 import pytest
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.management.raft import members
@@ -32,3 +32,13 @@ def test_the_table_says_who_is_to_leave_and_who_is_to_vote(cluster):
 def test_abandon_asks_the_leader_and_then_reads_the_members_again(cluster):
     call_command("raft", "members", "--abandon", stdout=io.StringIO())
     assert cluster.mock_calls == [mock.call.request("abandon_change", {}), mock.call.refresh()]
+
+
+def test_promote_writes_no_impossible_address_into_the_log(cluster, monkeypatch):
+    monkeypatch.setattr("raftlog.management.raft.promote.Cluster", lambda settings: cluster)
+    cluster.member = cluster.members.get
+    with pytest.raises(CommandError, match=r"--address 10\.0\.0\.7:8000: it must begin with ws://"):
+        call_command("raft", "promote", "b", "--address", "10.0.0.7:8000", stdout=io.StringIO())
+    cluster.change_to.assert_not_called()
+    call_command("raft", "promote", "b", "--address", "ws://10.0.0.7:8000", stdout=io.StringIO())
+    assert cluster.change_to.call_args.args[0].servers["b"].address == "ws://10.0.0.7:8000"

@@ -15,10 +15,10 @@ from __future__ import annotations
 from typing import Any
 
 import msgspec
-from django.core.management.base import CommandParser
+from django.core.management.base import CommandError, CommandParser
 
 from raftlog.cluster.members import Cluster, describe, tolerance
-from raftlog.conf import load_settings
+from raftlog.conf import load_settings, parse_address
 from raftlog.management.output import Output
 from raftlog.management.raft.members import add_change_arguments, carry_out
 
@@ -32,6 +32,11 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
+    if options["address"] is not None:
+        try:
+            parse_address(options["address"])
+        except ValueError as error:
+            raise CommandError(f"--address {options['address']}: {error}. Write ws://host:port") from error
     cluster = Cluster(load_settings())
     node_id = options["node_id"]
     member, before = cluster.member(node_id), cluster.configuration
