@@ -4,6 +4,7 @@ import datetime
 from unittest import mock
 
 import pytest
+from django.core.management import CommandError
 
 from raftlog.contrib.cache.commands import time_set_back as set_cache_back
 from raftlog.contrib.cache.commands import write
@@ -14,6 +15,7 @@ from raftlog.contrib.queue.models import QueuedTask
 from raftlog.contrib.schedule.commands import see
 from raftlog.contrib.schedule.commands import time_set_back as set_schedule_back
 from raftlog.contrib.schedule.models import JobState, Run
+from raftlog.exceptions import OutcomeUnknown
 from raftlog.management.raft.time import propose_to_apps
 from raftlog.state_machine.registry import registry
 from tests.contrib.queue_node import queue_node
@@ -68,3 +70,16 @@ def test_nothing_moves_where_log_time_was_not_set_back(node):
     for command in (set_cache_back, set_queue_back, set_schedule_back):
         command.propose(before=node.log_time - SECOND, by=DECADE * SECOND)
     assert Entry.objects.get().expires_at == expires_at
+
+
+@pytest.mark.parametrize(
+    ("error", "advice"),
+    [(ValueError("no"), "Propose it again"), (OutcomeUnknown("late", "s:1"), "Only if it was not applied, propose it")],
+)
+def test_a_command_that_fails_is_named_with_the_numbers_to_go_on(monkeypatch, error, advice):
+    """A second `--set-back` is refused, and a second proposal moves the dates twice."""
+    command = mock.Mock(**{"propose.side_effect": error})
+    monkeypatch.setattr(registry, "known", lambda: [("shop.time_set_back", 1)])
+    monkeypatch.setattr("raftlog.client.command.find_command", lambda name, version: command)
+    with pytest.raises(CommandError, match=f"{advice}.* with before=2 and by=1"):
+        propose_to_apps(before=2, by=1)

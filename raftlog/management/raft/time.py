@@ -30,7 +30,7 @@ from django.core.management.base import CommandError, CommandParser
 from raftlog.cluster.members import Cluster
 from raftlog.conf import load_settings
 from raftlog.consensus.clocks import duration_in_words
-from raftlog.exceptions import RaftlogError
+from raftlog.exceptions import OutcomeUnknown
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table
 
@@ -87,8 +87,9 @@ def propose_to_apps(*, before: int, by: int) -> list[str]:
         if name.endswith(".time_set_back") and (command := find_command(name, version)) is not None:
             try:
                 command.propose(before=before, by=by)
-            except RaftlogError as error:
-                again = f"Propose it again, with before={before} and by={by}"
+            except Exception as error:  # propose() raises what the app's command has raised
+                again = "Only if it was not applied, propose" if isinstance(error, OutcomeUnknown) else "Propose"
+                again += f" it again, with before={before} and by={by}"
                 again += f". Do the same for each other time_set_back that is not among those done: {proposed}"
                 raise CommandError(f"log time was set back, but {name} failed: {error}. {again}") from error
             proposed.append(name)
