@@ -8,6 +8,7 @@ import sys
 import threading
 from io import StringIO
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from django.core.management import CommandError, call_command
@@ -15,9 +16,10 @@ from django.db import connection
 
 from raftlog import contrib
 from raftlog.contrib.locks import acquire as attempt
-from raftlog.contrib.locks import api, warden
+from raftlog.contrib.locks import api, commands, warden
 from raftlog.contrib.locks import run_command as running
 from raftlog.contrib.locks.models import Claim, Done
+from raftlog.exceptions import NoLeader
 from raftlog.management.raft import only_on_leader
 from raftlog.runtime import clock
 from tests.waiting import wait_until
@@ -284,3 +286,10 @@ def test_a_command_that_ends_is_started_again_until_a_signal_comes(lock_node, tm
     assert tokens == sorted(set(tokens))  # each run is under a newer token
     assert "sh ended with 3" in errors
     assert not Claim.objects.exists()
+
+
+def test_a_step_that_cannot_be_noted_as_done_says_that_it_has_run(lock_node, monkeypatch):
+    monkeypatch.setattr(running, "run_under", lambda *arguments, say: 0)
+    monkeypatch.setattr(commands, "complete", mock.Mock(**{"propose.side_effect": NoLeader("nothing was proposed")}))
+    with pytest.raises(CommandError, match=r"the command has run, but 'v1' may not be noted as done"):
+        raft("lock", "deploy", "--once", "v1", "--", "true")

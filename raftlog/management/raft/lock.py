@@ -36,7 +36,7 @@ from django.db import Error as DatabaseError
 
 from raftlog.contrib import require_tables
 from raftlog.contrib.locks.exceptions import LockNotAcquired
-from raftlog.exceptions import NotMigrated
+from raftlog.exceptions import NotMigrated, RaftlogError
 from raftlog.management.output import Output
 from raftlog.runtime import clock
 
@@ -100,7 +100,10 @@ def run(options: dict[str, Any], output: Output) -> int:
                 return 0
             code = run_under(fence, command_of(options), signals, say=say)
             if key and code == 0:
-                commands.complete.propose(name=name, owner=fence.owner, key=key)
+                try:
+                    commands.complete.propose(name=name, owner=fence.owner, key=key)
+                except RaftlogError as error:
+                    raise CommandError(f"the command has run, but {key!r} may not be noted as done: {error}") from error
             return code
         finally:
             api.give_back(fence)
