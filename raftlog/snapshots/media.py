@@ -41,8 +41,7 @@ class MediaFiles:
                     archive.add(path, path.relative_to(self.root).as_posix(), recursive=False)
 
     def unpack(self, stream: BinaryIO) -> None:
-        """Write each file as a whole, and remove files that the archive does not have."""
-        wanted = set()
+        """Write each file as a whole, and leave all others: this host may have the only copy of an upload."""
         with tarfile.open(fileobj=stream, mode="r|") as archive:
             for member in archive:
                 path = Path(os.path.normpath(self.root / member.name))
@@ -50,11 +49,7 @@ class MediaFiles:
                 if not Path(os.path.realpath(path)).is_relative_to(os.path.realpath(self.root)):
                     raise SnapshotError(f"{member.name!r} of the snapshot lies outside of MEDIA_ROOT: take another one")
                 if member.isfile():
-                    wanted.add(path)
                     self._write(archive, member, path)
-        for path in self._files():
-            if path not in wanted:
-                path.unlink(missing_ok=True)
 
     def _write(self, archive: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)

@@ -248,7 +248,7 @@ def test_a_hook_that_cannot_unpack_is_named_and_the_database_stays(machine, tmp_
 
 
 @one_engine
-def test_uploaded_files_become_those_of_the_snapshot(machine, tmp_path, settings):
+def test_uploaded_files_come_with_the_snapshot_and_later_uploads_stay(machine, tmp_path, settings):
     settings.RAFTLOG = MEDIA
     settings.MEDIA_ROOT = tmp_path / "media"
     (tmp_path / "media/deep/er").mkdir(parents=True)
@@ -263,7 +263,7 @@ def test_uploaded_files_become_those_of_the_snapshot(machine, tmp_path, settings
     found = {
         str(p.relative_to(tmp_path / "media")): p.read_bytes() for p in (tmp_path / "media").rglob("*") if p.is_file()
     }
-    assert found == {"deep/er/a.txt": b"a", "empty": b"", "large": bytes(range(256)) * 4096}
+    assert found == {"deep/er/a.txt": b"a", "empty": b"", "large": bytes(range(256)) * 4096, "later": b"x"}
 
 
 @pytest.mark.parametrize(
