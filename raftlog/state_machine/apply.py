@@ -172,7 +172,7 @@ class DatabaseStateMachine:
     def outcomes(self, keys: list[bytes]) -> list[Outcome]:
         """The outcome of each proposal in `keys` that the database has applied, also before it came as a snapshot."""
         with read_sessions(self._open()[0].connection) as sessions:
-            return list(filter(None, map(sessions.outcome, keys)))
+            return list(filter(None, map(sessions.outcome_after_snapshot, keys)))
 
     def stop(self) -> None:
         """End every wait. apply() raises ApplyStopped, which a stopping node drops: it needs no remedy. Thread-safe."""

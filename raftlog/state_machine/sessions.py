@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftlog.consensus.entries import ClientHeader
-from raftlog.runtime.ports import APPLIED, REFUSED, Outcome
+from raftlog.runtime.ports import APPLIED, REFUSED, UNKNOWN, Outcome
 from raftlog.state_machine.books import read_applied
 from raftlog.state_machine.failures import REFUSED_OTHERWISE, SESSION_EXPIRED
 
@@ -145,6 +145,12 @@ class Sessions:
             return Outcome(key, APPLIED, session.opened_index, NONE_RESULT)
         result = self._result(key[:16], session, sequence) if session else None
         return Outcome(key, *result) if result else None
+
+    def outcome_after_snapshot(self, key: bytes) -> Outcome | None:
+        """As outcome(), but UNKNOWN if the session is gone. Else a repeat would be refused, as if nothing was done."""
+        if any(key[16:]) and self.find(key[:16]) is None:
+            return Outcome(key, UNKNOWN, 0, refused("its session has ended while this node was behind").result)
+        return self.outcome(key)
 
     def count(self) -> int:
         return int(self._rows("SELECT count(*) FROM raftlog_clientsession")[0][0])

@@ -8,9 +8,9 @@ from django.db import OperationalError, connection, connections, transaction
 
 from raftlog import is_applying, signals
 from raftlog.client.command import Command
-from raftlog.consensus.entries import NO_OP_PAYLOAD, TRANSACTION, client_payload
+from raftlog.consensus.entries import NO_OP_PAYLOAD, TRANSACTION, client_payload, proposal_key
 from raftlog.exceptions import ApplyStopped, NodeCannotApply
-from raftlog.runtime.ports import APPLIED, FAILED
+from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN
 from raftlog.state_machine import apply as apply_module
 from raftlog.state_machine import batch as run_module
 from raftlog.state_machine import foreign_keys
@@ -470,3 +470,11 @@ def test_the_context_follows_from_the_entry_alone(database):
     assert len({drawn["uuid"] for drawn in together}) == len({tuple(drawn["numbers"]) for drawn in together}) == 3
     assert str(together[0]["uuid"]) == UUID
     assert together[0]["uuid"].version == 4
+
+
+def test_a_proposal_whose_session_a_snapshot_lacks_has_an_unknown_outcome(database):
+    """The snapshot may hold its effects. After a refusal, its caller would propose it again under a new session."""
+    machine = DatabaseStateMachine("default")
+    apply_all(machine, opened().payloads)
+    waiting, opening, gone = proposal_key(SESSION, 1), proposal_key(b"g" * 16, 0), proposal_key(b"g" * 16, 1)
+    assert [(each.key, each.status) for each in machine.outcomes([waiting, opening, gone])] == [(gone, UNKNOWN)]
