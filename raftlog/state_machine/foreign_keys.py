@@ -28,6 +28,7 @@ from raftlog.state_machine.shapes import ForeignKey, Schema, affinity, quoted
 
 FLAG_FUNCTION: Final = "raftlog_suspect"
 BUSY_TIMEOUT_MS: Final = 5_000  # how long SQLite waits for a lock, before apply calls the database unavailable
+_FIRST_TRIGGER: Final = "SELECT 1 FROM sqlite_temp_master WHERE name = 'raftlog_fk0_insert' LIMIT 1"
 
 
 class Guard(Protocol):
@@ -102,6 +103,7 @@ class SqliteGuard:
         self._raw: sqlite3.Connection
         self._schema_version = -1
         self._sees_all = True  # whether the triggers notice each broken reference. Changes: connected()
+        self._has_made = False  # whether connected() has made any trigger
         self._watches = True  # whether connected() makes the triggers. Changes: begin(), if it returns False
         # Set by the triggers. Changes: raised by _raise_flag(), lowered by begin() and after each entry.
         self._suspect = False
@@ -127,11 +129,15 @@ class SqliteGuard:
         for number, (key, is_same_affinity) in enumerate(keys):
             for statement in watching_triggers(number, key, is_same_affinity=is_same_affinity):
                 raw.execute(statement)
+        self._has_made = bool(raw.execute(_FIRST_TRIGGER).fetchall())
 
     def begin(self, *, has_commands: bool = True) -> bool:
         self._suspect = False
         self.can_batch = self._sees_all or not has_commands
         is_ready = self._read_schema_version() == self._schema_version if self._watches else not has_commands
+        if is_ready and has_commands and self.can_batch and self._has_made:
+            # A schema entry drops the triggers, also where its statements change nothing.
+            is_ready = bool(sqlite3.Cursor(self._raw).execute(_FIRST_TRIGGER).fetchall())
         if not is_ready:
             self._watches = has_commands
         return is_ready

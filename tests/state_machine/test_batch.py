@@ -3,14 +3,17 @@
 import os
 import random
 import sqlite3
+from contextlib import closing
 
 import pytest
 from django.db import connection
 
+from raftlog.consensus.entries import SCHEMA, client_payload
 from raftlog.runtime.ports import APPLIED, FAILED
 from raftlog.state_machine import foreign_keys
 from raftlog.state_machine.apply import DatabaseStateMachine, Mode
-from tests.state_machine.log import apply_all, dump, empty, opened, value_or_failure
+from raftlog.state_machine.write_set import FORMAT, Statement, WriteSet, encode_write_set
+from tests.state_machine.log import SESSION, apply_all, dump, empty, opened, value_or_failure
 from tests.state_machine.warehouse import commands
 
 SEEDS = int(os.environ.get("RAFTLOG_VERDICT_SEEDS", "30"))
@@ -163,3 +166,22 @@ def test_a_schema_changed_by_another_connection_is_noticed(sqlite):
     log.add(commands.add_row, table="item", row={"id": 2, "name": "later"})
     outcomes = apply_all(machine, log.payloads)
     assert [short(outcome) for outcome in outcomes] == ["IntegrityError", None]
+
+
+def replicated_outcomes(replicated_sqlite, payloads, sizes=(), schema=()):
+    """The outcomes of all but the session, and the items after them."""
+    with replicated_sqlite():
+        for sql in schema:
+            commands.run_sql(None, sql=sql)
+        with closing(DatabaseStateMachine()) as machine:
+            return apply_all(machine, payloads, sizes)[1:], dump()["warehouse_item"]
+
+
+def test_references_are_watched_after_a_schema_entry_that_changed_nothing(replicated_sqlite):
+    log = opened()
+    body = encode_write_set(WriteSet(FORMAT, 3, 0, [], [Statement("DROP TABLE IF EXISTS missing", [])], [], []))
+    log.raw(client_payload(SCHEMA, SESSION, 1, 0, body))
+    log.add(commands.order, sequence=2, item_id=6, quantity=1)
+    log.add(commands.add_item, name="late")
+    outcomes, _ = replicated_outcomes(replicated_sqlite, log.payloads, [4])
+    assert [outcome.status for outcome in outcomes] == [APPLIED, FAILED, APPLIED]
