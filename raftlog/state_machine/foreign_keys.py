@@ -11,7 +11,7 @@ the entry as *suspect*. Such an entry is run again in a transaction of its own, 
 alarm costs time only. The triggers compare values as SQLite's own check does, by affinity and collation of the parent.
 
 If the project has triggers in the schema, `recursive_triggers` stays off, so that they behave as before. Then a REPLACE
-can delete a parent unseen. So commands do not share transactions there.
+can delete a parent unseen, and it changes capture for the rest of its transaction. So commands share none there.
 
 Only commands need all this on SQLite, since certification checks the references of other entries. So after a schema
 change the triggers wait for the next command. Making them takes longer than most migrations.
@@ -102,7 +102,7 @@ class SqliteGuard:
         # The driver's connection, and the schema_version for which triggers were made last. Changes: connected().
         self._raw: sqlite3.Connection
         self._schema_version = -1
-        self._sees_all = True  # whether the triggers notice each broken reference. Changes: connected()
+        self._sees_all = True  # whether the schema has no triggers of its own. Changes: connected()
         self._has_made = False  # whether connected() has made any trigger
         self._watches = True  # whether connected() makes the triggers. Changes: begin(), if it returns False
         # Set by the triggers. Changes: raised by _raise_flag(), lowered by begin() and after each entry.
@@ -123,7 +123,7 @@ class SqliteGuard:
         keys = foreign_keys(raw)
         has_triggers = "SELECT EXISTS (SELECT 1 FROM main.sqlite_master WHERE type = 'trigger')"
         is_recursive = not raw.execute(has_triggers).fetchone()[0]
-        self._sees_all = is_recursive or not keys
+        self._sees_all = is_recursive
         # Else the rows that REPLACE deletes would not fire DELETE triggers.
         raw.execute(f"PRAGMA recursive_triggers = {'ON' if is_recursive else 'OFF'}")
         for number, (key, is_same_affinity) in enumerate(keys):

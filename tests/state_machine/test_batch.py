@@ -185,3 +185,16 @@ def test_references_are_watched_after_a_schema_entry_that_changed_nothing(replic
     log.add(commands.add_item, name="late")
     outcomes, _ = replicated_outcomes(replicated_sqlite, log.payloads, [4])
     assert [outcome.status for outcome in outcomes] == [APPLIED, FAILED, APPLIED]
+
+
+def test_a_replace_has_no_say_in_the_next_command_of_its_batch(replicated_sqlite):
+    """The schema has a trigger and no foreign key. Its index does not go with the triggers that a REPLACE needs."""
+    schema = [f"DROP TABLE warehouse_{name}" for name in ("order", "shelf")]
+    schema += [f"CREATE TABLE warehouse_{name} (id integer PRIMARY KEY, a)" for name in ("order", "shelf")]
+    schema += ["CREATE UNIQUE INDEX some ON warehouse_shelf (a) WHERE a > 0"]
+    schema += ["CREATE TRIGGER own AFTER DELETE ON warehouse_order BEGIN SELECT 1; END"]
+    log = opened()
+    log.add(commands.replace_item, pk=1, name="nail")
+    log.add(commands.run_sql, sql="INSERT INTO warehouse_shelf VALUES (1, 1)")
+    outcomes, _ = replicated_outcomes(replicated_sqlite, log.payloads, schema=schema)
+    assert [outcome.status for outcome in outcomes] == [APPLIED, APPLIED]
