@@ -15,12 +15,13 @@ from typing import Any, Final
 from raftlog.backends.altering import BaseAltering
 from raftlog.backends.keys import TakenKeys
 from raftlog.client import effects, retry
-from raftlog.client.exceptions import TransactionConflict, TransactionTooLarge, conflict, too_large
+from raftlog.client.exceptions import NotReplicable, TransactionConflict, TransactionTooLarge, conflict, too_large
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.write_lock import TransactionWriteLock
 from raftlog.exceptions import NotProposed
 from raftlog.state_machine.altered import KeptTable
 from raftlog.state_machine.certify import Verdict, VerdictKind
+from raftlog.state_machine.context import is_applying
 from raftlog.state_machine.write_set import FORMAT, SNAPSHOT, StepBuilder, WriteSet, encode_write_set
 
 MAX_ATTEMPTS: Final = 50  # of a single statement outside a transaction
@@ -151,6 +152,11 @@ class BaseTransaction(ABC):
         self.cluster.unfence()
 
     # The end
+
+    def check_end(self, *, has_changes: bool) -> None:
+        """The project's code ends a transaction. On the node's connection, its rows would be in no entry."""
+        if self.applies and is_applying() and has_changes:
+            raise NotReplicable("hooks, on_leader and signals would change rows on one host; do that in the command")
 
     def rollback(self) -> None:
         self._abandon()

@@ -2,6 +2,7 @@
 
 import sqlite3
 import threading
+from contextlib import closing, nullcontext
 
 import pytest
 from django.db import OperationalError, connection, connections, transaction
@@ -27,6 +28,7 @@ from tests.state_machine.log import (
     opened,
     value_or_failure,
 )
+from tests.state_machine.test_books import replicated
 from tests.state_machine.warehouse import commands
 from tests.state_machine.warehouse.models import Item
 
@@ -438,6 +440,35 @@ def test_hooks_and_effects_run_after_the_commit_and_cannot_fail_it(database, cap
     assert ("hook", 6, True) in seen
     assert not [what for what, *_ in seen if what == "leader"]
     assert not is_applying()
+
+
+@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
+def test_hooks_and_effects_may_read_rows_and_change_none(vendor, tmp_path, django_db_blocker, caplog):
+    """Such rows would be in no entry, and those of an effect on the leader alone."""
+    seen = []
+
+    def mark(block):
+        with block():
+            seen.append(Item.objects.get().stock)
+        with block():
+            Item.objects.update(stock=1)
+
+    def effects(ctx):
+        Item.objects.create(id=ctx.index, name="nail")
+        transaction.on_commit(lambda: mark(transaction.atomic))
+        ctx.on_leader(lambda: mark(nullcontext))
+
+    known, log = Registry(), opened()
+    known.add(command := Command(effects, name="effects"))
+    known.add(commands.take_blindly)
+    log.add(command)
+    log.add(commands.take_blindly, name="nail", quantity=-5)
+    with django_db_blocker.unblock(), replicated(vendor, tmp_path) as other:
+        with closing(DatabaseStateMachine(commands=known, is_leader=lambda: True)) as machine:
+            apply_all(machine, log.payloads, [4])
+        assert other.execute("SELECT stock FROM warehouse_item").fetchall() == [(5,)]
+    assert seen == [0, 0]
+    assert [type(record.exc_info[1]).__name__ for record in caplog.records if record.exc_info] == ["NotReplicable"] * 2
 
 
 def test_entry_applied_is_sent_for_each_command_after_the_commit(sqlite, caplog):

@@ -181,6 +181,7 @@ class Transaction(BaseTransaction):
 
     def commit(self) -> None:
         """End the transaction: through the log if it changed anything. Raises what the log says against it."""
+        self.check_end(has_changes=self.capture.has_changes)
         try:
             with self.request():
                 if self.state is State.DEAD:

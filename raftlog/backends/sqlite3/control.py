@@ -175,10 +175,10 @@ class Control(Transaction):
         try:
             self._start_writing(attempt=attempt)
             run()
+            self.commit()
         except BaseException:
             self.rollback()
             raise
-        self.commit()
 
     def _captured(self, cursor: GuardedCursor, sql: str, runs: list[Any], info: StatementInfo, is_many: bool) -> None:
         """Run a writing statement. Changes that SQLite undoes are no longer captured.

@@ -292,6 +292,7 @@ class Transaction(BaseTransaction):
     def commit(self) -> None:
         """End the transaction: through the log if it changed anything. Raises what the log says against it."""
         with self.lock:
+            self.check_end(has_changes=bool(self.capture.sink.changes))
             if self.state is State.DEAD:
                 self._end_dead()
             elif self.state is not State.WRITING and not self.held:
