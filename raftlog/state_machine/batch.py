@@ -124,7 +124,7 @@ def after_commit(run: Run, is_leader: Callable[[], bool], sender: type) -> None:
             for context, _, _ in run.commands
             for effect in context.effects
         ]
-    applying.command = run.commands[-1][0] if run.commands else None
+    applying.command, applying.is_over = run.commands[-1][0] if run.commands else None, True
     try:
         for what, effect in effects:
             try:
@@ -135,7 +135,7 @@ def after_commit(run: Run, is_leader: Callable[[], bool], sender: type) -> None:
         if signals.entry_applied.receivers:
             _send_signals(run, sender)
     finally:
-        applying.command = None
+        applying.command, applying.is_over = None, False
 
 
 def _send_signals(run: Run, sender: type) -> None:

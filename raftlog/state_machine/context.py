@@ -13,6 +13,7 @@ from typing import Any, Final
 _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 
 # Its `command` is the CommandContext that this thread runs, or None. Changes: around each command and its hooks.
+# Its `is_over` says that the command is committed, and its hooks run.
 applying = threading.local()
 
 

@@ -14,6 +14,7 @@ from raftlog.state_machine import foreign_keys
 from raftlog.state_machine.apply import DatabaseStateMachine, Mode
 from raftlog.state_machine.write_set import FORMAT, Statement, WriteSet, encode_write_set
 from tests.state_machine.log import SESSION, apply_all, dump, empty, opened, value_or_failure
+from tests.state_machine.test_books import replicated
 from tests.state_machine.warehouse import commands
 
 SEEDS = int(os.environ.get("RAFTLOG_VERDICT_SEEDS", "30"))
@@ -198,3 +199,14 @@ def test_a_replace_has_no_say_in_the_next_command_of_its_batch(replicated_sqlite
     log.add(commands.run_sql, sql="INSERT INTO warehouse_shelf VALUES (1, 1)")
     outcomes, _ = replicated_outcomes(replicated_sqlite, log.payloads, schema=schema)
     assert [outcome.status for outcome in outcomes] == [APPLIED, APPLIED]
+
+
+@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
+def test_a_command_cannot_end_the_transaction_of_its_batch(vendor, tmp_path, django_db_blocker):
+    log = opened()
+    log.add(commands.add_item, name="before")
+    for sql in ("ROLLBACK", "COMMIT"):
+        log.add(commands.run_sql, sql=sql)
+    with django_db_blocker.unblock(), replicated(vendor, tmp_path) as other, closing(DatabaseStateMachine()) as machine:
+        assert [short(outcome) for outcome in apply_all(machine, log.payloads)[1:]] == [4, *["NotReplicable"] * 2]
+        assert other.execute("SELECT name FROM warehouse_item").fetchall() == [("before",)]

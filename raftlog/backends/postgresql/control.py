@@ -83,6 +83,7 @@ class Control(Transaction):
             case Kind.COMMIT:
                 self.commit()
             case Kind.ROLLBACK:
+                self.check_end()
                 self.rollback()
             case Kind.SAVEPOINT | Kind.RELEASE | Kind.ROLLBACK_TO:
                 self._savepoint(call)

@@ -321,6 +321,7 @@ class Control(Transaction):
         if kind is not Kind.BEGIN:
             if self.state is State.IDLE:
                 raise sqlite3.OperationalError(f"cannot {kind.value} - no transaction is active")
+            self.check_end()
             (self.commit if kind is Kind.COMMIT else self.rollback)()
         elif self.state is not State.IDLE:
             raise sqlite3.OperationalError("cannot start a transaction within a transaction")
