@@ -247,11 +247,11 @@ class DatabaseStateMachine:
         try:
             run = self._transact(database, part, mode, None)
         except IntegrityError as error:
-            if self._committing is None:
+            if self._committing is None and error is not database.failure:
                 raise ApplyStopped(
                     f"raftlog's own tables refused entries from {part.first_index} on: {error}. {MAKE_ANEW}"
                 ) from error
-            # The commit itself failed: a deferred constraint does not hold.
+            # A deferred constraint has refused the commit, or a trigger has rolled the whole transaction back.
             self._committing = None
             if mode is not Mode.ALONE:
                 raise RunAgain(Mode.ALONE) from error

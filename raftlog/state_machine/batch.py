@@ -43,7 +43,7 @@ class Run:
 
     def __init__(self, cursor: Any, applied: Applied, mode: Mode = Mode.ALONE, failed: Exception | None = None) -> None:
         self.mode = mode
-        # The error of an earlier commit that held this entry alone. So it is the verdict on the entry.
+        # The error that undid an earlier transaction with this entry alone. So it is the verdict on the entry.
         self.failed = failed
         self.sessions = Sessions(cursor, applied.sessions)
         self.session_count = 0  # how many sessions are open; 0: no entry has opened one, so the number is unchanged

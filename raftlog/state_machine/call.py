@@ -79,7 +79,7 @@ def judge(
     Raises:
         RunAgain: the failure can be judged in another mode only.
         ApplyStopped: this node alone cannot run the command.
-        A database error: the database is unavailable.
+        A database error: the database is unavailable, or a trigger has rolled the transaction back.
     """
     lacking = database.failure
     if lacking is not None:

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from django.db import connections, transaction
+from django.db import IntegrityError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import Error as DjangoDatabaseError
 
@@ -39,7 +39,7 @@ class ApplyConnection:
         self.transactions = TransactionPort()  # open() puts the backend's own in its place
         # Whether the newest transaction is a short one. Changes: transaction().
         self._is_short = False
-        # The first infrastructure failure of the current entry, even if its command caught the exception.
+        # The first infrastructure failure or RAISE(ROLLBACK) of the current entry, even if its command caught it.
         # Set by _watch(). Cleared by transaction() and call.judge().
         self.failure: BaseException | None = None
 
@@ -150,6 +150,8 @@ class ApplyConnection:
         try:
             return execute(sql, params, many, context)
         except DjangoDatabaseError as error:
-            if self.failure is None and is_infrastructure(error, self.driver_error):
+            is_open = getattr(self.connection.connection, "in_transaction", True)  # only SQLite's has this
+            is_undone = isinstance(error, IntegrityError) and not is_open
+            if self.failure is None and (is_undone or is_infrastructure(error, self.driver_error)):
                 self.failure = error
             raise

@@ -3,10 +3,10 @@
 import os
 import random
 import sqlite3
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
-from django.db import connection
+from django.db import IntegrityError, connection
 
 from raftlog.consensus.entries import SCHEMA, client_payload
 from raftlog.runtime.ports import APPLIED, FAILED
@@ -210,3 +210,23 @@ def test_a_command_cannot_end_the_transaction_of_its_batch(vendor, tmp_path, dja
     with django_db_blocker.unblock(), replicated(vendor, tmp_path) as other, closing(DatabaseStateMachine()) as machine:
         assert [short(outcome) for outcome in apply_all(machine, log.payloads)[1:]] == [4, *["NotReplicable"] * 2]
         assert other.execute("SELECT name FROM warehouse_item").fetchall() == [("before",)]
+
+
+@pytest.mark.parametrize("sizes", [(), [1] * 6], ids=str)
+def test_a_trigger_that_rolls_back_fails_its_command_alone(replicated_sqlite, monkeypatch, sizes):
+    def swallow(ctx, *, name):
+        with suppress(IntegrityError):
+            commands.run_sql(ctx, sql=f"INSERT INTO warehouse_item VALUES (100, '{name}', 0)")
+
+    monkeypatch.setattr(commands.swallow, "function", swallow)
+    refuses = "CREATE TRIGGER own BEFORE INSERT ON warehouse_item WHEN NEW.name = 'x' BEGIN SELECT {}; END"
+    log = opened()
+    log.add(commands.add_item, name="before")
+    for command in (commands.add_item, commands.get_or_add, commands.swallow):
+        log.add(command, name="x")
+    log.add(commands.add_item, name="after")
+    outcomes, items = replicated_outcomes(
+        replicated_sqlite, log.payloads, sizes, [refuses.format("RAISE(ROLLBACK, 'no x')")]
+    )
+    assert list(map(value_or_failure, outcomes)) == [4, *[("failed", "django.db.utils.IntegrityError", "no x")] * 3, 8]
+    assert items == [(4, "before", 0), (8, "after", 0)]
