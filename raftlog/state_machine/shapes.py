@@ -38,6 +38,7 @@ _ROWID_NAMES: Final = ("rowid", "_rowid_", "oid")
 _DEFERRED: Final = re.compile(r"DEFERRABLE\s+INITIALLY\s+DEFERRED", re.IGNORECASE)
 _REFERENCES: Final = re.compile(r"\bREFERENCES\b", re.IGNORECASE)
 _ON_CONFLICT: Final = re.compile(r"\bON\s+CONFLICT\s+(FAIL|ROLLBACK)\b", re.IGNORECASE)
+_RESOLVES: Final = re.compile(r"\bON\s+CONFLICT\s+(IGNORE|REPLACE)\b", re.IGNORECASE)
 
 
 FILL_OTHERWISE: Final = "Let it use NEW and OLD only, or fill the table from the application."
@@ -108,6 +109,7 @@ class TableShape:
     lookups: tuple[Lookup, ...]
     # Columns that a trigger of a derived table names in UPDATE OF (derived.py). None: the table has no such triggers.
     watched: frozenset[int] | None = field(default=None, kw_only=True)
+    resolves: bool = field(default=False, kw_only=True)  # a constraint drops rows where others would raise an error
 
     def key_of(self, image: Sequence[object]) -> tuple[object, ...]:
         key = self.key
@@ -340,6 +342,7 @@ class Schema:
             positions=positions,
             lookups=self._lookups(name, sql, positions, {row[1]: row[2] for row in stored}, key),
             watched=self.derived.watched(name, columns),
+            resolves=bool(_RESOLVES.search(sql)),
         )
 
     def _has_index_of_key(self, name: str) -> bool:

@@ -46,8 +46,10 @@ class Observed:
         """All that was read so far; `targets_only`: what counts under snapshot isolation."""
         runs, self._runs = self._runs, []
         for info, parameters, is_target, is_lock in runs:
-            tables = info.tables_read()
-            found = self._found_by_key(info, parameters, tables)
+            # At apply such a table would drop a row unseen, if another entry took its unique value. So it is read.
+            resolving = {name for name in info.writes if (shape := shape_of(self._schema, name)) and shape.resolves}
+            tables = info.tables_read() | resolving
+            found = None if resolving else self._found_by_key(info, parameters, tables)
             if is_lock:
                 self._lock(found, tables)
             for reads in (self._reads, self._targets) if is_target else (self._reads,):

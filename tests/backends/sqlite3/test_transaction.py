@@ -107,6 +107,20 @@ def test_a_statement_that_a_savepoint_took_back_still_conflicts_by_its_foreign_k
     assert apply(database, body) == CONFLICT
 
 
+@pytest.mark.parametrize("isolation", ["serializable", "snapshot"])
+@pytest.mark.parametrize("resolution", ["IGNORE", "REPLACE"])
+def test_a_table_that_resolves_conflicts_by_itself_does_not_do_so_at_apply(make_database, resolution, isolation):
+    """SQLite would drop one of the rows, and neither marks nor fingerprints would know."""
+    database = make_database(isolation=isolation)
+    database.run(f"CREATE TABLE tag (id integer PRIMARY KEY, name text UNIQUE ON CONFLICT {resolution})")
+    database.run("INSERT INTO tag VALUES (1, 'old')")
+    with held(database) as bodies:
+        database.run('UPDATE "tag" SET "name" = %s WHERE "tag"."id" = %s', "a", 1)
+    bodies.append(run_held(database, "INSERT INTO tag VALUES (2, 'a')"))
+    database.run("INSERT INTO tag VALUES (3, 'a')")
+    assert [apply(database, body) for body in bodies] == [CONFLICT, CONFLICT]
+
+
 def test_an_insert_of_nothing_is_certified_by_its_table(database):
     """Found by the simulation. After the rename, the statement would have failed."""
     body = run_held(database, "INSERT INTO worded SELECT name, rank FROM parent WHERE rank > 9", ANOTHER_ROW)
