@@ -13,6 +13,7 @@ from typing import Any, Final
 _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 
 # Its `command` is the CommandContext that this thread runs, or None. Changes: around each command and its hooks.
+# Its `is_over` says that the command is committed, and its hooks run.
 applying = threading.local()
 
 
@@ -67,6 +68,6 @@ class CommandContext:
         """Call `function` once the entry is committed to the database, on the node that leads then.
 
         At most once: it is lost if that node dies first, and not called where the command fails. It runs in the
-        thread that applies the log: hand long work to a queue. Its exceptions are logged.
+        thread that applies the log: hand long work to a queue. It cannot change rows. Its exceptions are logged.
         """
         self.effects.append(function)

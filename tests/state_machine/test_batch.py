@@ -3,14 +3,18 @@
 import os
 import random
 import sqlite3
+from contextlib import closing, suppress
 
 import pytest
-from django.db import connection
+from django.db import IntegrityError, connection
 
+from raftlog.consensus.entries import SCHEMA, client_payload
 from raftlog.runtime.ports import APPLIED, FAILED
 from raftlog.state_machine import foreign_keys
 from raftlog.state_machine.apply import DatabaseStateMachine, Mode
-from tests.state_machine.log import apply_all, dump, empty, opened, value_or_failure
+from raftlog.state_machine.write_set import FORMAT, Statement, WriteSet, encode_write_set
+from tests.state_machine.log import SESSION, apply_all, dump, empty, opened, value_or_failure
+from tests.state_machine.test_books import replicated
 from tests.state_machine.warehouse import commands
 
 SEEDS = int(os.environ.get("RAFTLOG_VERDICT_SEEDS", "30"))
@@ -163,3 +167,66 @@ def test_a_schema_changed_by_another_connection_is_noticed(sqlite):
     log.add(commands.add_row, table="item", row={"id": 2, "name": "later"})
     outcomes = apply_all(machine, log.payloads)
     assert [short(outcome) for outcome in outcomes] == ["IntegrityError", None]
+
+
+def replicated_outcomes(replicated_sqlite, payloads, sizes=(), schema=()):
+    """The outcomes of all but the session, and the items after them."""
+    with replicated_sqlite():
+        for sql in schema:
+            commands.run_sql(None, sql=sql)
+        with closing(DatabaseStateMachine()) as machine:
+            return apply_all(machine, payloads, sizes)[1:], dump()["warehouse_item"]
+
+
+def test_references_are_watched_after_a_schema_entry_that_changed_nothing(replicated_sqlite):
+    log = opened()
+    body = encode_write_set(WriteSet(FORMAT, 3, 0, [], [Statement("DROP TABLE IF EXISTS missing", [])], [], []))
+    log.raw(client_payload(SCHEMA, SESSION, 1, 0, body))
+    log.add(commands.order, sequence=2, item_id=6, quantity=1)
+    log.add(commands.add_item, name="late")
+    outcomes, _ = replicated_outcomes(replicated_sqlite, log.payloads, [4])
+    assert [outcome.status for outcome in outcomes] == [APPLIED, FAILED, APPLIED]
+
+
+def test_a_replace_has_no_say_in_the_next_command_of_its_batch(replicated_sqlite):
+    """The schema has a trigger and no foreign key. Its index does not go with the triggers that a REPLACE needs."""
+    schema = [f"DROP TABLE warehouse_{name}" for name in ("order", "shelf")]
+    schema += [f"CREATE TABLE warehouse_{name} (id integer PRIMARY KEY, a)" for name in ("order", "shelf")]
+    schema += ["CREATE UNIQUE INDEX some ON warehouse_shelf (a) WHERE a > 0"]
+    schema += ["CREATE TRIGGER own AFTER DELETE ON warehouse_order BEGIN SELECT 1; END"]
+    log = opened()
+    log.add(commands.replace_item, pk=1, name="nail")
+    log.add(commands.run_sql, sql="INSERT INTO warehouse_shelf VALUES (1, 1)")
+    outcomes, _ = replicated_outcomes(replicated_sqlite, log.payloads, schema=schema)
+    assert [outcome.status for outcome in outcomes] == [APPLIED, APPLIED]
+
+
+@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
+def test_a_command_cannot_end_the_transaction_of_its_batch(vendor, tmp_path, django_db_blocker):
+    log = opened()
+    log.add(commands.add_item, name="before")
+    for sql in ("ROLLBACK", "COMMIT"):
+        log.add(commands.run_sql, sql=sql)
+    with django_db_blocker.unblock(), replicated(vendor, tmp_path) as other, closing(DatabaseStateMachine()) as machine:
+        assert [short(outcome) for outcome in apply_all(machine, log.payloads)[1:]] == [4, *["NotReplicable"] * 2]
+        assert other.execute("SELECT name FROM warehouse_item").fetchall() == [("before",)]
+
+
+@pytest.mark.parametrize("sizes", [(), [1] * 6], ids=str)
+def test_a_trigger_that_rolls_back_fails_its_command_alone(replicated_sqlite, monkeypatch, sizes):
+    def swallow(ctx, *, name):
+        with suppress(IntegrityError):
+            commands.run_sql(ctx, sql=f"INSERT INTO warehouse_item VALUES (100, '{name}', 0)")
+
+    monkeypatch.setattr(commands.swallow, "function", swallow)
+    refuses = "CREATE TRIGGER own BEFORE INSERT ON warehouse_item WHEN NEW.name = 'x' BEGIN SELECT {}; END"
+    log = opened()
+    log.add(commands.add_item, name="before")
+    for command in (commands.add_item, commands.get_or_add, commands.swallow):
+        log.add(command, name="x")
+    log.add(commands.add_item, name="after")
+    outcomes, items = replicated_outcomes(
+        replicated_sqlite, log.payloads, sizes, [refuses.format("RAISE(ROLLBACK, 'no x')")]
+    )
+    assert list(map(value_or_failure, outcomes)) == [4, *[("failed", "django.db.utils.IntegrityError", "no x")] * 3, 8]
+    assert items == [(4, "before", 0), (8, "after", 0)]

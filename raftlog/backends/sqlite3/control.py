@@ -175,10 +175,10 @@ class Control(Transaction):
         try:
             self._start_writing(attempt=attempt)
             run()
+            self.commit()
         except BaseException:
             self.rollback()
             raise
-        self.commit()
 
     def _captured(self, cursor: GuardedCursor, sql: str, runs: list[Any], info: StatementInfo, is_many: bool) -> None:
         """Run a writing statement. Changes that SQLite undoes are no longer captured.
@@ -321,6 +321,7 @@ class Control(Transaction):
         if kind is not Kind.BEGIN:
             if self.state is State.IDLE:
                 raise sqlite3.OperationalError(f"cannot {kind.value} - no transaction is active")
+            self.check_end()
             (self.commit if kind is Kind.COMMIT else self.rollback)()
         elif self.state is not State.IDLE:
             raise sqlite3.OperationalError("cannot start a transaction within a transaction")
