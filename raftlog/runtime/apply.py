@@ -48,7 +48,7 @@ class StateMachineThread:
         self._catch_up_to = 0
         # Whether `care` has yet to hear that this node has caught up.
         self._is_behind = True
-        # The last batch had several entries. Then this thread looks for the next ones by itself, and needs no wake-up.
+        # The last batch had several entries. More are likely then, so this thread waits with a short deadline.
         self._is_busy = False
 
     def main(self) -> None:

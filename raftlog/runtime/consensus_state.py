@@ -96,7 +96,7 @@ class ConsensusState(LogWriter):
         self.write_locks = WriteLocks(raft, self.proposals.write_locks)
         self._hard_state_store = hard_state_store
         self._on_event = on_event
-        # The newest finite Ready.deadline: peers are then due a commit index or entries that were held back.
+        # The newest finite Ready.deadline. By then a delayed commit index or delayed entries must go to a peer.
         # The step-down timer looks then, and ignores a time in the past. Changes: _hand_out_work().
         self.commit_notice_at = -inf
 
@@ -170,21 +170,18 @@ class ConsensusState(LogWriter):
             self.violations += 1
             node, term, peer = self.raft.node_id, self.raft.current_term, message.sender
             fields = log_fields("message_dropped", node=node, term=term, peer=peer, reason=str(error))
-            logger.error(
-                "a %s of %s is dropped: %s. "
-                "Check that no node runs on a copied or older folder. Otherwise this is a bug in raftlog: report it",
-                type(message).__name__,
-                peer,
-                error,
-                extra=fields,
+            text = (
+                f"a {type(message).__name__} of {peer} is dropped: {error}. "
+                "Check that no node runs on a copied or older folder. Otherwise this is a bug in raftlog: report it"
             )
+            self.monitor.outside(lambda: logger.error("%s", text, extra=fields))
 
     # Callers
 
     def propose(self, proposals: list[ports.Proposal], *, may_write: bool = False) -> None:
         """Place proposals, each with a deadline instead of a timeout. Monitor: takes it.
 
-        may_write: if these are the only ones of this node, the calling thread writes the log. That saves waking the
+        may_write: if no other proposal waits on this node, the calling thread writes the log. That saves waking the
         log-sync thread. Raises StorageFailed then.
         """
         afterwards: Afterwards = []
@@ -367,7 +364,8 @@ class ConsensusState(LogWriter):
     def withdraw(self, reason: str, error: type[NotProposed] = NodeDiverged) -> None:
         """Refuse reads and proposals from now on, and do not stand for election. Monitor: takes it.
 
-        For a node whose database differs from the others', or stands still. Waiting callers get `error` too.
+        For a node whose database differs from the others', or stands still. A waiting proposal ends with `error`, or
+        with an unknown outcome if a log may have it.
         """
         with self.monitor:
             now = self.monitor.monotonic()

@@ -85,7 +85,8 @@ class LogWriter:
         self.log_writer_busy = False
         self.log_write_began_at = inf
         if self.disk_stalled:
-            logger.error("the disk answers again", extra=log_fields("disk_answers", node=self.raft.node_id))
+            fields = log_fields("disk_answers", node=self.raft.node_id)
+            self.monitor.outside(lambda: logger.error("the disk answers again", extra=fields))
             self.disk_stalled = ""
         self.log_writer_idle.notify()
         self.written(work, succeeded)
@@ -100,11 +101,9 @@ class LogWriter:
         if now < self.stall_deadline:
             return
         self.disk_stalled = f"the disk does not answer: a write has taken over {self._election_timeout:g} s"
-        logger.error(
-            "%s. Check this host's disk; the node goes on when it answers",
-            self.disk_stalled,
-            extra=log_fields("disk_stalled", node=self.raft.node_id, reason=self.disk_stalled),
-        )
+        text = f"{self.disk_stalled}. Check this host's disk; the node goes on when it answers"
+        fields = log_fields("disk_stalled", node=self.raft.node_id, reason=self.disk_stalled)
+        self.monitor.outside(lambda: logger.error("%s", text, extra=fields))
         self.raft.set_unfit(self.disk_stalled, now)
 
     def write(self, work: UnstableEntries) -> bool:
@@ -123,21 +122,18 @@ class LogWriter:
                 self.log_store.sync()
         except DiskFull as error:
             if not self.disk_full:
-                logger.error(
-                    "the disk is full; this node takes no entries until there is room: %s",
-                    error,
-                    extra=log_fields("disk_full", node=self.raft.node_id, reason=str(error)),
-                )
+                text = f"the disk is full; this node takes no entries until there is room: {error}"
+                fields = log_fields("disk_full", node=self.raft.node_id, reason=str(error))
+                self.monitor.outside(lambda: logger.error("%s", text, extra=fields))
             self.disk_full = str(error)
             return False
         except StorageFailed:
             self.log_is_lost = True
             raise
         if self.disk_full:
-            logger.warning(
-                "there is room on the disk again; this node takes entries",
-                extra=log_fields("disk_has_room", node=self.raft.node_id),
-            )
+            text = "there is room on the disk again; this node takes entries"
+            fields = log_fields("disk_has_room", node=self.raft.node_id)
+            self.monitor.outside(lambda: logger.warning("%s", text, extra=fields))
         self.disk_full = ""
         self.measures.sync.observe(self.monitor.monotonic() - began_at, len(work.entries.payloads))
         return True

@@ -20,8 +20,8 @@ class Monitor:
         self.monotonic = monotonic
         self._lock = threading.Lock()
         self._owner = 0  # ident of the thread inside. 0: there is none
-        # A lock for each notified thread, which waits for it. They are released when the monitor is left.
-        self._to_wake: list[threading.Lock] = []
+        # The calls for __exit__() to make. Those that wake a notified thread come first, then those of outside().
+        self._on_leaving: list[Callable[[], object]] = []
 
     def __enter__(self) -> Monitor:
         self._lock.acquire()
@@ -30,11 +30,18 @@ class Monitor:
 
     def __exit__(self, *exc_info: object) -> None:
         # Taken before the lock is released: the next thread in the monitor uses the list.
-        to_wake, self._to_wake = self._to_wake, []
+        calls, self._on_leaving = self._on_leaving, []
         self._owner = 0
         self._lock.release()
-        for gate in to_wake:
-            gate.release()
+        for call in calls:
+            call()
+
+    def outside(self, call: Callable[[], object]) -> None:
+        """Make the call once this thread is not inside. It is for log lines: a project's handler may block."""
+        if self._owner == threading.get_ident():
+            self._on_leaving.append(call)
+        else:
+            call()
 
     def condition(self) -> MonitorCondition:
         return MonitorCondition(self)
@@ -50,8 +57,8 @@ class MonitorCondition:
 
     def __init__(self, monitor: Monitor) -> None:
         self._monitor = monitor
-        # A lock for each waiting thread. The thread holds it, and blocks by taking it once more.
-        self._waiting: list[threading.Lock] = []
+        # The release() of a lock for each waiting thread. The thread holds that lock, and blocks by taking it again.
+        self._waiting: list[Callable[[], object]] = []
         # The deadline of the newest wait. Changes: wait_until(). Use it only where a single thread ever waits: that
         # thread needs no notify() for work that is due later. The value is stale while the thread is awake. That does
         # no harm, since the thread looks for work before it waits again.
@@ -69,19 +76,19 @@ class MonitorCondition:
             return
         gate = threading.Lock()
         gate.acquire()
-        self._waiting.append(gate)
+        self._waiting.append(gate.release)
         self.deadline = deadline
         monitor.__exit__()
         try:
             gate.acquire(timeout=timeout if timeout < threading.TIMEOUT_MAX else -1)
         finally:
             monitor.__enter__()
-            if gate in self._waiting:  # the deadline has passed, without a notify()
-                self._waiting.remove(gate)
+            if gate.release in self._waiting:  # the deadline has passed, without a notify()
+                self._waiting.remove(gate.release)
 
     def notify(self) -> None:
         """Wake all waiting threads, once this thread leaves the monitor."""
         self._monitor.assert_held()
         if self._waiting:
-            self._monitor._to_wake += self._waiting
+            self._monitor._on_leaving[:0] = self._waiting
             self._waiting = []

@@ -222,6 +222,14 @@ def test_a_disk_counts_as_stalled_after_an_election_timeout(leader):
         assert leader.next_deadline() == pytest.approx(1.1), "the leader tries again soon to hand over"
 
 
+def test_a_stalled_disk_is_logged_outside_the_monitor(leader, caplog):
+    """The project's handler may write to that very disk, or send a mail."""
+    with leader.monitor:
+        leader.watch_disk(1.0)
+        assert "does not answer" not in caplog.text
+    assert "does not answer" in caplog.text
+
+
 def test_messages_of_a_newer_term_wait_while_the_disk_stalls(leader):
     """The server would sync a newer term while it holds the monitor. So messages of a newer term must wait."""
     answer = AppendEntriesResponse(2, "b", "a", True, 1, 0, 0, 1, "b" * 32, 1, 0)

@@ -50,6 +50,9 @@ class SimulatedMonitor(Monitor):
     def __exit__(self, *exc_info: object) -> None:
         self._is_held = False
 
+    def outside(self, call: Callable[[], object]) -> None:
+        call()
+
     def condition(self) -> MonitorCondition:
         return SimulatedCondition(self)
 
