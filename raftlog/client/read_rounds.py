@@ -73,11 +73,15 @@ class ReadRounds:
         return _result(await question.wait_async(timeout), timeout)
 
     def refresh(self, timeout: float) -> None:
-        """Ask for a newer `newest`, unless a question is under way. Does not wait."""
+        """Ask for a newer `newest`, unless a question is under way. Does not wait, so an event loop may call it."""
         with self._lock:
             if self._is_under_way():
                 return
-        self.ask(timeout)
+        question, is_to_send = self._join(timeout)
+        if is_to_send and getattr(self.proposer, "may_block", bool)():
+            threading.Thread(target=self._send, args=(question,), name="raftlog-read-refresh", daemon=True).start()
+        elif is_to_send:
+            self._send(question)
 
     def _join(self, timeout: float) -> tuple[_Question, bool]:
         """The next question, and whether the caller has to send it."""

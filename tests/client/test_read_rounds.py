@@ -1,6 +1,7 @@
 """The reads of a process share questions to the node. A read never uses a question that was sent before it began."""
 
 import asyncio
+import queue
 import threading
 
 import pytest
@@ -111,6 +112,14 @@ def test_a_read_that_has_to_connect_does_not_block_the_event_loop():
         connected.set()
 
     asyncio.run(read())
+
+
+def test_a_refresh_that_has_to_connect_does_not_block_its_caller(node):
+    senders = queue.SimpleQueue()
+    node.may_block = lambda: True
+    node.read = lambda timeout, done: senders.put(threading.current_thread())
+    ReadRounds(node).refresh(5)
+    assert senders.get(timeout=60) is not threading.current_thread()
 
 
 def test_asynchronous_callers_do_not_block_the_event_loop(node):
