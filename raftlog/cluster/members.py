@@ -24,7 +24,7 @@ class Cluster:
     """The cluster as its leader sees it. One thread uses it, and only refresh() changes its fields.
 
     The methods raise ConfigurationChangeRefused if the change cannot be made, and ChangeUnconfirmed if its end is not
-    known. refresh() raises NodeUnavailable if no leader can be reached within `patience` seconds.
+    known. If no leader answers within `patience` seconds, refresh() raises NodeUnavailable.
     """
 
     def __init__(self, settings: Settings, *, patience: float = 10.0) -> None:

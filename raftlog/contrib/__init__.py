@@ -44,8 +44,8 @@ def require_app(package: str) -> None:
 def require_tables(label: str) -> None:
     """Raise NotMigrated where this host's database lacks tables of the app with this label.
 
-    A battery calls this before it proposes a command. Otherwise, with an ENGINE of Django's own, all nodes would wait
-    for the tables at the command's entry. In an open transaction nothing is checked: a proposal is refused there.
+    A battery calls this where a command may be its first use of the tables. With an ENGINE of Django's own, a command
+    on a missing table makes each node wait. In an open transaction nothing is checked: a proposal is refused there.
     """
     model = next(apps.get_app_config(label).get_models())
     connection = connections[router.db_for_write(model)]

@@ -141,7 +141,7 @@ class NodeRequests:
 
     @request("set_time_back")
     def _set_time_back(self, arguments: dict[str, Any]) -> dict[str, int]:
-        """{} -> {"before": log time as it was, "by"}, in microseconds; by 0: it is right, and nothing was done."""
+        """{} -> {"before": log time as it was, "by"}, in microseconds. If "by" is 0, log time was right already."""
         return self._state.steer(
             lambda raft, now: {"before": raft.log.last_log_time, "by": raft.set_log_time_back(now)}
         )

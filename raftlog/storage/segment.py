@@ -9,13 +9,13 @@
 
 `oldest` is the sequence of the oldest segment that was needed when this one was made.
 
-A file never changes its length. A sector never changes once written, except that recovery zeroes unfinished writes at
-the end of the newest segment. A truncation is a record of its own. One write of one sector makes it effective, and no
+A file never changes its length. A sector never changes once written, except that an unfinished write at the end of
+the newest segment is zeroed. A truncation is a record of its own. One write of one sector makes it effective, and no
 crash can bring the entries back. Only the newest segment is open. The others were synced, footer included, before the
 next one was made.
 
-The live entries of a segment are one range. The footer says where it begins, and entries of earlier segments from there
-on are void. The footer's body has these parts, with their bytes:
+The live entries of a segment are one range. The footer says at which index it begins. If an earlier segment has that
+index or a later one, those entries are void. The footer's body has these parts, with their bytes:
 
 - first_index and last_index (8 each) of the live range
 - the numbers of batches, term runs and configurations (4 each)
@@ -128,7 +128,8 @@ class OpenSegment:
     # The first live entry. A truncation below it lowers it.
     first_index: int
     table: BatchTable
-    # The place of the next record. Invariant: every sector from here to the end of the file is zero.
+    # The place of the next record. Invariant: every sector from here to the end of the file is zero. Only a write that
+    # found the disk full breaks it, and SegmentedLog._clean() restores it before the next write.
     position: int = 1
     # Everything before it is synced. Invariant: synced <= position.
     synced: int = 1

@@ -82,7 +82,7 @@ def propose_to_apps(*, before: int, by: int) -> list[str]:
     from raftlog.client.command import find_command
     from raftlog.state_machine.registry import registry
 
-    proposed = []
+    proposed: list[str] = []
     for name, version in dict(registry.known()).items():  # the newest version only, or dates would move twice
         if name.endswith(".time_set_back") and (command := find_command(name, version)) is not None:
             try:
