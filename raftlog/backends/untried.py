@@ -9,7 +9,8 @@ The connection's thread runs this. Rule: untried rows.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import cycle
 from typing import Any, Final
 
 from django.db.models import AutoField, BigAutoField, BinaryField, SmallAutoField
@@ -51,6 +52,13 @@ def _has_placeholder(field: Any) -> bool:
 class UntriedInserts(InsertsWithKeys):
     """Offers the rows of an INSERT to the vendor's UntriedRows, and runs the statement only if that leaves them."""
 
+    # Field -> its values from pre_save(), row by row, for each run of the statement. Changes: _add_untried().
+    _given: dict[Any, Iterator[Any]] | None = None
+
+    def pre_save_val(self, field: Any, obj: Any) -> Any:
+        """A second pre_save() may change the value again: it may hash a password, for instance."""
+        return next(self._given[field]) if self._given and field in self._given else super().pre_save_val(field, obj)
+
     def execute_sql(self, returning_fields: Any = None) -> Any:  # type: ignore[override]  # as Django's own
         added = self._add_untried(returning_fields or ())
         return self.run_sql(returning_fields) if added is None else added
@@ -78,11 +86,10 @@ class UntriedInserts(InsertsWithKeys):
             untried = connection.connection.control.untried_rows
             if not untried.takes(meta.db_table, len(query.objs)):
                 return None
-            rows = [
-                {field.column: self.prepare_value(field, field.pre_save(obj, add=True)) for field in query.fields}
-                for obj in query.objs
-            ]
+            given = [[(field, field.pre_save(obj, add=True)) for field in query.fields] for obj in query.objs]
+            rows = [{field.column: self.prepare_value(field, value) for field, value in row} for row in given]
             keys = untried.add(meta.db_table, rows)
         if keys is None:
+            self._given = {field: cycle([row[at][1] for row in given]) for at, field in enumerate(query.fields)}
             return None
         return list(zip(keys)) if returning_fields else []

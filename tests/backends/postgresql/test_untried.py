@@ -202,3 +202,14 @@ def test_an_error_that_nobody_has_foreseen_is_a_verdict_and_stops_no_host(cluste
     assert cluster.hosts[0].verdicts[-1].kind is VerdictKind.REFUSED
     assert herbs(cluster).create().pk
     cluster.assert_equal()
+
+
+def test_a_field_that_changes_its_value_in_pre_save_does_so_once(cluster, monkeypatch):
+    def pre_save(herb, add):
+        herb.note += "!"
+        return herb.note
+
+    monkeypatch.setattr(Herb._meta.get_field("note"), "pre_save", pre_save)
+    rounded = herbs(cluster).create(note="once", price=Decimal("1.005"))
+    assert not was_untried(cluster)
+    assert herbs(cluster).get(pk=rounded.pk).note == "once!"
