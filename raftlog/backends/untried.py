@@ -81,6 +81,7 @@ class UntriedInserts(InsertsWithKeys):
             return None
         connection.validate_thread_sharing()
         connection.validate_no_broken_transaction()
+        connection.close_if_health_check_failed()
         connection.ensure_connection()
         with connection.wrap_database_errors:
             untried = connection.connection.control.untried_rows

@@ -213,3 +213,12 @@ def test_a_field_that_changes_its_value_in_pre_save_does_so_once(cluster, monkey
     rounded = herbs(cluster).create(note="once", price=Decimal("1.005"))
     assert not was_untried(cluster)
     assert herbs(cluster).get(pk=rounded.pk).note == "once!"
+
+
+def test_the_health_check_replaces_a_dead_connection_first(cluster):
+    host = cluster.hosts[0]
+    herbs(cluster).create()
+    pid = host.connection.connection.info.backend_pid
+    host.replica.connection.execute("SELECT pg_terminate_backend(%s, 60000)", [pid])
+    host.connection.health_check_enabled, host.connection.health_check_done = True, False  # a new request begins
+    assert herbs(cluster).create().pk
