@@ -16,7 +16,7 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-import psycopg
+from psycopg.errors import DeadlockDetected, ProgrammingError, QueryCanceled
 from psycopg.types.numeric import Int2, Int4, Int8
 
 from raftlog.backends.postgresql.keys import TransactionKeys
@@ -167,8 +167,8 @@ class UntriedRows:
             size = len("".join(filter(None, image)).encode()) + 16 * len(image)
             if size > MAX_ROW_BYTES or self._cursor.execute(known.is_allowed, values).fetchone() != (True,):
                 raise Uncertain
-        except (UnicodeEncodeError, psycopg.ProgrammingError) as error:  # the ordinary way raises it, or does without
-            raise Uncertain from error
+        except (UnicodeEncodeError, ProgrammingError, QueryCanceled, DeadlockDetected) as error:
+            raise Uncertain from error  # the ordinary way raises it, or does without, or tries again
         return image
 
     def _read(self, shape: Table) -> KnownTable | None:

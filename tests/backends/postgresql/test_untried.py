@@ -1,6 +1,7 @@
 """create() proposes its row as it is. An uncertain row goes the ordinary way, and ends as on the stock backend."""
 
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 
@@ -222,3 +223,20 @@ def test_the_health_check_replaces_a_dead_connection_first(cluster):
     host.replica.connection.execute("SELECT pg_terminate_backend(%s, 60000)", [pid])
     host.connection.health_check_enabled, host.connection.health_check_done = True, False  # a new request begins
     assert herbs(cluster).create().pk
+
+
+def test_a_row_whose_query_is_cancelled_for_an_entry_goes_the_ordinary_way(cluster):
+    host = cluster.hosts[0]
+    herbs(cluster).create()
+    pid, node = host.connection.connection.info.backend_pid, host.replica.connection
+
+    def cancel():  # as the Unblocker does
+        while not node.execute("SELECT FROM pg_locks WHERE pid = %s AND NOT granted", [pid]).rowcount:
+            pass
+        node.execute(f"SELECT pg_cancel_backend({pid}); COMMIT")
+
+    node.execute("BEGIN; LOCK TABLE herb")
+    with ThreadPoolExecutor() as pool:
+        pool.submit(cancel)
+        assert herbs(cluster).create().pk
+    assert host.run("SELECT count(*) FROM herb") == [(2,)]
