@@ -28,7 +28,7 @@ class TakenKeys:
             self._transaction.log.key_blocks.give_back(*self._taken.pop())
 
     def used(self) -> None:
-        """The keys are in an entry that was applied, or may be."""
+        """The keys are in an entry that was applied, or may be, or may come."""
         self._taken.clear()
 
     def collided(self) -> None:

@@ -1,4 +1,4 @@
-"""Automatic keys of one connection's transaction: taken from the process's blocks, given back if unused.
+"""Automatic keys of one connection's transaction: taken from the process's blocks. A rollback gives none back.
 
 A command takes its keys from the replicated counter, alike on every node. The sequence behind a key column serves only
 raw SQL and triggers. Transactions that are rolled back move it, too, so hosts differ in it. A block must not hold a key

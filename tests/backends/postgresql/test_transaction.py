@@ -11,7 +11,7 @@ from django.db import DatabaseError, IntegrityError, OperationalError, models, t
 from raftlog.client.exceptions import TransactionConflict, TransactionOutcomeUnknown, UniqueConflict
 from raftlog.client.key_blocks import FIRST_BLOCK
 from raftlog.client.retry import retry_on_conflict
-from raftlog.state_machine.certify import VerdictKind
+from raftlog.state_machine.certify import Verdict, VerdictKind
 from tests.backends import postgresql
 from tests.backends.postgresql import SCHEMA, Cluster, connect
 from tests.backends.test_transaction import Thing, things
@@ -83,14 +83,23 @@ def test_keys_of_both_kinds_do_not_collide_in_a_table_that_their_transaction_mak
     cluster.assert_equal()
 
 
-def test_keys_of_a_transaction_that_is_rolled_back_are_used_again(cluster):
+def test_an_object_that_is_saved_again_after_a_rollback_overwrites_no_other_row(cluster):
+    """The object keeps its key. So no other row may get that key, as on the stock backend."""
     host = cluster.hosts[0]
-    keys = []
-    for commits in (False, False, True):
-        with transaction.atomic(host.name):
-            keys.append(things(host).create().pk)
-            transaction.set_rollback(not commits, using=host.name)
-    assert keys[0] == keys[1] == keys[2]
+    with transaction.atomic(host.name):
+        mine = things(host).create(name="mine")
+        transaction.set_rollback(True, using=host.name)
+    things(host).create(name="theirs")
+    mine.save()
+    assert sorted(things(host).values_list("name", flat=True)) == ["mine", "theirs"]
+
+
+def test_the_keys_of_an_insert_that_was_run_again_are_not_given_twice(cluster, monkeypatch):
+    host = cluster.hosts[0]
+    monkeypatch.setattr(host.control.untried_rows, "takes", lambda table, count: False)
+    refusals, commit = [Verdict(VerdictKind.CONFLICT, "another entry was first")], host.commit
+    monkeypatch.setattr(host, "commit", lambda *entry: refusals.pop() if refusals else commit(*entry))
+    assert things(host).create().pk != things(host).create().pk
 
 
 def test_rows_of_a_table_that_their_own_transaction_makes_get_keys_that_no_host_repeats(cluster):
