@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from django.db import connections
+from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponse
 from django.urls import Resolver404, resolve
 
@@ -109,7 +109,7 @@ class Idempotency:
                 *(request.method, request.path, name.key, error),
                 extra=log_fields("response_not_recorded", about=name.key, reason=str(error)),
             )
-            is_known = isinstance(error, NotProposed)
+            is_known = isinstance(error, NotProposed) and not hasattr(request, "raftlog_is_committed")
             title = (
                 "This cannot be done now. Nothing was changed" if is_known else "It is not known whether this was done"
             )
@@ -123,6 +123,8 @@ class Idempotency:
         before = {key: copy.deepcopy(getattr(session, key)) for key in SESSION_STATE if hasattr(session, key)}
         with idempotent(name.key, scope=name.scope, asked=asked) as once:
             if not once.is_repeat:
+                # A hook of the view may raise NotProposed after the commit.
+                transaction.on_commit(lambda: setattr(request, "raftlog_is_committed", True), propose.limits().alias)
                 response = self.get_response(request)
                 # Django rolls back a broken transaction, whatever the view's response says.
                 is_broken = connections[propose.limits().alias].needs_rollback

@@ -101,6 +101,14 @@ def propose_under_lock(request):
     return JsonResponse([first, left, fence.token], safe=False)
 
 
+def fail_after_commit(request):
+    def propose_later():
+        raise NoLeader("no leader is known")
+
+    transaction.on_commit(propose_later)
+    return create(request)
+
+
 def raise_404(request):
     add(request)
     raise Http404
@@ -117,6 +125,7 @@ urlpatterns = [
     path("empty/", empty),
     path("break_transaction/", break_transaction),
     path("fail/", fail),
+    path("fail_after_commit/", fail_after_commit),
     path("propose/", propose_two),
 ]
 
@@ -378,6 +387,13 @@ def test_a_request_with_an_unknown_outcome_gets_503_and_can_be_repeated():
     assert (response.status_code, response["Retry-After"]) == (503, "1")
     assert is_replayed(post())
     assert Item.objects.count() == 1
+
+
+def test_a_refusal_after_the_commit_does_not_say_that_nothing_was_changed():
+    response = post("/fail_after_commit/")
+    assert (response.status_code, Item.objects.count()) == (503, 1)
+    assert "Nothing was changed" not in response.json()["title"]
+    assert is_replayed(post("/fail_after_commit/"))
 
 
 def test_a_request_whose_key_is_in_use_waits_and_then_gets_409(monkeypatch):
