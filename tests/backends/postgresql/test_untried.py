@@ -1,6 +1,7 @@
 """create() proposes its row as it is. An uncertain row goes the ordinary way, and ends as on the stock backend."""
 
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 
@@ -202,3 +203,40 @@ def test_an_error_that_nobody_has_foreseen_is_a_verdict_and_stops_no_host(cluste
     assert cluster.hosts[0].verdicts[-1].kind is VerdictKind.REFUSED
     assert herbs(cluster).create().pk
     cluster.assert_equal()
+
+
+def test_a_field_that_changes_its_value_in_pre_save_does_so_once(cluster, monkeypatch):
+    def pre_save(herb, add):
+        herb.note += "!"
+        return herb.note
+
+    monkeypatch.setattr(Herb._meta.get_field("note"), "pre_save", pre_save)
+    rounded = herbs(cluster).create(note="once", price=Decimal("1.005"))
+    assert not was_untried(cluster)
+    assert herbs(cluster).get(pk=rounded.pk).note == "once!"
+
+
+def test_the_health_check_replaces_a_dead_connection_first(cluster):
+    host = cluster.hosts[0]
+    herbs(cluster).create()
+    pid = host.connection.connection.info.backend_pid
+    host.replica.connection.execute("SELECT pg_terminate_backend(%s, 60000)", [pid])
+    host.connection.health_check_enabled, host.connection.health_check_done = True, False  # a new request begins
+    assert herbs(cluster).create().pk
+
+
+def test_a_row_whose_query_is_cancelled_for_an_entry_goes_the_ordinary_way(cluster):
+    host = cluster.hosts[0]
+    herbs(cluster).create()
+    pid, node = host.connection.connection.info.backend_pid, host.replica.connection
+
+    def cancel():  # as the Unblocker does
+        while not node.execute("SELECT FROM pg_locks WHERE pid = %s AND NOT granted", [pid]).rowcount:
+            pass
+        node.execute(f"SELECT pg_cancel_backend({pid}); COMMIT")
+
+    node.execute("BEGIN; LOCK TABLE herb")
+    with ThreadPoolExecutor() as pool:
+        pool.submit(cancel)
+        assert herbs(cluster).create().pk
+    assert host.run("SELECT count(*) FROM herb") == [(2,)]
