@@ -23,12 +23,15 @@ class TakenKeys:
         return keys
 
     def unused(self) -> None:
-        """The transaction changed nothing: other transactions may take these keys."""
+        """Neither a row nor an object has got these keys, so other transactions may take them."""
         while self._taken:
             self._transaction.log.key_blocks.give_back(*self._taken.pop())
 
     def used(self) -> None:
-        """The keys are in an entry that was applied, or may be, or may come."""
+        """The keys are never given again. That holds after a rollback, too.
+
+        An object keeps its key then. Its next save() would overwrite another row that had got the same key.
+        """
         self._taken.clear()
 
     def collided(self) -> None:

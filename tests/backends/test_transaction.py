@@ -52,14 +52,14 @@ def test_automatic_keys_of_several_hosts_do_not_collide(cluster):
     assert things(cluster.hosts[1]).count() == 40
 
 
-def test_keys_of_a_transaction_that_is_rolled_back_are_used_again(cluster):
+def test_an_object_that_is_saved_again_after_a_rollback_overwrites_no_other_row(cluster):
     host = cluster.hosts[0]
-    keys = []
-    for commits in (False, False, True):
-        with transaction.atomic(host.name):
-            keys.append(things(host).create().pk)
-            transaction.set_rollback(not commits, using=host.name)
-    assert keys[0] == keys[1] == keys[2]
+    with transaction.atomic(host.name):
+        undone = things(host).create(name="undone")
+        transaction.set_rollback(True, using=host.name)
+    things(host).create(name="acknowledged")
+    undone.save()
+    assert set(things(host).values_list("name", flat=True)) == {"undone", "acknowledged"}
 
 
 def test_a_bulk_create_reserves_for_all_its_batches(cluster):

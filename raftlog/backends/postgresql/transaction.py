@@ -275,7 +275,7 @@ class Transaction(BaseTransaction):
             self.schema.forget()
         self.capture.clear()
         self.altering.clear()
-        self.keys.used()  # after a rollback, too: an object, or a statement that is run again, still has its key
+        self.keys.used()
         self.observed = Observed(self.schema)
         self.cluster.release()
 

@@ -369,7 +369,7 @@ class Transaction(BaseTransaction):
         self.authorizer.modules.clear()
         self.capture.sink.clear()
         self.altering.clear()
-        self.keys.unused()
+        self.keys.used()
         self.observed = Observed(self.capture.schema)
         self.cluster.release()
 
