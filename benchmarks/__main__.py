@@ -106,7 +106,7 @@ def measure(cases: dict[str, Case], options: argparse.Namespace) -> Report:
             found, why = attempt(case, options, Path(folder) / name, tell)
             if why and case.by_default:
                 again[name] = why
-                found, why = attempt(case, options, Path(folder) / f"{name}, again", tell)
+                found, why = attempt(case, options, Path(folder) / f"{name}-again", tell)
             if why:
                 failed[name] = why
             rows += found

@@ -74,11 +74,15 @@ class Standbys:
         return sum(family_cpu(server.pid) for server in self._servers.processes.values())
 
     def lose_first(self) -> float:
-        """Patroni and its like do the same, after they have noticed the loss."""
+        """Patroni and its like do the same, after they have noticed the loss.
+
+        The standby with more WAL is promoted. Else the other one could not follow it, and no commit would end.
+        """
         gone = self._servers.lose("a")
-        self._follow("c", "b")
-        self.tool("pg_ctl", "promote", "-D", str(self.data("b")), "--no-wait")
-        self.tool("pg_ctl", "reload", "-D", str(self.data("c")))
+        behind, ahead = sorted("cb", key=lambda host: self._count("SELECT pg_last_wal_receive_lsn() - '0/0'", host))
+        self._follow(behind, ahead)
+        self.tool("pg_ctl", "promote", "-D", str(self.data(ahead)), "--no-wait")
+        self.tool("pg_ctl", "reload", "-D", str(self.data(behind)))
         return gone
 
     def _follow(self, host: str, primary: str) -> None:
