@@ -1,4 +1,4 @@
-"""Calls that a thread collects inside the monitor, and makes outside: callbacks, sends, a write of the log."""
+"""Calls that a thread collects inside the monitor, and makes outside: callbacks and sends."""
 
 from __future__ import annotations
 

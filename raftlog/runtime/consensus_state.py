@@ -7,7 +7,7 @@ Rules about this file:
 - No thread does network I/O or runs a caller's code inside the monitor. Methods collect such calls as `Afterwards`, and
   make them after they have left it.
 - Only two things are written to disk inside the monitor: a follower's log, and a changed term or vote. The log-sync
-  thread writes a leader's log outside, or a lone caller does (propose()).
+  thread writes a leader's log outside.
 - Storage has one writer at a time (rule: one disk writer). While `log_writer_busy` is set, no other thread truncates or
   appends.
 - Each condition has its reasons to be notified. `log_sync_work`: entries are not synced. `apply_work`: entries are due
@@ -24,7 +24,6 @@ from typing import Final, TypeVar
 
 from raftlog.consensus.entries import KEY
 from raftlog.consensus.events import Event
-from raftlog.consensus.log import UnstableEntries
 from raftlog.consensus.messages import Heartbeat, RaftMessage
 from raftlog.consensus.raft import Raft, Ready
 from raftlog.consensus.state import Role
@@ -178,12 +177,8 @@ class ConsensusState(LogWriter):
 
     # Callers
 
-    def propose(self, proposals: list[ports.Proposal], *, may_write: bool = False) -> None:
-        """Place proposals, each with a deadline instead of a timeout. Monitor: takes it.
-
-        may_write: if no other proposal waits on this node, the calling thread writes the log. That saves waking the
-        log-sync thread. Raises StorageFailed then.
-        """
+    def propose(self, proposals: list[ports.Proposal]) -> None:
+        """Place proposals, each with a deadline instead of a timeout. Monitor: takes it."""
         afterwards: Afterwards = []
         with self.monitor:
             now = self.monitor.monotonic()
@@ -193,7 +188,7 @@ class ConsensusState(LogWriter):
                     afterwards.append((done, [ports.not_proposed(payload[KEY], error, text) for payload in payloads]))
             else:
                 afterwards += self.proposals.submit(proposals, now)
-            afterwards += self.settle(now, may_write=may_write and len(self.proposals.waiters) <= 1)
+            afterwards += self.settle(now)
         run(afterwards)
 
     def read(self, deadline: float, done: ReadDone) -> None:
@@ -229,10 +224,10 @@ class ConsensusState(LogWriter):
             self._hard_state_store.save(hard_state)
             self.raft.hard_state_saved(hard_state)
 
-    def settle(self, now: float, wake: Container[str] = (), *, may_write: bool = False) -> Afterwards:
+    def settle(self, now: float, wake: Container[str] = ()) -> Afterwards:
         """Carry out the core's answer. Returns the calls to make outside the monitor, with run(). Monitor: held.
 
-        `wake`: more peers that may be due a message. `may_write`: the calling thread may write the log.
+        `wake`: more peers that may be due a message.
         """
         raft, proposals = self.raft, self.proposals
         while (ready := raft.take_ready(self.monitor.monotonic())).hard_state is not None:
@@ -256,24 +251,20 @@ class ConsensusState(LogWriter):
             answers += self.reads.confirmed(ready.reads, now)
         if raft.role is Role.FOLLOWER:  # it asks only its leader for something
             wake = (raft.leader_id,) if proposals.to_forward or self.write_locks.to_send else ()
-        afterwards = self._hand_out_work(ready, wake, now, may_write) + answers
+        afterwards = self._hand_out_work(ready, wake, now) + answers
         if raft.log.last_index > last_index:  # proposals that had waited were appended just now, which is a new input
             afterwards += self.settle(now)
         return afterwards
 
-    def _hand_out_work(self, ready: Ready, wake: Container[str], now: float, may_write: bool) -> Afterwards:
-        """Notify each thread that has work now. Returns this thread's part: sends, then a write. Monitor: held."""
+    def _hand_out_work(self, ready: Ready, wake: Container[str], now: float) -> Afterwards:
+        """Notify each thread that has work now. Returns this thread's part, which is to send. Monitor: held."""
         raft = self.raft
         own: Afterwards = []
         for peer, sender in self.peers.items():
             if peer in wake or peer in ready.peers:
                 own += sender.take(now)
         if raft.log.stable_index < raft.log.last_index and not self.log_writer_busy:
-            writes = may_write and raft.role is Role.LEADER and not self.log_writer_wanted
-            if writes and (work := self.begin_log_write(now)) is not None:
-                own.append((self.write_outside, work))
-            else:
-                self.log_sync_work.notify()
+            self.log_sync_work.notify()
         if raft.commit_index > raft.last_applied and self.applies_at() < self.apply_work.deadline:
             self.apply_work.notify()
         if ready.deadline < inf:
@@ -284,18 +275,6 @@ class ConsensusState(LogWriter):
         if raft.election_deadline < self.election_timer_work.deadline:
             self.election_timer_work.notify()
         return own
-
-    def write_outside(self, work: UnstableEntries) -> bool:
-        """Carry out the work of begin_log_write(). False: the disk is full, and the log-sync thread tries again.
-
-        Monitor: takes it. Raises StorageFailed, which ends the node: no thread writes any more.
-        """
-        succeeded = self.write(work)
-        with self.monitor:
-            self.end_log_write(work, succeeded)
-            afterwards = self.settle(self.monitor.monotonic())
-        run(afterwards)
-        return succeeded
 
     def applies_at(self) -> float:
         """When the state-machine thread has something to do. inf: there is nothing to apply. Monitor: held."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from math import inf
 
+from raftlog.runtime.afterwards import run
 from raftlog.runtime.consensus_state import ConsensusState
 
 DISK_FULL_RETRY = 0.25  # seconds until entries that found no room are written again
@@ -21,7 +22,7 @@ def log_sync_main(state: ConsensusState, now_doing: Callable[[str], None]) -> No
         with state.monitor:
             if state.log_is_lost:
                 return
-            # Another thread writes or compacts the log, or is about to.
+            # Another thread compacts the log, or is about to.
             if state.log_writer_busy or state.log_writer_wanted:
                 state.log_writer_idle.wait_until(inf)
                 continue
@@ -33,7 +34,12 @@ def log_sync_main(state: ConsensusState, now_doing: Callable[[str], None]) -> No
                 state.log_sync_work.wait_until(inf)
                 continue
         now_doing("writing and syncing")
-        if not state.write_outside(work):
+        succeeded = state.write(work)
+        with state.monitor:
+            state.end_log_write(work, succeeded)
+            afterwards = state.settle(state.monitor.monotonic())
+        run(afterwards)
+        if not succeeded:
             with state.monitor:
                 if state.stopping:
                     return

@@ -2,7 +2,7 @@
 
 Rules about this file:
 - Storage has one writer at a time (rule: one disk writer). On a follower that is a service thread, inside the monitor.
-  On a leader it is a thread outside the monitor, which has set `log_writer_busy`.
+  On a leader it is the log-sync thread outside the monitor, which has set `log_writer_busy`.
 - Entries that found the disk full are written before all later ones.
 - A disk stalls when a write takes longer than an election timeout. Heartbeats go out meanwhile, so the followers do not
   notice. The leader therefore hands over.

@@ -325,7 +325,7 @@ class RaftServer:
 
         Monitor: takes it.
         """
-        self.state.propose(self._valid(proposals), may_write=True)
+        self.state.propose(self._valid(proposals))
 
     def _valid(self, proposals: list[ports.Proposal]) -> list[ports.Proposal]:
         """The proposals, each with a deadline instead of a timeout, and without payloads that no node could apply.

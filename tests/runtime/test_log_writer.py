@@ -35,6 +35,7 @@ class Disk(MemoryLog):
     def __init__(self):
         super().__init__()
         self.full = False
+        self.synced_by = set()
         self.answers = threading.Event()
         self.answers.set()
 
@@ -44,7 +45,7 @@ class Disk(MemoryLog):
         super().append(batch)
 
     def sync(self):
-        self.synced_by = threading.current_thread().name
+        self.synced_by.add(threading.current_thread().name)
         assert self.answers.wait(60)
         super().sync()
 
@@ -145,20 +146,15 @@ def proposed_here(cluster, leader):
     return outcomes
 
 
-def test_a_lone_proposer_writes_the_log_itself_and_the_log_sync_thread_writes_for_several(cluster):
-    """For one entry, it costs too much to wake the log-sync thread. That thread writes several entries together."""
+def test_the_log_sync_thread_writes_a_leaders_log_and_no_proposer_waits_for_the_disk(cluster):
     leader = cluster.leader()
     disk = cluster.log_stores[leader]
-    first = proposed_here(cluster, leader)
-    assert disk.synced_by == threading.current_thread().name
-    cluster.wait(lambda: first, "it is applied")
     disk.answers.clear()
-    cluster.servers[leader].propose(cluster.payloads(), 30.0, lambda outcomes: None)
-    cluster.wait(lambda: disk.synced_by.endswith("log-sync"), "the log-sync thread writes")
-    second = proposed_here(cluster, leader)
-    assert disk.synced_by.endswith("log-sync")
+    disk.synced_by.clear()
+    outcomes = proposed_here(cluster, leader)
     disk.answers.set()
-    cluster.wait(lambda: second, "it is applied")
+    cluster.wait(lambda: outcomes, "it is applied")
+    assert any(name.endswith("log-sync") for name in disk.synced_by)
 
 
 def test_the_log_sync_thread_writes_the_entry_that_found_the_disk_full(cluster):
@@ -167,7 +163,7 @@ def test_the_log_sync_thread_writes_the_entry_that_found_the_disk_full(cluster):
     disk = cluster.log_stores[leader]
     disk.full = True
     outcomes = proposed_here(cluster, leader)
-    assert cluster.raft(leader).unfit or leader not in cluster.leaders()
+    cluster.wait(lambda: cluster.servers[leader].state.disk_full, "the write has failed")
     disk.full = False
     cluster.wait(lambda: outcomes, "it is applied")
     assert outcomes[0].status == APPLIED

@@ -197,8 +197,7 @@ def test_a_failed_sync_takes_the_node_down_loudly_and_the_others_go_on():
         assert {o.status for o in cluster.propose(others[0], cluster.payloads(3))} == {APPLIED}
 
 
-def test_where_the_sync_of_a_lone_caller_fails_all_threads_end():
-    """The lone caller's thread writes the log itself, and the log-sync thread waits for it."""
+def test_where_the_sync_of_a_callers_entry_fails_all_threads_end():
     with Cluster(3, log_store=Broken, may_die=True) as cluster:
         server = cluster.servers[cluster.leader()]
         cluster.log_stores[cluster.leader()].broken = True
