@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -22,6 +23,7 @@ from rich.console import Console
 from rich.table import Table
 
 ROOT = Path(__file__).resolve().parent.parent
+NODE_SETTINGS = "raftlog/testing/node_settings.py"
 LOADS = ["create:1", "create:16", "related:16", "put:1", "put:16"]
 FIGURES = {"rate": "a second", "cpu": "CPU, µs", "applications": "applications", "leader": "leader"}
 FIGURES |= {"followers": "followers"}
@@ -31,6 +33,8 @@ def check_out(commit: str, folder: Path) -> None:
     """Put the package of `commit` into `folder`, beside today's benchmarks."""
     archive = subprocess.check_output(["git", "archive", commit, "raftlog"], cwd=ROOT)
     subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
+    if not (folder / NODE_SETTINGS).exists():  # a build from before the layout changed
+        shutil.copy(ROOT / NODE_SETTINGS, folder / NODE_SETTINGS)
     (folder / "benchmarks").symlink_to(ROOT / "benchmarks")
 
 

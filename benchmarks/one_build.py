@@ -102,6 +102,7 @@ def measure(cluster: ProcessCluster, load: str, turns: int) -> None:
     shares = [min(THREADS, writers - first) for first in range(0, writers, THREADS)]
     apps = [spawn.Process(target=application, args=(leader.environment, kind, n, turns, start, counts)) for n in shares]
     for app in apps:
+        app.daemon = True  # else this process waits for it, after the other build has failed
         app.start()
     followers = [node for node in cluster if node is not leader]
     groups: dict[str, list[Any]] = {"applications": apps, "leader": [leader], "followers": followers}

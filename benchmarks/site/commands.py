@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from benchmarks.site.models import Row
-from raftlog.client.command import command  # the package gives it lazily, and so without its type
+from raftlog import command
 
 MAX_ROWS = 1000
 
