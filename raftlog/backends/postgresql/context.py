@@ -1,7 +1,7 @@
 """Remembers the statements that made a transaction's savepoints and settings, so that they can be sent again.
 
-A local transaction is rolled back at its commit, and where it goes on from a newer state (Transaction.renew_snapshot).
-PostgreSQL then forgets its savepoints and settings.
+raftlog rolls a local transaction back in two places: at its commit, and in Transaction.renew_snapshot(). PostgreSQL
+then forgets its savepoints and settings.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ class _Sent(NamedTuple):
 
 
 class Context:
-    """One transaction's statements, in order. Control changes the fields, on the connection's thread, with no lock."""
+    """One transaction's statements, in order. Only control.py changes the fields, on the connection's thread."""
 
     def __init__(self) -> None:
         self._sent: list[_Sent] = []  # only those that are in force

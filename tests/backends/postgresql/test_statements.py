@@ -142,6 +142,13 @@ def test_settings_hold_until_their_transaction_ends(hosts):
     assert one.run(look) == [("", "", "session")]
 
 
+def test_a_write_with_a_setting_in_it_is_committed_once_and_without_an_error(hosts):
+    one = hosts[0]
+    with transaction.atomic(one.alias):
+        one.run("INSERT INTO plain (a) VALUES (set_config('x.who', 'ann', true))")
+    assert one.run("SELECT count(*) FROM plain WHERE a = 'ann'") == [(1,)]
+
+
 def test_settings_of_one_transaction_are_not_sent_again_after_its_commit(hosts):
     """SET CONSTRAINTS would fail then, since the constraint is gone. Django removes a foreign key in this way."""
     one = hosts[0]
