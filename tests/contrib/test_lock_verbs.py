@@ -92,9 +92,10 @@ def test_a_step_runs_once_for_each_key_and_again_after_a_failure(lock_node, tmp_
     assert sorted(Done.objects.values_list("key", flat=True)) == ["v1", "v2"]
 
 
-def test_a_lost_lock_ends_the_command_and_gives_exit_code_76(lock_node, tmp_path):
+@pytest.mark.parametrize("then", ["true", "exit"], ids=["it goes on until SIGKILL", "it ends at once"])
+def test_a_lost_lock_ends_the_command_and_gives_exit_code_76(lock_node, tmp_path, then):
     log = tmp_path / "log"
-    script = f"trap 'echo term >> {log}' TERM; echo started >> {log}; while true; do sleep 0.05; done"
+    script = f"trap 'echo term >> {log}; {then}' TERM; echo started >> {log}; while true; do sleep 0.05; done"
 
     def lose():
         wait_until(log.exists)
@@ -112,7 +113,7 @@ def test_a_lost_lock_ends_the_command_and_gives_exit_code_76(lock_node, tmp_path
     assert log.read_text().split()[:2] == ["started", "term"]
     assert took >= 1
     assert row.ttl == 2_000_000  # it is still there: nobody else could have had it
-    assert "was lost, and sh ended for it" in errors
+    assert "was lost, so sh was ended" in errors
 
 
 def test_signals_are_passed_on_to_the_command(lock_node, tmp_path):

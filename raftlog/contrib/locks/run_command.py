@@ -104,10 +104,8 @@ def run_under(fence: Fence, command: Sequence[str], signals: Signals, *, say: Ca
     finally:
         signals.target = None
         os.close(write_end)
-    if code == LOST and not fence.is_valid:
-        say(
-            f"the lock {fence.name!r} (token {fence.token}) was lost, and {command[0]} ended for it. Try a longer --ttl"
-        )
+    if code == LOST and fence.remaining <= grace + TELL_INTERVAL:  # the warden ends a command while that much is left
+        say(f"the lock {fence.name!r} (token {fence.token}) was lost, so {command[0]} was ended. Try a longer --ttl")
     return 128 - code if code < 0 else code  # below zero: the warden was killed, and the command with it
 
 
