@@ -40,7 +40,7 @@ def count(ctx):
 
 @command(name="tests_schedule.fails")
 def fails(ctx):
-    raise ValueError("on every node alike")
+    raise ValueError("on every node\0alike")
 
 
 @pytest.fixture
@@ -141,7 +141,7 @@ def test_a_job_whose_command_fails_goes_on_to_its_next_due_time(node, declare):
     tick(node, NOW)
     tick(node, NOW + MINUTE)
     tick(node, NOW + 2 * MINUTE)
-    assert [run.error for run in Run.objects.all()] == ["CommandFailed: ValueError: on every node alike"] * 2
+    assert [run.error for run in Run.objects.all()] == [r"CommandFailed: ValueError: on every node\x00alike"] * 2
 
 
 def fire(node, job, call):

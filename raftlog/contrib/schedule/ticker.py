@@ -98,5 +98,6 @@ def fire(job: Job, last_due: datetime.datetime, due: datetime.datetime, node_id:
             *(job.name, due, error),
             extra=log_fields("job_failed", about=job.name, reason=str(error)),
         )
-        fired = commands.fire.propose(**arguments, error=f"{type(error).__name__}: {error}"[:2_000])
+        text = f"{type(error).__name__}: {error}".replace("\0", r"\x00")  # PostgreSQL stores no NUL
+        fired = commands.fire.propose(**arguments, error=text[:2_000])
     return bool(fired)
