@@ -53,12 +53,14 @@ def now_stamp() -> str:
 
 def move_folder(settings: Settings, stamp: str) -> list[str]:
     """Set DATA_DIR aside, if there is one. Returns a line for each step. Raises DirectoryInUse, OSError."""
-    folder = settings.data_dir.absolute()
+    folder = settings.data_dir.resolve()
     if not folder.exists():
         return []
     lock = RealFileSystem().lock(f"{folder}/{LOCK}")
     try:
-        os.rename(folder, _kept(folder, stamp))
+        _rename(folder, _kept(folder, stamp))
+        if settings.data_dir.is_symlink():  # the new log belongs on the same disk
+            RealFileSystem().make_directory(str(folder))
         return [f"{folder} is now {_kept(folder, stamp)}"]
     finally:
         lock.release()
@@ -81,12 +83,12 @@ def _move_file(path: Path, stamp: str) -> list[str]:
     kept = _kept(path, stamp)
     found = [suffix for suffix in SQLITE_SUFFIXES if Path(f"{path}{suffix}").exists()]
     for suffix in found:
-        os.rename(f"{path}{suffix}", f"{kept}{suffix}")
+        _rename(f"{path}{suffix}", f"{kept}{suffix}")
     return [f"{path} is now {kept}"] if found else []
 
 
 def _drop_everything(alias: str, target: Path) -> list[str]:
-    """Drop every table and view of a PostgreSQL database, and raftlog's schema, in one transaction."""
+    """Drop every table and view of a PostgreSQL database, and with them raftlog's schema, at once."""
     from raftlog.snapshots import postgresql
 
     with postgresql.connected(alias) as raw:
@@ -99,6 +101,13 @@ def _drop_everything(alias: str, target: Path) -> list[str]:
                 raw.execute(f"DROP {kind} IF EXISTS {name} CASCADE".encode())
             raw.execute("DROP SCHEMA IF EXISTS raftlog CASCADE")
     return [f"{len(found)} tables and views of DATABASES[{alias!r}] are now in {target} (pg_restore puts them back)"]
+
+
+def _rename(path: Path | str, kept: Path | str) -> None:
+    try:
+        os.rename(path, kept)
+    except OSError as error:
+        raise OSError(f"{error}. Move it away by hand, or its files if it is a mount point. Then try again") from error
 
 
 def _kept(path: Path, stamp: str) -> Path:

@@ -89,9 +89,11 @@ def rejoin(settings: Settings, options: dict[str, Any], output: Output) -> None:
     question = f"Set the folder and the database of {settings.node_id} aside, so that it can join with nothing?"
     confirm_loss(output, question, rows_that_no_member_has(settings), options)
     notes: list[str] = []
-    set_aside(settings, notes.append)
-    for note in notes:
-        output.line(note)
+    try:
+        set_aside(settings, notes.append)
+    finally:  # after an error, too: the folder may have moved
+        for note in notes:
+            output.line(note)
     member = next((each for each in settings.members if each != settings.node_id), "a member")
     steps = [raft_step(settings.node_id, "run"), raft_step(member, f"add {settings.node_id} {settings.address}")]
     output.line("Then:", style="green")
