@@ -1,4 +1,4 @@
-"""The fields of the log records about Raft's events (log_fields.py)."""
+"""The fields that Python's logging gets with each of Raft's events (log_fields.py)."""
 
 from __future__ import annotations
 

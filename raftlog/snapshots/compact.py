@@ -35,7 +35,8 @@ class LogFile(NamedTuple):
 
 def why_compact(settings: Settings, files: list[LogFile], last_index: int, age: float) -> str:
     """The limit that the log exceeds; "": none. `age`: of the oldest entry, in seconds."""
-    size, entries = sum(file.bytes for file in files), last_index - files[0].first_index + 1 if files else 0
+    size = sum(file.bytes for file in files)
+    entries = last_index - files[0].first_index + 1 if files else 0
     if size > settings.compact_log_bytes:
         return f"{size} bytes"
     if entries > settings.compact_log_entries:
@@ -44,7 +45,7 @@ def why_compact(settings: Settings, files: list[LogFile], last_index: int, age: 
 
 
 def keep_from(settings: Settings, files: list[LogFile], last_index: int) -> int:
-    """The first index to be kept for followers that were briefly away: whole files, and so many entries."""
+    """The first index that the settings keep for followers that were briefly away."""
     kept, size = last_index + 1, 0
     for file in reversed(files):
         if size >= settings.keep_log_bytes:

@@ -45,7 +45,7 @@ class File(Protocol):
         """Bytes in the file."""
 
     def sync(self) -> None:
-        """Make everything written to this file durable (fdatasync). Raises OSError; that is final."""
+        """Make everything written to this file durable (fdatasync). After an OSError the file must not be used."""
 
     def close(self) -> None:
         """Idempotent. No other thread may be using the file: the number of its descriptor may soon mean another one.
@@ -84,7 +84,7 @@ class FileSystem(Protocol):
     def remove(self, path: str) -> None: ...
 
     def make_directory(self, path: str) -> None:
-        """With parents, mode 0700; does nothing if it exists."""
+        """With parents, mode 0700. It may exist. Under root, it goes to the owner of its parent."""
 
     def sync_directory(self, path: str) -> None:
         """Make creations, renames and removals in this directory durable."""
@@ -249,7 +249,7 @@ class RealFileSystem:
             os.close(descriptor)
             # The caller says what to do: `manage.py raft` wants that process to end, others wait and try again.
             raise DirectoryInUse(
-                f"{path} is locked by process {holder or 'unknown'}, which is the node of this directory"
+                f"{path} is locked by process {holder or 'unknown'}, a node or another `manage.py raft`"
             ) from None
         os.ftruncate(descriptor, 0)
         os.pwrite(descriptor, f"{os.getpid()}\n".encode("ascii"), 0)

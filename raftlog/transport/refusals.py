@@ -28,10 +28,10 @@ class Refusals:
         self._frames: Counter[int] = Counter(dict.fromkeys(OF_FRAMES, 0))
         self._logged: dict[int, tuple[float, int]] = {}  # code -> (time of the last line, count at that time)
 
-    def record(self, code: int, detail: str, client: str, *, is_frame: bool = False) -> None:
+    def record(self, code: int, detail: str, client: str, *, is_frame: bool = False, remedy: str = "") -> None:
         """Count a connection that this node ends. `is_frame`: because of a frame, after the handshake.
 
-        The log gets at most one line in LOG_INTERVAL for each code.
+        The log gets at most one line in LOG_INTERVAL for each code. A `remedy` replaces that of the code.
         """
         now = clock.monotonic()
         with self._lock:
@@ -44,11 +44,11 @@ class Refusals:
                 return
             self._logged[code] = (now, count)
         more = f" (and {count - logged_count - 1} more since the last such line)" if count - logged_count > 1 else ""
-        reason = REASONS.get(code, "?")
+        reason, remedy = REASONS.get(code, "?"), remedy or REMEDIES.get(code, "")
         logger.warning(
             "refused %s: %s (close code %d)%s%s",
             *(client, detail if detail.startswith(reason) else f"{reason}: {detail}", code, more),
-            f". {REMEDIES[code]}" if code in REMEDIES else "",
+            f". {remedy}" if remedy else "",
             extra=log_fields("connection_refused", peer=client, reason=reason, code=code),
         )
 

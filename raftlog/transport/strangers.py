@@ -1,8 +1,7 @@
 """A limit for the connections over the network that have not proved yet that they belong here.
 
-A connection beyond the limit drops the oldest. Honest handshakes take milliseconds, so nobody means to finish that one.
-Members get in, however many strangers there are. Processes of this host come by the Unix socket, which strangers
-cannot reach.
+A connection beyond the limit drops the oldest. A member's handshake takes milliseconds, so idle strangers keep no
+member out. Processes of this host come by the Unix socket, which strangers cannot reach.
 """
 
 from __future__ import annotations
@@ -39,9 +38,8 @@ class Strangers:
             self._unproved[key] = scope["extensions"][DROP_EXTENSION], client
             if len(self._unproved) > self._limit:
                 drop, oldest = self._unproved.pop(next(iter(self._unproved)))
-                self._refusals.record(
-                    OVERLOADED, f"{self._limit} newer ones have not proved either who they are", oldest
-                )
+                why = f"{self._limit} newer connections wait in their handshake, the newest from {client}"
+                self._refusals.record(OVERLOADED, why, oldest, remedy="If this repeats, close the port to strangers")
                 drop()
         try:
             yield

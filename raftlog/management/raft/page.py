@@ -71,4 +71,4 @@ def make_key(settings: Settings, wanted: str) -> tuple[str, str, str]:
                 return row["node_id"], row["address"], str(key)
             except (RaftlogError, OSError) as error:
                 problem = f"{row['node_id']}: {error}"
-    raise CommandError(f"no node answers ({problem}): start one with `manage.py raft run`")
+    raise CommandError(f"no page can be opened ({problem}): start the node with `manage.py raft run`")
