@@ -21,6 +21,7 @@ from django.conf import settings
 
 from raftlog.exceptions import SnapshotError
 from raftlog.snapshots.file import make_durable_file
+from raftlog.storage.filesystem import RealFileSystem
 
 PART: Final = ".raftlog-part"
 
@@ -42,14 +43,21 @@ class MediaFiles:
 
     def unpack(self, stream: BinaryIO) -> None:
         """Write each file as a whole, and leave all others: this host may have the only copy of an upload."""
+        folders: set[Path] = set()
         with tarfile.open(fileobj=stream, mode="r|") as archive:
             for member in archive:
                 path = Path(os.path.normpath(self.root / member.name))
                 # Resolved, so that neither ".." nor a symbolic link on the way leads out.
                 if not Path(os.path.realpath(path)).is_relative_to(os.path.realpath(self.root)):
-                    raise SnapshotError(f"{member.name!r} of the snapshot lies outside of MEDIA_ROOT: take another one")
+                    raise SnapshotError(
+                        f"{member.name!r} of the snapshot leads to {os.path.realpath(path)}, outside of MEDIA_ROOT. "
+                        "Replace the symbolic link on its way by a folder. If there is none, take another snapshot"
+                    )
                 if member.isfile():
                     self._write(archive, member, path)
+                    folders.update(each for each in path.parents if each.is_relative_to(self.root))
+        for folder in sorted(folders):  # else a power cut could leave the rows of the snapshot without their files
+            RealFileSystem().sync_directory(str(folder))
 
     def _write(self, archive: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -63,4 +71,5 @@ class MediaFiles:
         part.replace(path)
 
     def _files(self) -> list[Path]:
-        return sorted(path for path in self.root.rglob("*") if path.is_file() and not path.is_symlink())
+        files = (path for path in self.root.rglob("*") if path.is_file() and not path.is_symlink())
+        return sorted(path for path in files if path.suffix != PART)

@@ -311,3 +311,18 @@ def test_an_uploaded_file_with_two_names_keeps_both(tmp_path, settings):
     stream.seek(0)
     MediaFiles().unpack(stream)
     assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"first": "picture", "second": "picture"}
+
+
+def test_unpacked_uploads_get_durable_names_and_half_written_ones_do_not_travel(tmp_path, settings, monkeypatch):
+    (tmp_path / "old/deep").mkdir(parents=True)
+    (tmp_path / "old/deep/whole").write_text("picture")
+    (tmp_path / "old/half.raftlog-part").write_text("pic")
+    settings.MEDIA_ROOT = tmp_path / "old"
+    MediaFiles().pack(stream := io.BytesIO())
+    stream.seek(0)
+    synced = []
+    monkeypatch.setattr("raftlog.storage.filesystem.RealFileSystem.sync_directory", lambda _, path: synced.append(path))
+    settings.MEDIA_ROOT = tmp_path / "new"
+    MediaFiles().unpack(stream)
+    assert sorted(path.name for path in (tmp_path / "new").rglob("*")) == ["deep", "whole"]
+    assert synced == [str(tmp_path / "new"), str(tmp_path / "new/deep")]
