@@ -1,4 +1,4 @@
-"""Kinds of statements: Control treats each kind in its own way."""
+"""The kinds of SQL statements. The control.py of each backend decides by the kind what happens to a statement."""
 
 from __future__ import annotations
 
@@ -30,6 +30,7 @@ class Kind(enum.Enum):
     SEVERAL = "several"
 
 
+# The first word of a statement -> its kind. Each backend adds its own words.
 KINDS: Final = {
     **dict.fromkeys(("INSERT", "UPDATE", "DELETE"), Kind.WRITE),
     **dict.fromkeys(("CREATE", "ALTER", "DROP"), Kind.SCHEMA),

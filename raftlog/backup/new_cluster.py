@@ -4,7 +4,7 @@ The log is kept. Its last entry is a configuration in a new term, with this serv
 id. Members of the old cluster are refused for that id, so their terms do not matter.
 
 Three steps follow each other, and each is durable before the next. (1) `metadata` gets the new id. A node whose log has
-another id than `metadata` does not start. It asks for the same command again, which then uses the id that is there.
+another id than `metadata` does not start. Its error says to repeat the verb, which then uses that id.
 (2) The hard state gets the new term, and a vote for this server. (3) The log gets the entry.
 
 It runs on the main thread of a verb.

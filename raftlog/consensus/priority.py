@@ -7,7 +7,7 @@ A leader hands over by itself for three reasons:
   a right clock.
 - A voter of higher priority has been ready for `priority_calm` seconds. It hands over to that one.
 
-Priorities and clocks decide nothing else. They are no part of a vote, so they can cost a cluster time, never an entry.
+Priorities and clocks are no part of a vote. So they can cost a cluster time, but never an entry.
 
 Rules about this file:
 - Leadership never moves in circles: priority moves it only upwards. Each attempt that fails doubles the calm.
@@ -15,7 +15,7 @@ Rules about this file:
   it may lead, has a right clock, and has answered within an election timeout. It has applied the entries that this log
   held one election timeout ago.
 - Writes wait during a transfer. So after a failed transfer because of a clock the leader waits for the calm, too.
-- A server that is not the best waits a little longer before it campaigns. It does campaign: the best may be down.
+- A server that is not the best waits a little longer before it campaigns (timing.py). The best may be down.
 """
 
 from __future__ import annotations
@@ -39,10 +39,10 @@ def set_unfit(state: ServerState, reason: str, now: float, *, takes_entries: boo
     `takes_entries`. It goes on voting.
     """
     state.latest_now = now
-    was_fit = not state.unfit
+    has_changed = bool(reason) != bool(state.unfit)
     state.unfit = reason
     state.unfit_takes_entries = takes_entries
-    if state.leadership is None or bool(reason) != was_fit:
+    if state.leadership is None or not has_changed:
         return
     state.leadership.next_check_at = now if reason else now + state.settings.priority_calm
 

@@ -2,7 +2,8 @@
 
 A request goes to the leader, and is repeated until it is answered. So a lost message or a change of leader needs no
 special care. The request ends once the lock is granted *and* this node has applied everything that the leader's log
-held at that time. So the caller begins from the newest state. Or the request ends at its deadline.
+held at that time. So the caller begins from the newest state. Or the request ends at its deadline. Without a
+leader it ends earlier, unless it asks for the exclusive lock.
 
 Monitor: held, in every method.
 """
@@ -115,7 +116,7 @@ class WriteLocks:
         return messages
 
     def leadership_changed(self, now: float) -> None:
-        """Ask the new leader. A lock that the old one has granted is void unless its caller was answered."""
+        """Ask the new leader. Each caller that still waits is asked for anew, whatever the old one has granted."""
         self.to_send.clear()
         for key, asked in self.asked.items():
             asked.index = 0

@@ -47,7 +47,7 @@ Lend = Callable[[], Lent]
 
 
 class AcceptedConnection(FramedSocket[T]):
-    """Any thread may call put(), refuse() and close(). Only the connection's own thread calls the other methods.
+    """Any thread may call put(), refuse(), read_ahead() and close(). Its own thread calls incoming() and end().
 
     Args:
         limit: the most messages that may wait because the other side does not read them.
@@ -97,7 +97,7 @@ class AcceptedConnection(FramedSocket[T]):
     def put(self, message: T) -> None:
         """Send `message`, or leave it to the thread that sends just now. Does not wait for the other side to read.
 
-        The messages that one thread puts after it has left the monitor leave in one frame.
+        All messages that are put during one afterwards.run() share a frame.
         """
         with self._lock:
             if self._refusal is not None or self._closed:

@@ -1,4 +1,4 @@
-"""A transaction gives the host's write lock back, and goes on later (rules: key blocks, cluster's write lock).
+"""Makes a transaction's changes again, after it gave the host's write lock back (rules: key blocks, cluster's write lock).
 
 While a transaction holds the host's write lock, the node cannot apply entries. So such a transaction must not wait for
 the log: neither for a block of automatic keys, nor for the cluster's write lock. `Transaction.pause()` rolls it back,
@@ -45,7 +45,7 @@ def redo(
                 cursor.execute(f"SAVEPOINT {quoted(name)}")
             start = stop
     except sqlite3.IntegrityError as error:
-        raise UniqueConflict(f"{error}, by another, while the write lock was given back. Run it again") from error
+        raise UniqueConflict(f"{error}: another transaction was first with this value. Run this one again") from error
     finally:
         if has_triggers:
             copies.drop()
