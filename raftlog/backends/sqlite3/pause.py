@@ -1,8 +1,10 @@
-"""Makes a transaction's changes again, after it gave the host's write lock back (rules: key blocks, cluster's write lock).
+"""Makes a transaction's changes again, after it gave the host's write lock back.
 
 While a transaction holds the host's write lock, the node cannot apply entries. So such a transaction must not wait for
 the log: neither for a block of automatic keys, nor for the cluster's write lock. `Transaction.pause()` rolls it back,
 waits, and makes its captured changes again on the newer state. It holds the connection's lock all the while.
+
+Rules: key blocks, cluster's write lock.
 """
 
 from __future__ import annotations
@@ -45,7 +47,8 @@ def redo(
                 cursor.execute(f"SAVEPOINT {quoted(name)}")
             start = stop
     except sqlite3.IntegrityError as error:
-        raise UniqueConflict(f"{error}: another transaction was first with this value. Run this one again") from error
+        taken = "another transaction took the value while the write lock was given back"
+        raise UniqueConflict(f"{error}: {taken}. Run it again") from error
     finally:
         if has_triggers:
             copies.drop()
