@@ -43,6 +43,8 @@ def check_log_time(simulation: Simulation, raft: Raft, log_time: int) -> None:
     """13. The time of the log never moves further than a majority's clocks have confirmed."""
     errors = {node.node_id: node.wall_clock.greatest_error for node in simulation.nodes_in_order}
     simulation.log_time_error = max(simulation.log_time_error, majority_value(raft.configuration, errors, 0.0))
+    times = [*simulation.log_times, log_time]
+    simulation.log_times = [min(times), max(times)]
     error = log_time / 1_000_000 - EPOCH - simulation.now
     if error > simulation.log_time_error + TOLERANCE:
         raise Violation(

@@ -112,6 +112,8 @@ class Simulation:
         self.safety = Safety()
         # The most seconds by which a majority's clocks have been ahead (clock_faults.py).
         self.log_time_error = 0.0
+        # The earliest and the latest log time of proposals; empty before the first. Changes: check_log_time().
+        self.log_times: list[int] = []
         self.counters: Counter[str] = Counter()
         # A heap of (virtual time, number, function, argument). The number keeps events of one time in order.
         self._events: list[tuple[float, int, Callable[[Any], None], Any]] = []

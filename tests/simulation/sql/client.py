@@ -23,6 +23,7 @@ from raftlog.consensus.entries import (
 from raftlog.exceptions import NoLeader
 from raftlog.runtime.ports import APPLIED, FAILED, REFUSED, UNKNOWN, Outcome, not_proposed
 from raftlog.state_machine import codec
+from raftlog.state_machine.sessions import SESSION_TTL
 from tests.simulation.safety import Violation
 from tests.simulation.sql import steps
 from tests.simulation.sql.attempt import Attempt, Ending
@@ -332,14 +333,21 @@ class SqlClient:
         if wait != self._wait or self.is_retired:
             return
         if outcome.status == REFUSED:
-            text = f"{self.label} was told that its session is unknown, which it had opened"
-            raise Violation("exactly once", text)
-        if outcome.status == UNKNOWN:
+            self._session_has_ended()
+        elif outcome.status == UNKNOWN:
             self._is_doubtful = True
         elif outcome.status in (APPLIED, FAILED):
             self._settle(outcome)
         else:  # NOT_PROPOSED: this attempt had no effect
             self.simulation.after(self.rng.uniform(0.02, 0.2), self._waiting(self._try))
+
+    def _session_has_ended(self) -> None:
+        """That is right only where log time began far behind, and a later leader has set it forward by a day."""
+        earliest, latest = self.simulation.log_times
+        if latest - earliest <= SESSION_TTL:
+            raise Violation("exactly once", f"{self.label} was told that its session is unknown, which it had opened")
+        self._wait += 1
+        self._give_up(ends_session=True)
 
     def _settle(self, outcome: Outcome) -> None:
         self._wait += 1
@@ -349,12 +357,12 @@ class SqlClient:
         else:
             self._hand_over(outcome)
 
-    def _give_up(self) -> None:
+    def _give_up(self, *, ends_session: bool = False) -> None:
         """End the wait. The outcome is unknown, unless no attempt can have had an effect."""
         is_known = self._request is not None or not self._is_doubtful
         key = self._payload[KEY]
         self.simulation.count("given up")
-        if not is_known or self._request is not None:
+        if ends_session or not is_known or self._request is not None:
             self._new_session()
         request, self._request = self._request, None
         if isinstance(request, WantsClusterWriteLock):
