@@ -143,6 +143,6 @@ def test_a_peer_with_the_secret_that_sends_nonsense_is_dropped_and_the_node_goes
 
 
 def test_a_second_process_on_the_same_folder_is_refused_and_names_the_first(node):
-    with pytest.raises(RaftlogError, match=f"is locked by process {node.pid}, which is the node"):
+    with pytest.raises(RaftlogError, match=f"is locked by process {node.pid}, a node or another"):
         node.manage("raft", "run", "--bind", "127.0.0.1:1")
     assert is_alive_and_well(node)
