@@ -205,7 +205,9 @@ def test_an_error_that_nobody_has_foreseen_is_a_verdict_and_stops_no_host(cluste
     cluster.assert_equal()
 
 
-def test_a_field_that_changes_its_value_in_pre_save_does_so_once(cluster, monkeypatch):
+def test_a_field_that_changes_its_value_in_pre_save_does_so_no_more_often(cluster, monkeypatch):
+    """Django 5.2 calls it once, and Django 6 twice. A row in a transaction is never untried, so it shows how often."""
+
     def pre_save(herb, add):
         herb.note += "!"
         return herb.note
@@ -213,7 +215,9 @@ def test_a_field_that_changes_its_value_in_pre_save_does_so_once(cluster, monkey
     monkeypatch.setattr(Herb._meta.get_field("note"), "pre_save", pre_save)
     rounded = herbs(cluster).create(note="once", price=Decimal("1.005"))
     assert not was_untried(cluster)
-    assert herbs(cluster).get(pk=rounded.pk).note == "once!"
+    with transaction.atomic(cluster.hosts[0].name):
+        ordinary = herbs(cluster).create(note="once")
+    assert herbs(cluster).get(pk=rounded.pk).note == herbs(cluster).get(pk=ordinary.pk).note != "once"
 
 
 def test_the_health_check_replaces_a_dead_connection_first(cluster):
