@@ -52,7 +52,7 @@ def test_the_same_seed_gives_the_same_run_whatever_the_order_of_sets():
 def test_databases_work_while_they_are_attacked():
     """All invariants hold for an idle cluster, too. So this test counts the work."""
     counters = Counter()
-    for seed in (0, 2, 7, 9, 17, 18):
+    for seed in (0, 2, 7, 9, 17, 18, 19):
         report = simulate(Options(seed, 3, workload="sql"))
         assert not report.violation
         counters += report.counters
