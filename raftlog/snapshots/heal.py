@@ -68,11 +68,13 @@ class Healing:
         self._snapshot = OfferedSnapshot(path)
         return self._snapshot
 
-    def edits(self) -> str:
+    def edits(self, *, anew: bool = False) -> str:
         """Rows that something else than the log has written, and that no snapshot may replace; "": none.
 
-        Reads every table, once (rule: rows set aside). Any thread.
+        Reads every table, once for each database, or `anew` (rule: rows set aside). Any one thread.
         """
+        if anew:
+            self._edits = (-1, "")
         while (found := self._edits)[0] != self._generation:
             self._edits = (self._generation, self._find_edits() if self._machine.last_applied else "")
         return found[1]

@@ -4,7 +4,7 @@ Raft wants a snapshot when the leader offers one, or when the database is older 
 outside of the monitor:
 
 1. It asks a peer for a snapshot, first the one that Raft names, and reads it in chunks, at a limited rate.
-2. It verifies and syncs the file.
+2. It verifies and syncs the file. It reads the tables again, since somebody may have edited them meanwhile.
 3. It lets the log go on after the snapshot (runtime/snapshots.py). That is durable before the next step.
 4. It has the state-machine thread install the snapshot.
 5. It removes the file.
@@ -153,7 +153,6 @@ class Puller:
         try:
             if (header := self._incoming.whole()) is not None:
                 self._check_wanted(header.index)
-                self._refuse_edits()
                 self._install(header)
         except (SnapshotError, _Overtaken, OSError) as error:
             self._drop(error)
@@ -164,9 +163,10 @@ class Puller:
         logger.log(level, "%s: the snapshot that was pulled is of no use: %s", self._node_id, reason, extra=fields)
         self._incoming.drop()
 
-    def _refuse_edits(self) -> None:
-        if edits := self._healing.edits():
+    def _refuse_edits(self, *, anew: bool = False) -> None:
+        if edits := self._healing.edits(anew=anew):
             raise SnapshotError(edits)
+        self._pause(0)  # a node that stops breaks the scan off
 
     # One snapshot
 
@@ -283,6 +283,7 @@ class Puller:
     def _install(self, header: SnapshotHeader) -> None:
         """Raises _Overtaken, SnapshotError."""
         self._set_step("installing the snapshot of")
+        self._refuse_edits(anew=True)
         try:
             self._go_on_after(header)
         except _Overtaken:

@@ -80,6 +80,25 @@ def test_a_database_that_somebody_else_has_written_is_not_replaced(cluster):
     assert not cluster.machines[follower].installed
 
 
+def test_a_database_that_somebody_writes_during_the_pull_is_not_replaced(cluster):
+    """A pull may take hours (rule: rows set aside)."""
+    follower = cluster.followers()[0]
+    cluster.stop(follower)
+    cluster.write(200)
+    cluster.wait_equal()
+    cluster.compact(*cluster.servers)
+
+    def before(asker, peer, name, arguments):
+        if name == "snapshot_read":
+            cluster.edits[follower] = "300 rows"
+
+    cluster.before_request = before
+    cluster.start(follower)
+    machine, puller = cluster.machines[follower], cluster.pullers[follower]
+    cluster.wait(lambda: machine.installed or "300 rows" in puller.words(), "the pull has ended")
+    assert not machine.installed
+
+
 def test_a_leader_that_lost_its_database_gives_leadership_up_and_heals(cluster):
     leader = cluster.leader()
     lose_database(cluster, leader)
