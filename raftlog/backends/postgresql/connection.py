@@ -84,6 +84,7 @@ class Connection(psycopg.Connection):
         self.control.commit()
 
     def rollback(self) -> None:
+        self.control.check_end()
         self.control.rollback()
         self._check_open()
 

@@ -134,6 +134,7 @@ class Connection(sqlite3.Connection):
         self.control.commit()
 
     def rollback(self) -> None:
+        self.control.check_end()
         self.control.rollback()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> Literal[False]:

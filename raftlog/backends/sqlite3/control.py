@@ -264,6 +264,8 @@ class Control(Transaction):
 
     def _replay(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
         authorizer = self.authorizer
+        if self.applies:  # it ends with the command's savepoint, or with the transaction
+            self._savepoint(Kind.SAVEPOINT, "raftlog_statement")
         with self.internal():
             settings = read_pragmas(self._cursor)
             self.altering.note_definitions()
@@ -281,8 +283,12 @@ class Control(Transaction):
             self.capture.sink.muted = False
             self.capture.sink.enabled = self.state is State.WRITING
         if info.makes_trigger and (refused := self.capture.schema.derived.refused):
-            self.die(NotReplicable(f"{min(refused.values())}, so other hosts cannot follow it. {FILL_OTHERWISE}"))
-            self.raise_if_dead()
+            reason = f"{min(refused.values())}, so other hosts cannot follow it. {FILL_OTHERWISE}"
+            if self.applies:  # the transaction holds other entries, too
+                self._savepoint(Kind.ROLLBACK_TO, "raftlog_statement")
+            else:
+                self.die(NotReplicable(reason))
+            raise NotReplicable(reason)
         self.altering.after_statement(info.writes)
         self.capture.sink.changes.append(Statement(sql, list(parameters), settings))
 

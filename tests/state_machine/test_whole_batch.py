@@ -1,0 +1,66 @@
+"""A command cannot end the transaction of its batch. It fails alone, and the entries around it are applied."""
+
+from contextlib import closing, suppress
+
+import pytest
+from django.db import connection
+
+from raftlog.client.command import Command
+from raftlog.client.exceptions import NotReplicable
+from raftlog.state_machine.apply import DatabaseStateMachine
+from raftlog.state_machine.registry import Registry
+from tests.state_machine.log import apply_all, opened, value_or_failure
+from tests.state_machine.test_books import replicated
+from tests.state_machine.warehouse import commands
+from tests.state_machine.warehouse.models import Item
+
+REFUSED = ("failed", "raftlog.client.exceptions.NotReplicable")
+TRIGGER = "CREATE TRIGGER fills AFTER INSERT ON warehouse_item BEGIN INSERT INTO search VALUES (random()); END"
+
+
+def between_two_items(function):
+    """Apply the function in one batch with two other commands. Returns its value or failure."""
+    known, log = Registry(), opened()
+    known.add(command := Command(function, name="between"))
+    known.add(commands.add_item)
+    log.add(commands.add_item, name="before")
+    log.add(command)
+    log.add(commands.add_item, name="after")
+    with closing(DatabaseStateMachine(commands=known)) as machine:
+        machine.stop()  # so apply raises where it would try again for ever
+        before, between, after = map(value_or_failure, apply_all(machine, log.payloads)[1:])
+    assert (before, after) == (4, 6)
+    return between
+
+
+def names(other):
+    return [name for (name,) in other.execute("SELECT name FROM warehouse_item ORDER BY id").fetchall()]
+
+
+@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
+@pytest.mark.parametrize("end", ["commit", "rollback"])
+def test_a_command_that_ends_the_drivers_transaction_fails(vendor, end, tmp_path, django_db_blocker):
+    def ends(ctx):
+        Item.objects.create(id=ctx.index, name="between")
+        getattr(connection.connection, end)()
+
+    with django_db_blocker.unblock(), replicated(vendor, tmp_path) as other:
+        assert between_two_items(ends)[:2] == REFUSED
+        assert names(other) == ["before", "after"]
+
+
+@pytest.mark.parametrize("is_caught", [False, True])
+def test_a_trigger_that_hosts_cannot_follow_is_refused_to_its_command_alone(is_caught, tmp_path, django_db_blocker):
+    """Rule: derived tables."""
+
+    def makes_trigger(ctx):
+        with connection.cursor() as cursor, suppress(*[NotReplicable] * is_caught):
+            cursor.execute(TRIGGER)
+        Item.objects.create(id=ctx.index, name="between")
+        return ["went on"]
+
+    with django_db_blocker.unblock(), replicated("sqlite", tmp_path) as other:
+        other.execute("CREATE VIRTUAL TABLE search USING fts5(words)")
+        assert between_two_items(makes_trigger)[:2] == (["went on"] if is_caught else REFUSED)
+        assert names(other) == (["before", "between", "after"] if is_caught else ["before", "after"])
+        assert other.execute("SELECT name FROM sqlite_master WHERE name = 'fills'").fetchall() == []
