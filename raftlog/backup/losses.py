@@ -16,11 +16,13 @@ from django.db import connections
 from django.db.migrations.recorder import MigrationRecorder
 
 from raftlog.backup.elsewhere import Member, changed_by_others, count_missing, find_member
+from raftlog.backup.store import BackupError
 from raftlog.cluster.survivors import SurvivorError, read_folder
 from raftlog.conf import Settings
 from raftlog.consensus.entries import COMMAND, WRITE_SET_KINDS
 from raftlog.exceptions import IdentityMismatch, RaftlogError, StorageError
 from raftlog.snapshots.unreplicated import Found, count_rows, look, rows_in_words
+from raftlog.state_machine.failures import is_damage
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.position import check_position
 from raftlog.storage import Storage, open_for_reading
@@ -43,7 +45,7 @@ def rows_that_no_log_holds(settings: Settings, storage: Storage | None = None) -
 
     `storage` is its folder, which stays. None: the folder is set aside, too.
 
-    Every table is read, and compared with what the log made of it. A database that cannot be read has no rows to count.
+    Every table is read, and compared with what the log made of it. Raises BackupError.
     """
     alias = settings.database
     try:
@@ -59,14 +61,15 @@ def rows_that_no_log_holds(settings: Settings, storage: Storage | None = None) -
         if storage is not None and not _is_of(found, storage):
             return _all(alias, found.tables, "they are of another log than this node's")
         return _changed(settings, find_member(settings), found)
-    except DjangoDatabaseError:
-        return Loss()
+    except DjangoDatabaseError as error:
+        return _not_compared(alias, error)
 
 
 def rows_that_no_member_has(settings: Settings) -> Loss:
     """This host is about to join a cluster with an empty database. Counts its rows that the cluster lacks.
 
     If the log of the cluster has the entry at which this database stands, only rows from elsewhere are compared.
+    Raises BackupError.
     """
     alias = settings.database
     try:
@@ -81,8 +84,21 @@ def rows_that_no_member_has(settings: Settings) -> Loss:
         if found.applied_index and member.holds(found):
             return _changed(settings, member, found)
         return _missing(alias, member, found.tables)
-    except DjangoDatabaseError:
+    except DjangoDatabaseError as error:
+        return _not_compared(alias, error)
+
+
+def _not_compared(alias: str, error: DjangoDatabaseError) -> Loss:
+    """A damaged database has no rows to count. After another error all rows count. Raises BackupError."""
+    if is_damage(error):
         return Loss()
+    try:
+        return _all(alias, _look(alias).tables, f"they could not be compared ({error})")
+    except DjangoDatabaseError as again:
+        raise BackupError(
+            f"the rows of DATABASES[{alias!r}] cannot be counted: {again}. Nothing was changed. "
+            "Make the database readable, or move it away by hand. Then run this command again"
+        ) from again
 
 
 def _look(alias: str) -> Found:
