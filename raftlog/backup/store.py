@@ -20,13 +20,14 @@ from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple, cast
 
 from django.core.files import File
-from django.core.files.storage import InvalidStorageError, Storage, storages
+from django.core.files.storage import FileSystemStorage, InvalidStorageError, Storage, storages
 
 from raftlog.exceptions import RaftlogError
-from raftlog.snapshots.file import Progress, SnapshotHeader, ignore_progress
+from raftlog.snapshots.file import Progress, SnapshotHeader, ignore_progress, rename_durably
 
 _SNAPSHOT: Final = re.compile(r"snapshot-(\d{20})-(\d{8}T\d{6}Z)\.raftlog")
 _PIECE: Final = re.compile(r"log-(\d{20})-(\d{20})\.entries")
+_PART: Final = re.compile(r"(?:snapshot|log-\d{20})-(\d{20}).*\.part")  # either kind, while it is saved
 COPY_BYTES: Final = 1 << 20
 
 
@@ -67,8 +68,12 @@ class BackupStore:
         return [match for name in _listing(self.storage, self.folder)[1] if (match := pattern.fullmatch(name))]
 
     def save(self, name: str, source: BinaryIO) -> None:
-        """Store all of `source` under `name`. This replaces a file of that name, which may be incomplete."""
-        target, size = f"{self.folder}/{name}", source.seek(0, os.SEEK_END)
+        """Store all of `source` under `name`. This replaces a file of that name, which may be incomplete.
+
+        An object store shows a file only when it is whole. A file system gets it under another name first.
+        """
+        whole, size = f"{self.folder}/{name}", source.seek(0, os.SEEK_END)
+        target = f"{whole}.part" if isinstance(self.storage, FileSystemStorage) else whole
         source.seek(0)
         with _errors(self.folder):
             if self.storage.exists(target):  # else Django would store it under another name
@@ -78,6 +83,8 @@ class BackupStore:
                 saved = self.storage.save(target, File(source, name=target))
                 if saved != target or self.storage.size(target) != size:
                     raise BackupError(f"{target} was stored incomplete, or as {saved}. Make room there, and try again")
+                if target != whole:
+                    rename_durably(Path(self.storage.path(target)), Path(self.storage.path(whole)))
             except BaseException:
                 with contextlib.suppress(Exception):  # by its name alone, a part would pass for the whole file
                     self.storage.delete(saved)
@@ -107,6 +114,7 @@ class BackupStore:
         oldest = snapshots[-keep].index
         names = [snapshot.name for snapshot in old]
         names += [piece.name for piece in self.pieces() if piece.last_index <= oldest]
+        names += [part[0] for part in self._named(_PART) if int(part[1]) <= oldest]  # left by a kill
         with _errors(self.folder):
             for name in names:
                 self.storage.delete(f"{self.folder}/{name}")

@@ -1,10 +1,11 @@
 """Pieces of the log, the storage that keeps them, and which of them a restore takes."""
 
 import io
+import shutil
 from pathlib import Path
 
 import pytest
-from django.core.files.storage import InMemoryStorage
+from django.core.files.storage import FileSystemStorage, InMemoryStorage
 
 from raftlog.backup.archive import Piece, PieceDamaged, read_piece, write_piece
 from raftlog.backup.restore import Goal, archived_entries, choose_pieces, choose_snapshot
@@ -162,6 +163,28 @@ def test_a_stored_file_replaces_an_incomplete_one_of_its_name(store, save):
         assert file.read() == b"whole"
     assert [each.cluster_id for each in stores_of(store.storage, "shop")] == [CLUSTER_ID]
     assert stores_of(store.storage, "other") == []
+
+
+@pytest.mark.parametrize("name", [piece_name(6, 10), f"snapshot-{10:020d}-20260301T121000Z.raftlog"])
+def test_a_kill_during_a_save_leaves_no_backup_and_pruning_removes_the_rest(name, tmp_path):
+    """A copy of the folder between two reads has the files that a kill would leave."""
+
+    class Killed(io.BytesIO):
+        def read(self, size=-1):
+            if self.tell():
+                shutil.copytree(tmp_path / "saved", tmp_path / "killed", dirs_exist_ok=True)
+            return super().read(2)
+
+    saved, killed = (
+        BackupStore(FileSystemStorage(tmp_path / each), "shop", CLUSTER_ID) for each in ("saved", "killed")
+    )
+    saved.save(name, Killed(b"whole"))
+    assert saved.storage.listdir(saved.folder)[1] == [name]
+    assert killed.snapshots() + killed.pieces() == []
+    for index in (11, 12):
+        killed.save(newest := f"snapshot-{index:020d}-20260301T12{index}00Z.raftlog", io.BytesIO(b"whole"))
+    killed.prune(1)
+    assert killed.storage.listdir(killed.folder)[1] == [newest]
 
 
 def test_an_error_of_a_storage_names_the_storage(store):
