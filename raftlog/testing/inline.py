@@ -12,7 +12,7 @@ from __future__ import annotations
 import datetime
 import threading
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -20,7 +20,7 @@ from django.db import connections, transaction
 from django.db.utils import DatabaseError
 
 from raftlog.client import effects
-from raftlog.client.exceptions import TransactionConflict
+from raftlog.client.exceptions import NotReplicable, TransactionConflict
 from raftlog.client.node_log import log_for, log_replaced
 from raftlog.client.propose import format_proposal_id, limits, proposing_to
 from raftlog.client.transaction_log import InlineLog
@@ -222,7 +222,17 @@ class Inline:
         run.commands.append((context, command, status))
         hooks = connection.run_on_commit
         connection.run_on_commit, run.hooks = hooks[:hooks_before], [hook[1] for hook in hooks[hooks_before:]]
-        after_commit(run, lambda: True, DatabaseStateMachine)
+        with connection.execute_wrapper(_refuse_rows) if port_of(connection).captures else nullcontext():
+            after_commit(run, lambda: True, DatabaseStateMachine)
+        connection.needs_rollback = False  # see _refuse_rows()
+
+
+def _refuse_rows(execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
+    """A node refuses the rows of a hook at their commit. A test has no commit, so this refuses the statement."""
+    context["connection"].needs_rollback = False  # an earlier refusal must not break the test's transaction
+    if sql.lstrip()[:7].upper().startswith(_CHANGES):
+        raise NotReplicable("a hook or an effect cannot change rows, or hosts would differ: do it inside the command")
+    return execute(sql, params, many, context)
 
 
 def make_failure(kind: type[Exception]) -> Exception:
@@ -238,7 +248,8 @@ def check_whole(alias: str) -> None:
     connection.check_constraints()
 
 
-_WRITES = ("INSERT", "UPDATE", "DELETE", "REPLACE", "WITH")
+_CHANGES = ("INSERT", "UPDATE", "DELETE", "REPLACE")
+_WRITES = (*_CHANGES, "WITH")
 
 
 class CommitWatch:

@@ -155,6 +155,25 @@ def test_hooks_and_effects_of_a_command_run_after_it(inline, new_command):
     assert order_of == ["command", "hook, applying: True", "effect"]
 
 
+def test_hooks_and_effects_may_change_rows_only_where_a_node_lets_them(inline, new_command, caplog):
+    """raftlog's backends refuse such rows. The next hook and the test go on."""
+    seen = []
+
+    def careless(ctx) -> None:
+        Item.objects.create(id=ctx.index, name="tea")
+        transaction.on_commit(lambda: Item.objects.create(id=77, name="milk"))
+        transaction.on_commit(lambda: seen.append(Item.objects.get(name="tea").stock))
+        ctx.on_leader(lambda: Item.objects.update(stock=1))
+
+    new_command(careless).propose()
+    is_refused = connection.settings_dict["ENGINE"].startswith("raftlog")
+    errors = [type(record.exc_info[1]).__name__ for record in caplog.records if record.exc_info]
+    assert errors == (["NotReplicable"] * 2 if is_refused else [])
+    assert seen == [0]
+    rows = sorted(Item.objects.values_list("name", "stock"))
+    assert rows == ([("tea", 0)] if is_refused else [("milk", 1), ("tea", 1)])
+
+
 def test_an_unknown_outcome_may_be_asked_for_and_repeated(inline):
     inline.fail_next(raftlog.OutcomeUnknown)
     with pytest.raises(raftlog.OutcomeUnknown) as lost:
