@@ -4,6 +4,7 @@ Making: one read transaction reads the position and exports its snapshot, which 
 
 Installing: one transaction renames the project's schemas, makes those of the archive under the old names, and drops the
 renamed ones at the end. Readers see the old content until the commit. They wait only while the old schemas are dropped.
+An extension that cannot change its schema, such as PostGIS, is dropped and made anew. Its readers wait from then on.
 The schema `raftlog` belongs to this host (functions, sequences). It stays, and is in no snapshot.
 
 Settings of the host are left out too: owners, privileges, tablespaces, publications.
@@ -63,8 +64,8 @@ _SCHEMAS: Final = (
     "AND nspname NOT LIKE 'pg\\_%' ORDER BY 1"
 )
 _EXTENSIONS: Final = (
-    "SELECT e.extname, n.nspname FROM pg_extension e JOIN pg_namespace n ON n.oid = e.extnamespace "
-    "WHERE n.nspname NOT LIKE 'pg\\_%' ORDER BY 1"
+    "SELECT e.extname, n.nspname, e.extrelocatable FROM pg_extension e JOIN pg_namespace n ON n.oid = e.extnamespace "
+    "WHERE n.nspname NOT LIKE 'pg\\_%' ORDER BY e.oid"  # each one after those that it requires
 )
 # A line for psql that protects it from a hostile dump. This module reads the statements itself.
 _RESTRICT: Final = re.compile(rb"^\\restrict (\w+)$", re.MULTILINE)
@@ -155,15 +156,20 @@ def estimated_bytes(alias: str) -> int:
 def _put_aside(connection: psycopg.Connection[Any]) -> tuple[set[str], list[str]]:
     """Give the project's schemas other names. Returns the schemas that are there again already, and the other names."""
     names = [name for (name,) in connection.execute(_SCHEMAS).fetchall()]
-    extensions = [(name, schema) for name, schema in connection.execute(_EXTENSIONS).fetchall() if schema in names]
+    extensions = [row for row in connection.execute(_EXTENSIONS).fetchall() if row[1] in names]
     renamed = [f"{OLD}{number}" for number in range(len(names))]
     for name, other in zip(names, renamed, strict=True):
         connection.execute(f"ALTER SCHEMA {quoted(name)} RENAME TO {other}".encode())
-    kept = {"public", *(schema for _, schema in extensions)} & set(names)
+    kept = {"public", *(schema for _, schema, _ in extensions)} & set(names)
     for name in sorted(kept):
         connection.execute(f"CREATE SCHEMA {quoted(name)}; GRANT USAGE ON SCHEMA {quoted(name)} TO PUBLIC".encode())
-    for extension, schema in extensions:
-        connection.execute(f"ALTER EXTENSION {quoted(extension)} SET SCHEMA {quoted(schema)}".encode())
+    for extension, schema, is_relocatable in extensions:
+        name, where = quoted(extension), f"SCHEMA {quoted(schema)}"
+        if not is_relocatable:  # the extensions that require it go too, and are made again in their turn
+            connection.execute(f"DROP EXTENSION IF EXISTS {name} CASCADE".encode())
+        connection.execute(f"CREATE EXTENSION IF NOT EXISTS {name} {where}".encode())
+        if is_relocatable:
+            connection.execute(f"ALTER EXTENSION {name} SET {where}".encode())
     return kept, renamed
 
 

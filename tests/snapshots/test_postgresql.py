@@ -114,6 +114,20 @@ def test_a_database_from_a_snapshot_can_have_a_snapshot_of_its_own(database, tmp
         raw.execute("UPDATE other.word SET text = 'by hand' WHERE id = 3")
 
 
+@pytest.mark.parametrize("is_in_snapshot", [True, False])
+def test_an_extension_that_cannot_change_its_schema_is_there_after_a_snapshot(database, tmp_path, is_in_snapshot):
+    """PostGIS is such an extension, too."""
+    stand_at(database, 7)
+    log_for(ALIAS).observers.clear()
+    snapshot_of(tmp_path / "without")
+    database.run("CREATE EXTENSION xml2")
+    database.run("CREATE VIEW valid AS SELECT xml_valid('<a/>')")
+    snapshot_of(tmp_path / "with")
+    snapshots.install_snapshot(ALIAS, tmp_path / ("with" if is_in_snapshot else "without"))
+    assert database.run("SELECT * FROM valid" if is_in_snapshot else "SELECT public.xml_valid('<a/>')") == [(True,)]
+    assert names(database) == ["first"]
+
+
 def test_the_state_machine_goes_on_from_a_snapshot(database, tmp_path):
     log_for(ALIAS).observers.clear()
     connections[ALIAS].close()
