@@ -16,7 +16,7 @@ from raftlog.state_machine.books import read_applied
 from tests.client.feed.models import Article
 from tests.snapshots.test_make import describe
 from tests.state_machine.log import CLUSTER, batch
-from tests.state_machine.test_apply import unavailable
+from tests.state_machine.test_apply_waits import unavailable
 
 
 def changes_after(since, **options):
