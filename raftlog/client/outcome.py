@@ -14,8 +14,9 @@ from django.db import connections
 from raftlog.client import propose
 from raftlog.client.exceptions import TransactionNotProposed, TransactionOutcomeUnknown, conflict
 from raftlog.client.node_log import TRANSACTION_SUFFIX, verdict_of
+from raftlog.client.reads import Barrier
 from raftlog.consensus.entries import proposal_key
-from raftlog.exceptions import OutcomeUnknown, SessionExpired
+from raftlog.exceptions import InsideTransaction, NodeUnavailable, OutcomeUnknown, ReadNotConfirmed, SessionExpired
 from raftlog.runtime import clock
 from raftlog.runtime.ports import FAILED, NOT_PROPOSED, Outcome
 from raftlog.state_machine import codec
@@ -26,6 +27,7 @@ from raftlog.state_machine.sessions import read_sessions
 from raftlog.state_machine.tables import IdempotencyKey
 
 POLL_INTERVAL: Final = 0.05  # seconds between two looks at the database
+CATCH_UP_TIMEOUT: Final = 1.0  # seconds for a leader to confirm that this host lacks no session
 
 
 def outcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = "", scope: str = "") -> Any:
@@ -35,7 +37,7 @@ def outcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = "", scope
 
     Args:
         proposal_id: of the OutcomeUnknown.
-        timeout: seconds to wait until this host has applied it.
+        timeout: seconds to wait until this host has applied it. A session that it does not know may add one more.
         key: instead of the id, the idempotency key of a command or transaction.
         scope: of the key.
 
@@ -105,8 +107,8 @@ def _outcome(proposal_id: str) -> tuple[Any, Exception | None]:
     return propose.value_of(found), None
 
 
-def _stored(session_id: bytes, sequence: int) -> Outcome | None:
-    """The outcome in this host's database. Raises SessionExpired."""
+def _stored(session_id: bytes, sequence: int, *, has_caught_up: bool = False) -> Outcome | None:
+    """The outcome in this host's database. None: it has none so far. Raises SessionExpired."""
     key = proposal_key(session_id, sequence)
     inline = propose.inline_proposer()
     if inline is not None:
@@ -117,6 +119,12 @@ def _stored(session_id: bytes, sequence: int) -> Outcome | None:
             return found
     with read_sessions(connection) as sessions:  # anew, since the result may have been forgotten just now
         session = sessions.find(session_id)
+    if session is None and not has_caught_up:  # a host that lags lacks the entry that opened the session
+        try:
+            with Barrier("outcome()", CATCH_UP_TIMEOUT):
+                return _stored(session_id, sequence, has_caught_up=True)
+        except (ReadNotConfirmed, NodeUnavailable, InsideTransaction):
+            return None
     if session is None or session.acknowledged_below > sequence:
         why = "its session has ended" if session is None else "it was acknowledged"
         raise SessionExpired(

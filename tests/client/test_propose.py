@@ -11,7 +11,7 @@ from raftlog.client import propose
 from raftlog.client import session as client_session
 from raftlog.client.command import Command
 from raftlog.client.outcome import find
-from raftlog.consensus.entries import COMMAND, OPEN_SESSION, client_header
+from raftlog.consensus.entries import COMMAND, OPEN_SESSION, client_header, client_payload
 from raftlog.exceptions import (
     CommandFailed,
     InsideTransaction,
@@ -323,3 +323,28 @@ def test_the_limits_come_from_the_settings(node):
 def test_a_command_needs_no_node_in_a_unit_test(node):
     assert commands.add_item(CommandContext(index=7), name="screw") == 7
     assert not node.proposed
+
+
+def test_a_host_that_may_lag_does_not_take_an_unknown_session_for_an_ended_one(nails):
+    """The entry that opened the session may still be on its way to this host."""
+    proposal_id = f"{'ab' * 16}:1"
+    nails.confirms = lambda: (0, "no leader can be reached")
+    with pytest.raises(OutcomeUnknown, match="not applied on this host so far"):
+        raftlog.outcome(proposal_id)
+    nails.confirms = lambda: (nails.machine.last_applied, "")
+    with pytest.raises(SessionExpired, match="its session has ended"):
+        raftlog.outcome(proposal_id)
+
+
+def test_a_host_that_lags_finds_the_outcome_once_it_has_caught_up(nails):
+    session_id = b"s" * 16
+    body = commands.take.encode({"name": "nail", "quantity": 1}, 1 << 20)
+    missed = [client_payload(OPEN_SESSION, session_id, 0, 0, b""), client_payload(COMMAND, session_id, 1, 0, body)]
+
+    def catch_up():
+        nails.propose(missed, 1.0, lambda outcomes: None)
+        nails.settle()
+        return nails.machine.last_applied, ""
+
+    nails.confirms = catch_up
+    assert raftlog.outcome(f"{session_id.hex()}:1") == 99

@@ -1,7 +1,8 @@
 """Say how a proposal ended whose outcome was unknown, by its proposal id or by its idempotency key.
 
-This verb looks into this host's database, and asks no other host. "Not so far" does not mean "never", because the
-entry may still arrive. Ask again, or propose the same again under the same id or key, which is safe.
+This verb looks into this host's database. "Not so far" does not mean "never", because the entry may still arrive. Ask
+again, or propose the same again under the same id or key, which is safe. A session counts as ended only once a leader
+has confirmed that this host is up to date.
 
 examples:
   manage.py raft outcome 2f1c…e0:17              the proposal_id of an OutcomeUnknown, as it stands in its message
