@@ -59,6 +59,8 @@ logger = logging.getLogger("raftlog.transport")
 
 MAX_REPLIES: Final = 8192  # messages waiting to be sent to one peer
 MAX_REQUESTS: Final = 64  # requests of one client being answered
+# These are carried out beyond MAX_REQUESTS. A client does not read their answers, so it would never repeat them.
+NEVER_REFUSED: Final = ("renew_write_lock", "release_write_lock")
 REQUEST_THREADS: Final = 4
 MAX_TIMEOUT: Final = 86_400.0  # seconds that a proposal may ask to wait
 
@@ -369,9 +371,9 @@ class ClientConsumer(RaftConsumer):
         self._requests += 1
         waiting = self._requests - self._requests_ended
         done = partial(self._result, request_id)
-        if waiting > MAX_REQUESTS:
-            if waiting > 2 * MAX_REQUESTS:
-                raise FrameRefused(f"{waiting} requests wait, the limit is {MAX_REQUESTS}", OVERLOADED)
+        if waiting > 2 * MAX_REQUESTS:
+            raise FrameRefused(f"{waiting} requests wait, the limit is {MAX_REQUESTS}", OVERLOADED)
+        if waiting > MAX_REQUESTS and message.name not in NEVER_REFUSED:
             text = f"{MAX_REQUESTS} requests of this process wait for an answer, which is the limit: try again later"
             self.put(Answer(request_id, b"", Overloaded.__name__, text))
         elif deferred := inbound.deferred_requests.get(message.name):
