@@ -4,13 +4,14 @@ import datetime
 import io
 import json
 import uuid
+from unittest.mock import Mock
 
 import pytest
 from django.core.management import CommandError, call_command
 from django.db import OperationalError
 from django.utils import timezone
 
-from raftlog.contrib.queue import Worker, reports, task
+from raftlog.contrib.queue import Worker, commands, reports, task, worker
 from raftlog.contrib.queue.models import QueuedTask
 from raftlog.contrib.queue.tasks import enqueue_described
 from raftlog.state_machine.context import CommandContext
@@ -112,3 +113,37 @@ def test_a_purge_that_fails_says_that_tasks_may_have_changed(node, monkeypatch):
     monkeypatch.setattr(reports, "purge", purge_and_fail)
     with pytest.raises(CommandError, match="some tasks may have been changed: no leader"):
         raft("queue", "purge", "--state", "READY", "--noinput")
+
+
+@pytest.fixture
+def no_repeats(monkeypatch):
+    """A worker pauses before it repeats a proposal. Here that ends it with an error."""
+    monkeypatch.setattr(
+        worker, "clock", Mock(wraps=worker.clock, sleep=Mock(side_effect=AssertionError("a proposal is repeated")))
+    )
+
+
+@pytest.mark.usefixtures("node", "no_repeats")
+def test_outcomes_are_cut_into_entries_by_their_bytes():
+    recorder = Worker()
+    recorder._outcomes = [[uuid.uuid4().hex, 1, None, "builtins.ValueError", "語" * 8_000] for _ in range(50)]
+    recorder._no_more_outcomes = True
+    assert commands.complete.propose(outcomes=recorder._take_outcomes())
+
+
+@pytest.mark.usefixtures("node", "no_repeats")
+def test_a_low_limit_for_the_commands_of_the_project_does_not_stop_a_worker(settings):
+    note.enqueue("x" * 2_000)
+    settings.RAFTLOG = {"MAX_COMMAND_BYTES": 1024}
+    assert Worker(burst=True).run().completed == 1
+    claims = [[uuid.uuid4().hex, 1] for _ in range(worker.MAX_BATCH)]
+    assert not any(commands.renew.propose(claims=claims))
+    assert commands.release.propose(claims=claims) == 0
+
+
+@pytest.mark.usefixtures("no_repeats")
+def test_a_worker_does_not_repeat_what_is_too_large_for_its_node(node, caplog):  # noqa: F811
+    note.enqueue("a")
+    node.refuse = lambda payloads: "PayloadTooLarge" if b"raftlog_queue.complete" in payloads[0] else ""
+    assert Worker(burst=True).run().lost == 1
+    assert "raftlog_queue.complete is given up" in caplog.text

@@ -23,6 +23,7 @@ from raftlog.contrib.queue.models import QueuedTask, State
 from raftlog.contrib.queue.signals import task_finished
 
 MAX_CLAIMS = 1_000  # tasks in one entry
+MAX_BATCH_BYTES = 1 << 20  # of a worker's claims or outcomes in one entry, whatever MAX_COMMAND_BYTES says
 MAX_PRUNED = 1_000
 MAX_ERRORS = 10  # failed attempts of a task that are remembered
 MAX_BACKOFF = 86_400.0  # seconds
@@ -69,7 +70,7 @@ def take_back(now: datetime.datetime) -> None:
         fail(task, now, "raftlog.contrib.queue.exceptions.ClaimLost", text, may_wait=False)
 
 
-@command(name="raftlog_queue.renew")
+@command(name="raftlog_queue.renew", max_bytes=MAX_BATCH_BYTES)
 def renew(ctx: Any, *, claims: list[list[Any]]) -> list[bool]:
     """Renew claims, [id, token] each, for their visibility. Returns for each whether it is still current."""
     held = current(claims)
@@ -79,7 +80,7 @@ def renew(ctx: Any, *, claims: list[list[Any]]) -> list[bool]:
     return [(task_id, token) in held for task_id, token in claims]
 
 
-@command(name="raftlog_queue.complete")
+@command(name="raftlog_queue.complete", max_bytes=MAX_BATCH_BYTES)
 def complete(ctx: Any, *, outcomes: list[list[Any]]) -> list[bool]:
     """Record outcomes of attempts: [id, token, result as JSON text, class of the exception or "", traceback] each.
 
@@ -152,7 +153,7 @@ def later(now: datetime.datetime, seconds: float) -> datetime.datetime:
     return now + datetime.timedelta(seconds=seconds)
 
 
-@command(name="raftlog_queue.release")
+@command(name="raftlog_queue.release", max_bytes=MAX_BATCH_BYTES)
 def release(ctx: Any, *, claims: list[list[Any]]) -> int:
     """Give back claimed tasks that have not begun. No attempt is counted. Returns how many claims were current."""
     ids = [task.pk for task in current(claims).values()]

@@ -23,7 +23,7 @@ from raftlog import clock
 from raftlog.contrib.queue import commands
 from raftlog.contrib.queue.models import QueuedTask, State
 from raftlog.contrib.queue.running import Attempt
-from raftlog.exceptions import CommandFailed, NotProposed, OutcomeUnknown, SessionExpired
+from raftlog.exceptions import CommandFailed, NotProposed, OutcomeUnknown, PayloadTooLarge, SessionExpired
 from raftlog.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.queue")
@@ -35,7 +35,7 @@ LAST_PAUSE: Final = 2.0  # seconds between two attempts of a proposal, at most
 PATIENCE: Final = 60.0  # seconds for which a worker that stops still repeats a proposal
 MAX_BATCH: Final = 200  # tasks that one claim asks for
 QUICK: Final = 0.2  # seconds; after a batch that took less, the next one is larger
-MAX_OUTCOME_BYTES: Final = 512 << 10  # in one `complete`, about
+MAX_OUTCOME_BYTES: Final = commands.MAX_BATCH_BYTES // 2  # of the texts in one `complete`
 MAX_OUTCOMES: Final = 500
 SURPLUS_AFTER: Final = 1.0  # seconds after which tasks that still wait here are left to other workers
 PRUNE_INTERVAL: Final = 20.0  # seconds
@@ -244,7 +244,7 @@ class Worker:
     def _propose(self, command: Any, **arguments: Any) -> Any:
         """Propose until the outcome is known, under one id, so that it is applied once. The recorder calls it too.
 
-        Returns the result. None: the command failed, its result is not kept any more, or the worker stops and gave up.
+        Returns the result. None: it failed or is too large, its result is not kept, or the worker stops and gave up.
         """
         proposal_id, pause, stopped_at = "", SHORTEST_PAUSE, None
         while True:
@@ -252,6 +252,9 @@ class Worker:
                 return command.with_options(proposal_id=proposal_id).propose(**arguments)
             except OutcomeUnknown as unknown:
                 proposal_id, reason = unknown.proposal_id, str(unknown)
+            except PayloadTooLarge as refused:
+                end, reason = "%s is given up: %s. Until then tasks may run again", str(refused)
+                break
             except NotProposed as refused:
                 reason = str(refused)
             except SessionExpired:
@@ -341,7 +344,7 @@ class Worker:
             self._changed.wait_for(lambda: self._outcomes or self._no_more_outcomes)
             size, count = 0, 0
             for outcome in self._outcomes[:MAX_OUTCOMES]:
-                size += len(outcome[2] or "") + len(outcome[4])
+                size += sum(len(text.encode()) for text in outcome[2:] if text)
                 if count and size > MAX_OUTCOME_BYTES:
                     break
                 count += 1
