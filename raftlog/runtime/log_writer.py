@@ -80,8 +80,8 @@ class LogWriter:
             self.log_write_began_at = now
         return work
 
-    def end_log_write(self, work: UnstableEntries, succeeded: bool) -> None:
-        """The write of begin_log_write() is over, so other threads may write. Monitor: held."""
+    def end_log_write(self, work: UnstableEntries | None, succeeded: bool) -> None:
+        """The write of begin_log_write() is over, or a compaction (None). Other threads may write. Monitor: held."""
         self.log_writer_busy = False
         self.log_write_began_at = inf
         if self.disk_stalled:
@@ -138,7 +138,7 @@ class LogWriter:
         self.measures.sync.observe(self.monitor.monotonic() - began_at, len(work.entries.payloads))
         return True
 
-    def written(self, work: UnstableEntries, succeeded: bool) -> None:
+    def written(self, work: UnstableEntries | None, succeeded: bool) -> None:
         """Tell the core what is durable, and whether it may lead. Keep work that failed. Monitor: held."""
         now = self.monitor.monotonic()
         if self.disk_full:
@@ -147,5 +147,5 @@ class LogWriter:
             self.raft.set_unfit(self.damaged, now, takes_entries=True)
         if not succeeded:
             self.unwritten = work
-        elif (last_id := work.last_id) is not None:
+        elif work is not None and (last_id := work.last_id) is not None:
             self.raft.stable_to(*last_id)

@@ -77,6 +77,7 @@ def compact(state: ConsensusState, index: int) -> int:
             return 0
         base = raft.base_at(index)
         state.log_writer_busy = True
+        state.log_write_began_at = state.monitor.monotonic()
         raft.log.compact_to(base)
     try:
         state.log_store.compact_to(base)
@@ -91,8 +92,7 @@ def compact(state: ConsensusState, index: int) -> int:
         state.log_is_lost = True  # `log_writer_busy` stays set, as after a failed write
         raise
     with state.monitor:
-        state.log_writer_busy = False
-        state.log_writer_idle.notify()
+        state.end_log_write(None, succeeded=True)
         afterwards = state.settle(state.monitor.monotonic())
     run(afterwards)
     return index

@@ -253,6 +253,23 @@ def test_the_log_sync_thread_ends_after_the_disk_fails_in_a_compaction(leader, m
     log_sync_main(leader, print)  # the scripted monitor fails if this waits
 
 
+def test_a_disk_that_stalls_in_a_compaction_is_noticed_and_forgiven(leader):
+    raft, seen = leader.raft, []
+    leader.log_writer_busy, leader.log_write_began_at = False, float("inf")
+    raft.commit_index = raft.last_applied = raft.progress["b"].match_index = 1
+
+    def stall(base):
+        with leader.monitor:
+            leader.monitor.now = raft.leadership.quorum_acked_at = 1.0
+            leader.tick(1.0)
+            seen.append(raft.unfit)
+
+    leader.log_store = Mock(compactable_to=lambda index: index, compact_to=stall, base=LogBase())
+    assert snapshots.compact(leader, 1) == 1
+    assert seen == ["the disk does not answer: a write has taken over 1 s"]
+    assert (leader.disk_stalled, raft.unfit, leader.stall_deadline) == ("", "", float("inf"))
+
+
 def test_entries_are_sent_when_their_write_lock_expires_during_apply(leader):
     leader.raft.commit_index = 1
     for key in (b"h" * 24, b"w" * 24):
