@@ -71,13 +71,16 @@ class Connection(FramedSocket[T]):
             raise
 
     def _connect(self, deadline: float) -> socket.socket:
+        """Each address gets its share of the time that is left, so that a silent one does not hide the others."""
         error: OSError | None = None
-        for family, address in self._target.sockets():
+        addresses = self._target.sockets()
+        for tried, (family, address) in enumerate(addresses):
             sock = self._socket = socket.socket(family, socket.SOCK_STREAM)  # close() and release() find it there
             if self._closed:
                 raise TransportError("closed while connecting")
+            now = clock.monotonic()
             try:
-                connect_socket(sock, address, deadline)
+                connect_socket(sock, address, now + (deadline - now) / (len(addresses) - tried))
                 return sock
             except OSError as failure:
                 sock.close()
