@@ -130,8 +130,13 @@ class AcceptedConnection(FramedSocket[T]):
                 rest = self.start_sending(messages)
                 if rest is not None and not may_block:
                     # The other side reads more slowly than it is answered, which is rare.
-                    threading.Thread(target=self._send_waiting, args=(rest, messages), daemon=True).start()
-                    return
+                    try:
+                        threading.Thread(target=self._send_waiting, args=(rest, messages), daemon=True).start()
+                        return
+                    except RuntimeError as error:
+                        text = "cannot send to %s: %s. Raise this process's limit of threads (`ulimit -u`)"
+                        logger.warning(text, self._name, error, extra=log_fields("send_failed", peer=self._name))
+                        self._shut_down()  # so rest() fails at once, and gives the send lock back
         except (OSError, TransportError):
             self._shut_down()  # the thread that receives notices, and ends the connection
         except Exception:  # a message that cannot be encoded, for example: the other side must not wait forever

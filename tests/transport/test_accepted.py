@@ -6,6 +6,7 @@ import socket
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -109,6 +110,20 @@ def test_a_thread_does_not_wait_for_a_client_that_does_not_read(make_pair: Calla
     while len(received) < 200:
         received += terms(pair.client.receive())
     assert received == list(range(200))
+
+
+def test_a_connection_ends_if_no_thread_can_send_its_rest(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The rest holds the send lock, for which end() waits."""
+    pair = Pair()
+    monkeypatch.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError("can't start new thread")))
+    for term in range(50):
+        pair.connection.put(vote(term, sender="x" * 30_000))
+    assert not pair.connection._send_lock.locked()
+    with pytest.raises(TransportError):
+        receive_to_the_end(pair.client)
+    pair.client.release()
+    pair.connection.end()
+    assert pair.given_back.is_set()
 
 
 def test_a_client_that_never_reads_is_refused(make_pair: Callable[..., Pair]) -> None:
