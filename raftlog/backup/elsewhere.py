@@ -17,6 +17,7 @@ from django.db import connections
 
 from raftlog.backup.make import DESCRIBE_ENTRY
 from raftlog.cluster.ask import ask, fetch_status
+from raftlog.cluster.survivors import other_members
 from raftlog.conf import Settings
 from raftlog.consensus.log_base import LogBase
 from raftlog.exceptions import RaftlogError
@@ -49,12 +50,11 @@ class Member(NamedTuple):
 
 
 def find_member(settings: Settings) -> Member | None:
-    """The first other member of MEMBERS that answers and belongs to a cluster."""
-    for node_id, address in settings.members.items():
-        if node_id != settings.node_id:
-            with contextlib.suppress(RaftlogError, OSError):
-                if fetch_status(settings, address)["cluster_id"]:
-                    return Member(settings, node_id, address)
+    """The first other member that answers and belongs to a cluster."""
+    for node_id, address in other_members(settings).items():
+        with contextlib.suppress(RaftlogError, OSError):
+            if fetch_status(settings, address)["cluster_id"]:
+                return Member(settings, node_id, address)
     return None
 
 

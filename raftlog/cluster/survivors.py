@@ -6,11 +6,12 @@ It runs on the caller's thread, and keeps no state.
 from __future__ import annotations
 
 import os
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import msgspec
 
+from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration
 from raftlog.exceptions import RaftlogError, StorageError
 from raftlog.storage import open_for_reading
@@ -78,6 +79,15 @@ def read_folder(directory: str | os.PathLike[str]) -> Survivor:
         configuration,
         hard_state.recovery_id != 0,
     )
+
+
+def other_members(settings: Settings) -> dict[str, str]:
+    """Id -> address of the other members: those of MEMBERS, then those that only this host's log names."""
+    members = dict(settings.members)
+    with suppress(SurvivorError):  # a new host has no log
+        for node_id, server in read_folder(settings.data_dir).configuration.servers.items():
+            members.setdefault(node_id, server.address)
+    return {node_id: address for node_id, address in members.items() if node_id != settings.node_id}
 
 
 def encode_report(survivor: Survivor) -> str:

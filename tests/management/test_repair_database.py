@@ -2,12 +2,14 @@
 
 import io
 import sqlite3
+from contextlib import closing
 
 import pytest
 from django.core.management import CommandError
 from django.db import connections
 
 from raftlog import conf
+from raftlog.backup import elsewhere
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable
@@ -169,3 +171,18 @@ def test_from_peers_refuses_a_database_that_is_ahead_of_the_log(settings, databa
     with pytest.raises(CommandError, match=r"entry 31, which the log lacks: repair without --from-peers"):
         repair(settings, from_peers=True)
     assert database.exists()
+
+
+def test_a_member_that_was_added_later_is_asked_too(settings, peers, monkeypatch):
+    """Only the log names it, and MEMBERS does not."""
+    servers = {"a": Server(MEMBERS["a"]), "d": Server("ws://127.0.0.1:1004")}
+    storage = reopened(settings)
+    payload = encode_configuration(Configuration("c" * 32, servers, ("a", "d")))
+    storage.log.append(EntryBatch(31, [Run(count=1, term=1, log_time=5)], [payload]))
+    storage.log.sync()
+    peers |= dict.fromkeys(MEMBERS.values(), NodeUnavailable("it is down"))
+    peers[servers["d"].address] = HEALTHY | {"cluster_id": "c" * 32}
+    monkeypatch.setattr(elsewhere, "fetch_status", module.fetch_status)
+    with closing(storage):
+        assert module.healthy_peers(settings)[0] == ["d"]
+        assert elsewhere.find_member(settings).node_id == "d"

@@ -40,7 +40,7 @@ from django.db import DatabaseError, connections
 from raftlog.backup.empty import empty_database, now_stamp
 from raftlog.backup.losses import rows_that_no_log_holds
 from raftlog.cluster.ask import fetch_status
-from raftlog.cluster.survivors import read_folder
+from raftlog.cluster.survivors import other_members, read_folder
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import ApplyStopped, DirectoryInUse, RaftlogError, StorageError
 from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_loss
@@ -241,9 +241,7 @@ def find_source(settings: Settings, storage: Storage, output: Output, *, from_pe
 def healthy_peers(settings: Settings) -> tuple[list[str], list[str]]:
     """Peers that answer and have no problem, and for each other peer why it does not count."""
     healthy, reasons = [], []
-    for node_id, address in settings.members.items():
-        if node_id == settings.node_id:
-            continue
+    for node_id, address in other_members(settings).items():
         try:
             status = fetch_status(settings, address)
         except (RaftlogError, OSError) as error:
