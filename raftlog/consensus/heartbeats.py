@@ -78,8 +78,8 @@ def progress_of_answer(state: ServerState, message: HeartbeatResponse, now: floa
     if asked_at is not None and message.clock:
         clocks.learn_clock(state.as_leader.clocks, message.sender, message.clock, asked_at, now)
         clocks.judge_clocks(state, now)
-    if message.may_lead != progress.may_lead:
-        progress.may_lead, progress.ready_since = message.may_lead, now
+    if message.may_lead != progress.may_lead or now - progress.acked_at >= state.settings.election_timeout:
+        progress.may_lead, progress.ready_since = message.may_lead, now  # the calm begins anew (priority.py)
     if not message.may_lead and state.as_leader.transfer_to == message.sender:
         timeout_now.give_up_transfer(state, now, refused=True)
     if isinstance(message, AppendEntriesResponse) and message.vote_hold > 0:

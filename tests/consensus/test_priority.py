@@ -145,6 +145,22 @@ def test_leadership_does_not_move_while_the_members_change():
     assert leads(cluster, "b")
 
 
+def test_a_server_that_has_just_come_back_waits_for_the_calm_when_its_priority_is_raised():
+    """The leader had no reason to check it while it was away."""
+    cluster = with_priorities({"a": 0, "b": 0, "c": 0})
+    leader = cluster.elect("a")
+    cluster.partition(["a", "b"], ["c"])
+    run(cluster, CALM)
+    cluster.heal()
+    run(cluster, 0.5)
+    target = leader.configuration.with_server("c", Server("c:1", "folder-c", priority=5), voter=True)
+    cluster.do("a", lambda raft: raft.change_configuration(target, raft.configuration_index, cluster.now))
+    run(cluster, CALM - 1.0)
+    assert leads(cluster, "a")
+    run(cluster, 1.5)
+    assert leads(cluster, "c")
+
+
 def test_an_attempt_that_fails_doubles_the_calm(three):
     three.crash("c")
     original = three.deliver
