@@ -18,8 +18,7 @@ import enum
 from collections import deque
 from dataclasses import InitVar, dataclass, field
 from math import inf
-
-import msgspec
+from typing import NamedTuple
 
 from raftlog.consensus.log_base import NO_TRANSFER, Transfer
 
@@ -33,7 +32,7 @@ class ProgressState(enum.Enum):
     SNAPSHOT = "snapshot"
 
 
-class Inflight(msgspec.Struct, frozen=True):
+class Inflight(NamedTuple):
     """A message with entries that was sent and not acknowledged."""
 
     last_index: int

@@ -13,7 +13,6 @@ of a person. close_codes.py has the remedies for refusals.
 
 from __future__ import annotations
 
-import itertools
 import os
 import select
 import socket
@@ -26,6 +25,7 @@ from functools import partial
 from typing import Final, Generic, TypeVar
 
 import websockets.frames
+from mypy_extensions import mypyc_attr
 
 from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
 from raftlog.transport.close_codes import BAD_FRAME, FRAME_TOO_LARGE, NORMAL, close_reason, with_hint
@@ -52,6 +52,12 @@ apply_mask: Final[Callable[[bytes, bytes], bytes]] = vars(websockets.frames)["ap
 T = TypeVar("T")
 
 
+def _masks() -> Iterator[tuple[bytes]]:
+    while True:
+        yield from struct.iter_unpack("4s", os.urandom(4096))  # one system call draws many
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
 class FramedSocket(Generic[T]):
     """Any thread may send or call close(). One thread receives. A blocked socket call returns every SLICE seconds."""
 
@@ -69,9 +75,7 @@ class FramedSocket(Generic[T]):
         self._closed = False  # set by close() or abandon(), and never unset
         # Send lock: held, for the next two. The upgrade sets this; a close frame or a failed write unsets it.
         self._may_send = session is not None
-        self._masks = itertools.chain.from_iterable(  # one system call draws many
-            struct.iter_unpack("4s", os.urandom(4096)) for _ in itertools.count()
-        )
+        self._masks = _masks()
         # The newest ping or pong that is due. The receiving thread adds it, and a thread that sends takes it along.
         self._control: deque[tuple[bytes, int]] = deque(maxlen=1)
         # Receive lock: held, for all that follow.
