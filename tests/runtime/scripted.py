@@ -1,9 +1,9 @@
 """A monitor whose waits run the next step of a script instead of sleeping, so that thread mains run without threads."""
 
-from raftlog.runtime.monitor import Monitor
+from raftlog.runtime.monitor import Monitor, MonitorCondition
 
 
-class ScriptedCondition:
+class ScriptedCondition(MonitorCondition):
     def __init__(self, monitor):
         self.monitor = monitor
         self.notified = 0
