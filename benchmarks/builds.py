@@ -1,8 +1,11 @@
 """An earlier build of raftlog and this one, in turns, on three nodes. The ratios are medians of the pairs.
 
     python -m benchmarks.builds HEAD~5 create:16 put:1
+    python -m benchmarks.builds HEAD --compiled
+    python -m benchmarks.builds HEAD~5 create:16 --pairs 2300    # an hour, to compare memory
 
 A load is KIND:WRITERS. The kinds are put, create, fresh (a new connection each time), related, ten, update and get.
+Memory is that of the largest node after the last pair.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ ROOT = Path(__file__).resolve().parent.parent
 NODE_SETTINGS = "raftlog/testing/node_settings.py"
 LOADS = ["create:1", "create:16", "related:16", "put:1", "put:16"]
 FIGURES = {"rate": "a second", "cpu": "CPU, µs", "applications": "applications", "leader": "leader"}
-FIGURES |= {"followers": "followers"}
+FIGURES |= {"followers": "followers", "memory": "memory, MiB"}
 
 
 def check_out(commit: str, folder: Path) -> None:
@@ -36,6 +39,15 @@ def check_out(commit: str, folder: Path) -> None:
     if not (folder / NODE_SETTINGS).exists():  # a build from before the layout changed
         shutil.copy(ROOT / NODE_SETTINGS, folder / NODE_SETTINGS)
     (folder / "benchmarks").symlink_to(ROOT / "benchmarks")
+
+
+def compile_into(folder: Path) -> Path:
+    """Install the working tree's compiled build (setup.py) into `folder`, beside today's benchmarks."""
+    print("compiling, which takes a minute or two", file=sys.stderr)
+    command = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", str(folder), str(ROOT)]
+    subprocess.run(command, env=os.environ | {"RAFTLOG_COMPILE": "1"}, stdout=sys.stderr, check=True)
+    (folder / "benchmarks").symlink_to(ROOT / "benchmarks")
+    return folder
 
 
 def start(build: Path, turns: int, loads: list[str]) -> Any:
@@ -67,20 +79,23 @@ def main() -> None:
     parser.add_argument("commit", help="of the earlier build")
     parser.add_argument("loads", nargs="*", default=LOADS)
     parser.add_argument("--pairs", type=int, default=15)
+    parser.add_argument("--compiled", action="store_true", help="compile this build, and not the earlier one")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="raftlog-builds-") as folder:
         check_out(options.commit, Path(folder))
         found, pairs = {}, options.pairs
-        with start(Path(folder), pairs, options.loads) as earlier, start(ROOT, pairs, options.loads) as this:
+        build = compile_into(Path(folder, "compiled")) if options.compiled else ROOT
+        with start(Path(folder), pairs, options.loads) as earlier, start(build, pairs, options.loads) as this:
             for load in options.loads:
                 print(f"measuring {load}", file=sys.stderr)
                 turns = in_turns([earlier, this], pairs)
                 found[load] = {name: compare([(old[name], new[name]) for old, new in turns]) for name in FIGURES}
+                found[load]["memory"] = compare([(old["memory"], new["memory"]) for old, new in turns[-1:]])
     table = Table("", *FIGURES.values(), box=None, caption=f"Python {sys.version}")
     for load, figures in found.items():
         table.add_row(load, *("{old:.0f} → {new:.0f}: {ratio:.2f} ×".format(**each) for each in figures.values()))
-    Console(width=140).print(json.dumps(found) if options.json else table, soft_wrap=options.json)
+    Console(width=160).print(json.dumps(found) if options.json else table, soft_wrap=options.json)
 
 
 if __name__ == "__main__":

@@ -22,7 +22,7 @@ from typing import Any
 import django
 from django.db import connection, transaction
 
-from benchmarks.usage import cpu_seconds
+from benchmarks.usage import cpu_seconds, of_process
 from raftlog.consensus.entries import COMMAND, client_payload
 from raftlog.runtime.ports import APPLIED
 from raftlog.testing.processes import ProcessCluster
@@ -94,7 +94,7 @@ def application_client() -> Any:
 
 
 def measure(cluster: ProcessCluster, load: str, turns: int) -> None:
-    """Print for each turn: writes a second, and microseconds of CPU time for each write."""
+    """Print for each turn: writes a second, microseconds of CPU time for each write, and the largest node's MiB."""
     kind, writers = load.split(":")[0], int(load.split(":")[1])
     leader = cluster[cluster.wait_for_leader(TIMEOUT)]
     spawn = multiprocessing.get_context("spawn")
@@ -120,7 +120,8 @@ def measure(cluster: ProcessCluster, load: str, turns: int) -> None:
         rate = count / (time.monotonic() - began)
         time.sleep(0.05)  # the followers apply the last entries
         cpu = {name: 1e6 * (after - before[name]) / count for name, after in used().items()}
-        print(json.dumps({"rate": rate, "cpu": sum(cpu.values()), **cpu}), flush=True)
+        memory = max(of_process(node.pid)["resident memory"] for node in cluster)
+        print(json.dumps({"rate": rate, "cpu": sum(cpu.values()), **cpu, "memory": memory}), flush=True)
     input()  # until the other build has had its last turn
     start.wait(TIMEOUT)
     for app in apps:
