@@ -145,11 +145,11 @@ class Words(Sequence[str]):
             return place
         place += 2 if self[place + 1] == "RECURSIVE" and self[place + 2] not in ("AS", "(") else 1
         while place < len(self):
-            place = self._behind_parentheses(place + 1)  # the name, and perhaps its columns
+            place = self.behind_parentheses(place + 1)  # the name, and perhaps its columns
             place += 1  # AS
             while self[place] in ("NOT", "MATERIALIZED"):
                 place += 1
-            place = self._behind_parentheses(place)
+            place = self.behind_parentheses(place)
             while self[place] in ("SEARCH", "CYCLE"):  # PostgreSQL's, up to the next comma of the list or the verb
                 place = self._behind_clause(place)
             if self[place] != ",":
@@ -166,7 +166,7 @@ class Words(Sequence[str]):
         place += 3 if self[place + 1] == "AS" else 1
         if self[place] != "(" or self[place + 1] in ("SELECT", "WITH", "VALUES"):
             return table, frozenset()
-        end = self._behind_parentheses(place)
+        end = self.behind_parentheses(place)
         return table, frozenset(self.text(column) for column in range(place + 1, end - 1, 2))
 
     def write_target(self) -> str:
@@ -181,7 +181,7 @@ class Words(Sequence[str]):
             place += 2
         return self.text(place)
 
-    def _behind_parentheses(self, place: int) -> int:
+    def behind_parentheses(self, place: int) -> int:
         if self[place] != "(":
             return place
         depth = 0

@@ -46,5 +46,5 @@ class Context:
         return [(one.sql, one.parameters) for one in self._sent]
 
     def settings(self) -> list[tuple[str, Any]]:
-        """The settings that go on after the commit. A local set_config() among them has no effect there."""
+        """The settings that go on after the commit."""
         return [(one.sql, one.parameters) for one in self._sent if one.lasts]

@@ -20,7 +20,14 @@ from raftlog.backends.postgresql.keys import TransactionKeys
 from raftlog.backends.postgresql.settings import own_names
 from raftlog.backends.postgresql.settings import read as read_settings
 from raftlog.backends.postgresql.setup import CANONICAL, EFFECTS_OF_CODE, NOT_CAPTURING, READ_ONLY
-from raftlog.backends.postgresql.statements import ADVISORY_REFUSAL, StatementInfo, describe, replayable, savepoint_name
+from raftlog.backends.postgresql.statements import (
+    ADVISORY_REFUSAL,
+    LASTING_REFUSAL,
+    StatementInfo,
+    describe,
+    replayable,
+    savepoint_name,
+)
 from raftlog.backends.postgresql.transaction import Transaction
 from raftlog.backends.postgresql.untried import UntriedRows
 from raftlog.backends.statements import Kind
@@ -166,6 +173,8 @@ class Control(Transaction):
     def _run(self, call: Call) -> None:
         info = call.info
         if not self.applies:
+            if info.lasting_names is None:
+                raise NotReplicable(LASTING_REFUSAL)
             self.observed.add(info, call.parameters)
         self._try(call)
         if info.restarts:
@@ -173,7 +182,10 @@ class Control(Transaction):
         for name in info.sets:
             self._note_sequence(name)
         if info.sets_context:
-            self.context.set(call.sql, call.parameters, lasts=not info.ends_with_transaction)
+            self.context.set(call.sql, call.parameters, lasts=info.lasts)
+        for name in info.lasting_names or ():  # a second run of the statement may write, or give another value
+            (setting,) = self._cursor.execute("SELECT %s::text, current_setting(%s)", (name, name))
+            self.context.set("SELECT set_config(%s, %s, false)", setting, lasts=True)
 
     def _before_write(self, info: StatementInfo) -> None:
         if not self.capture.has_changes:

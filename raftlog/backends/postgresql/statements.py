@@ -34,6 +34,12 @@ _NO_CODE: Final = frozenset(
     )
 )
 _LOCKS: Final = ("UPDATE", "SHARE", "KEY", "NO")
+# With one of these words, a SELECT may leave out a call in its list.
+_MAY_SKIP: Final = ("FROM", "WHERE", "HAVING", "LIMIT", "OFFSET", "FETCH", "CASE", "AND", "OR")
+LASTING_REFUSAL: Final = (
+    "this set_config() is refused: its value may be lost at the commit, which rolls the local transaction back. "
+    "Use a statement of its own, SELECT set_config('name', value, false), or end the call with true"
+)
 ADVISORY_REFUSAL: Final = (
     "an advisory lock, which holds on this host alone; use raftlog.lock(name), which holds in the whole cluster"
 )
@@ -98,8 +104,10 @@ class StatementInfo:
     names_in_values: bool = False
     # It sets something for later statements of its session or transaction.
     sets_context: bool = False
-    # SET LOCAL, SET CONSTRAINTS, SET TRANSACTION.
-    ends_with_transaction: bool = False
+    # It is sent again after the commit: all of Kind.SESSION but SET LOCAL, SET CONSTRAINTS and SET TRANSACTION.
+    lasts: bool = False
+    # The settings that its calls of set_config() give a value for the session. None: the text does not tell.
+    lasting_names: tuple[str, ...] | None = ()
     # Names of sequences, or of tables with a sequence, that it sets.
     sets: tuple[str, ...] = ()
     # TRUNCATE … RESTART IDENTITY: the automatic keys of the tables begin anew.
@@ -142,7 +150,9 @@ def describe(sql: str) -> StatementInfo:
         names_in_values=words.has(("SETVAL", "SET_CONFIG"), ("(",))
         and any(token.text.startswith("%") for token in tokens),
         sets_context=_KINDS.get(word) is Kind.SESSION or words.has(("SET_CONFIG",), ("(",)),
-        ends_with_transaction=word == "SET" and words[words.main_verb() + 1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION"),
+        lasts=_KINDS.get(word) is Kind.SESSION
+        and not (word == "SET" and words[words.main_verb() + 1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION")),
+        lasting_names=_lasting_names(words),
         sets=tuple(_sequences_set(words)),
         restarts=word == "TRUNCATE" and words.has(("RESTART",), ("IDENTITY",)),
         words=frozenset(names.values()),
@@ -244,6 +254,23 @@ def _sequences_set(words: Words) -> Iterator[str]:
         if token.text == "SETVAL" and words[place + 1] == "(":
             inside = words.tokens[place + 2 : place + 5]
             yield from [other.text for other in inside if other.kind == TokenKind.STRING][:1]
+
+
+def _lasting_names(words: Words) -> tuple[str, ...] | None:
+    """PostgreSQL does not tell whether a value is local. So a call that lasts must be sure to run, and to run alone."""
+    lasting, local = [], []
+    for place in (place for place in range(len(words)) if (words[place], words[place + 1]) == ("SET_CONFIG", "(")):
+        end = words.behind_parentheses(place + 1)
+        is_named = words[place + 3] == "," and words.tokens[place + 2].kind == TokenKind.STRING
+        name, flag = words.text(place + 2) if is_named else "", words.text(end - 2) if words[end - 3] == "," else ""
+        if flag in ("true", "t", "on"):
+            local.append(name)
+        elif flag in ("false", "f", "off") and name and place in words.at_top():
+            lasting.append(name)
+        else:
+            return None
+    may_skip = words[0] != "SELECT" or any(words[place] in _MAY_SKIP for place in words.at_top())
+    return None if lasting and (may_skip or {"", *lasting}.intersection(local)) else tuple(lasting)
 
 
 def _by_column(sql: str, words: Words) -> tuple[str, str] | None:

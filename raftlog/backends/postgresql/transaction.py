@@ -9,7 +9,7 @@ Thread-safety: one thread at a time uses the connection, as Django has it.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any, Final
 
 import psycopg
@@ -211,10 +211,7 @@ class Transaction(BaseTransaction):
         else:
             settings = self.context.settings()
             self._commit_changes()
-            for setting in settings:
-                # A write with a set_config() in it must not run twice. The session is read-only now, and refuses it.
-                with suppress(errors.ReadOnlySqlTransaction):
-                    self._send_again([setting])
+            self._send_again(settings)
 
     def _make_entry(self) -> tuple[WriteSet | None, bytes]:
         try:

@@ -149,6 +149,30 @@ def test_a_write_with_a_setting_in_it_is_committed_once_and_without_an_error(hos
     assert one.run("SELECT count(*) FROM plain WHERE a = 'ann'") == [(1,)]
 
 
+def test_a_lasting_setting_keeps_the_value_that_it_got_in_the_transaction(hosts):
+    one = hosts[0]
+    with transaction.atomic(one.alias):
+        one.run("SELECT set_config(%s, nextval('child_id_seq')::text, %s), set_config('x.l', 'a', true)", "x.n", False)
+        one.run("SELECT pg_catalog.set_config('x.rows', (SELECT count(*) FROM plain)::text, false)")
+        one.run("SET LOCAL x.n = 'local'; INSERT INTO plain (a) VALUES ('a')")
+    look = "SELECT current_setting('x.n'), current_setting('x.rows'), current_setting('x.l')"
+    assert one.run(look) == [("1", "0", "")]
+
+
+def test_a_lasting_setting_that_would_be_lost_is_refused_before_it_runs(hosts):
+    one = hosts[0]
+    for sql in (
+        "INSERT INTO plain (a) VALUES (set_config('x.who', 'ann', false))",
+        "SELECT set_config('x.who', word, false) FROM worded FOR UPDATE",
+        "SELECT set_config('x.' || 'who', 'ann', false)",
+        "SELECT set_config('x.who', 'ann', 1 = 2)",
+        "SELECT set_config('x.who', 'ann', false), set_config('x.who', 'bob', true)",
+    ):
+        with pytest.raises(NotReplicable, match="a statement of its own"), transaction.atomic(one.alias):
+            one.run(sql)
+    assert one.run("SELECT count(*), current_setting('x.who', true) FROM plain") == [(0, None)]
+
+
 def test_settings_of_one_transaction_are_not_sent_again_after_its_commit(hosts):
     """SET CONSTRAINTS would fail then, since the constraint is gone. Django removes a foreign key in this way."""
     one = hosts[0]
