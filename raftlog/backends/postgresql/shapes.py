@@ -63,7 +63,10 @@ SELECT cn.nspname, cc.relname, pn.nspname, pc.relname,
 FROM pg_constraint c
 JOIN pg_class cc ON cc.oid = c.conrelid JOIN pg_namespace cn ON cn.oid = cc.relnamespace
 JOIN pg_class pc ON pc.oid = c.confrelid JOIN pg_namespace pn ON pn.oid = pc.relnamespace
-WHERE c.contype = 'f' AND cc.relkind = 'r' AND NOT pc.relispartition ORDER BY c.oid"""
+WHERE c.contype = 'f' AND cc.relkind = 'r'
+    -- A key to a partitioned table has a copy for each partition. No row has to satisfy such a copy.
+    AND NOT EXISTS (SELECT FROM pg_constraint w WHERE w.oid = c.conparentid AND w.confrelid <> c.confrelid)
+ORDER BY c.oid"""
 REPLICATED: Final = f"""c.relkind = 'r' AND c.relpersistence = 'p' AND c.relname NOT IN ({OWN_TABLES_SQL})
     AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')"""
 _NAMES: Final = f"""

@@ -37,11 +37,13 @@ SELECT a.attname, CASE WHEN t.typnamespace = 'pg_catalog'::regnamespace THEN t.t
 FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
 WHERE a.attrelid = to_regclass(%s) AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum"""
 # Gives a row if no index and no CHECK of the table computes anything, and if its unique indexes compare as `=` does.
+# A column that is GENERATED ALWAYS refuses a value in the application's INSERT, but not in that of apply.
 _PLAIN: Final = f"""
 SELECT FROM pg_class c WHERE c.oid = to_regclass(%s) AND c.relpersistence = 'p' AND NOT c.relispartition
 AND current_setting('server_encoding') = 'UTF8' AND NOT EXISTS (
     SELECT FROM pg_index i WHERE i.indrelid = c.oid AND (i.indisexclusion OR i.indexprs IS NOT NULL
     OR pg_get_indexdef(i.indexrelid) ~ ' (USING (?!btree )|WHERE |COLLATE |NULLS NOT DISTINCT)'))
+AND NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attidentity = 'a' AND NOT a.attisdropped)
 AND NOT EXISTS (
     SELECT FROM pg_constraint k WHERE k.conrelid = c.oid AND k.contype = 'c'
     AND pg_get_constraintdef(k.oid) NOT IN (SELECT {_POSITIVE} FROM pg_attribute a WHERE a.attrelid = c.oid))"""

@@ -244,3 +244,27 @@ def test_a_row_whose_query_is_cancelled_for_an_entry_goes_the_ordinary_way(clust
         pool.submit(cancel)
         assert herbs(cluster).create().pk
     assert host.run("SELECT count(*) FROM herb") == [(2,)]
+
+
+def test_a_column_that_postgresql_always_generates_refuses_a_value(cluster):
+    cluster.hosts[0].run("ALTER TABLE herb ALTER grams ADD GENERATED ALWAYS AS IDENTITY")
+    with pytest.raises(ProgrammingError, match="non-DEFAULT value"):
+        herbs(cluster).create()
+
+
+def test_a_foreign_key_to_one_partition_holds_here_and_in_the_log(cluster):
+    one, two = cluster.hosts
+    one.run(
+        "CREATE TABLE size (n smallint PRIMARY KEY) PARTITION BY RANGE (n); "
+        "CREATE TABLE small PARTITION OF size FOR VALUES FROM (0) TO (9); CREATE TABLE big PARTITION OF size DEFAULT; "
+        "ALTER TABLE herb ADD FOREIGN KEY (grams) REFERENCES small; INSERT INTO size VALUES (1), (2), (50)"
+    )
+    with pytest.raises(IntegrityError, match="foreign key"):
+        herbs(cluster).create(grams=50)
+    two.catch_up()
+    herbs(cluster).create(grams=2)
+    with pytest.raises(IntegrityError, match="foreign key"):
+        two.run("DELETE FROM small WHERE n = 2")  # this host has not applied the new row yet
+    one.run("ALTER TABLE herb DROP CONSTRAINT herb_grams_fkey, ADD FOREIGN KEY (grams) REFERENCES size")
+    assert herbs(cluster).create(grams=50).pk
+    cluster.assert_equal()
