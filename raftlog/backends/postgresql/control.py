@@ -188,7 +188,7 @@ class Control(Transaction):
             self.context.set("SELECT set_config(%s, %s, false)", setting, lasts=True)
 
     def _before_write(self, info: StatementInfo) -> None:
-        if not self.capture.has_changes:
+        if not self.capture.has_changes and not self.held:
             was_settled = self.cluster.is_settled
             is_exposed = not self._attempt and (info.has_targets or bool(self.observed) or self._draws_keys(info))
             self.cluster.before_write(attempt=self._attempt, is_exposed=is_exposed)
@@ -311,8 +311,8 @@ class Control(Transaction):
         if self.state is State.DEAD and kind is not Kind.SAVEPOINT:
             return  # the next statement raises the reason; an error here would be hidden by Django's own
         self.raise_if_dead()
-        if not self.in_autocommit and kind is not Kind.ROLLBACK_TO:  # else PostgreSQL says that there is no transaction
-            self.ensure_open()
+        if self.held or (not self.in_autocommit and kind is not Kind.ROLLBACK_TO):
+            self.ensure_open()  # else PostgreSQL says that there is no transaction
         self._try(call)
         self.context.savepoint(kind, savepoint_name(call.sql))
         if kind is Kind.ROLLBACK_TO:

@@ -74,6 +74,10 @@ class Observed:
         if info.has_targets:
             self._target_words |= info.words
 
+    def inserted(self, shape: Table) -> None:
+        """Untried rows were written to this table, which reads nothing."""
+        self._inserting_words.add(shape.name)
+
     def keep(self, reads: Reads) -> None:
         """The transaction was begun again, so the locks of its earlier reads are gone."""
         self._kept = reads

@@ -22,17 +22,18 @@ from raftlog.backends.postgresql.altering import Altering
 from raftlog.backends.postgresql.apply import TransactionApplier
 from raftlog.backends.postgresql.capture import ROWS, START, Capture
 from raftlog.backends.postgresql.context import Context
+from raftlog.backends.postgresql.held import Held
 from raftlog.backends.postgresql.observed import ADVISORY, LOCKS, Lock, Observed
 from raftlog.backends.postgresql.setup import ADVISORY_KEY, cluster_id_of
 from raftlog.backends.postgresql.statements import ADVISORY_REFUSAL
 from raftlog.backends.postgresql.unblocker import Unblocker
-from raftlog.backends.transaction import BaseTransaction, State
+from raftlog.backends.transaction import BaseTransaction, Reads, State
 from raftlog.client import effects
 from raftlog.client.exceptions import NotReplicable, TransactionConflict, UniqueConflict
 from raftlog.client.transaction_log import TransactionLog
-from raftlog.state_machine.certify import Refused, Verdict, check_unchanged_since
+from raftlog.state_machine.certify import Refused, Verdict, VerdictKind, check_unchanged_since
 from raftlog.state_machine.marks import decode_recent
-from raftlog.state_machine.write_set import StepBuilder, WriteSet
+from raftlog.state_machine.write_set import UNTRIED, Inserts, StepBuilder, WriteSet
 
 _BEGIN: Final = f"BEGIN ISOLATION LEVEL REPEATABLE READ READ WRITE; SELECT {START}, marks, tableoid FROM "
 ATTEMPTS: Final = 10  # to read the row of raftlog_appliedindex
@@ -82,6 +83,9 @@ class Transaction(BaseTransaction):
         # A statement broke a constraint. collided() sets it, until a rollback to a savepoint or the transaction's end.
         self._has_collided = False
         self.context = Context()
+        # Rows that PostgreSQL has not seen. Invariant: then the state is BEGUN. Changes: UntriedRows.add(), begin().
+        self.held: Held | None = None
+        self.books = 0  # the OID of raftlog_appliedindex. Changes: _see()
         self._attempt = 0  # of the statement that Control._run_alone() runs; else 0
         self.named_cursors = 0  # how many GuardedCursor has opened since _reset(); a rollback would end them
         # None but for the connection of the state machine. Changes: ApplyPort.cancel_blockers().
@@ -123,6 +127,28 @@ class Transaction(BaseTransaction):
             self.base = self._see(*self._begin_in_snapshot())
         self.applier.begun()
         self.state = State.OPEN
+        if self.held:
+            self._run_held(self.held)
+
+    def _run_held(self, held: Held) -> None:
+        """Another statement has to see the rows that wait. They passed their checks, so a failure is a conflict."""
+        self.held = None
+        try:
+            if self.books != held.books:  # it may be another cluster's, with other indexes and keys
+                raise Refused(VerdictKind.CONFLICT, "a snapshot was installed")
+            check_unchanged_since(self.applier.marks, held.base, (), (), [shape.name for shape in held.free])
+            for shape, images in held.inserts:
+                self.observed.inserted(shape)
+                self._cursor.execute(shape.insert().encode(), ([shape.literal(image) for image in images],))
+        except BaseException as error:
+            kind = TransactionConflict
+            if isinstance(error, errors.UniqueViolation):
+                kind = UniqueConflict
+                self.keys.collided()
+            self.die(kind(f"its new rows no longer fit the database ({error}); {_AGAIN}"))
+            if isinstance(error, (Refused, psycopg.Error)):
+                self.raise_if_dead()
+            raise
 
     def _begin_in_snapshot(self) -> Any:
         """Send BEGIN. Returns the marks in raftlog_appliedindex, and the OID of that table."""
@@ -153,7 +179,7 @@ class Transaction(BaseTransaction):
             with self.internal():
                 self.log.connected(cluster_id_of(self._cursor, self._own))
             database = known.note(self.log, self._database, table)
-        recent = decode_recent(marks)
+        recent, self.books = decode_recent(marks), table
         self.schema.share(recent.last_schema, database.catalogs.after(recent.last_schema))
         self._key_epochs = database.key_epochs.after(recent.last_key_epoch)
         return recent.applied
@@ -197,6 +223,8 @@ class Transaction(BaseTransaction):
                     self._end_dead()
                 elif self.state is State.OPEN:
                     self._commit_open()
+                elif self.held:
+                    self._commit_changes()
                 else:
                     self._reset()
         finally:
@@ -234,6 +262,12 @@ class Transaction(BaseTransaction):
             self.execute_internally(f"SELECT pg_advisory_unlock({ADVISORY_KEY})")
 
     def _gather(self) -> WriteSet | None:
+        if self.held:
+            if self.look() and self.books == self.held.books:
+                builder, self.base = StepBuilder({}), self.held.base
+                builder.steps += [Inserts(builder.table_of(shape), images) for shape, images in self.held.inserts]
+                return self.write_set(builder, Reads(), UNTRIED)
+            self.begin()  # this raises the conflict
         if not self.capture.has_changes:
             return None
         cursor = self._cursor.execute(f"{LOCKS}; SET CONSTRAINTS ALL IMMEDIATE; {ROWS}".encode())
@@ -270,6 +304,7 @@ class Transaction(BaseTransaction):
         self._death = None
         self._has_collided = False
         self.context = Context()
+        self.held = None
         self.named_cursors = 0
         if self.capture.has_statements:
             self.schema.forget()

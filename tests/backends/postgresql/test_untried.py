@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from raftlog.backends.postgresql.untried import Column, stored
 from raftlog.backends.untried import Uncertain
+from raftlog.client.exceptions import TransactionConflict, UniqueConflict
 from raftlog.state_machine.certify import VerdictKind
 from raftlog.state_machine.write_set import UNTRIED, decode_write_set
 from tests import services
@@ -138,14 +139,17 @@ def test_errors_are_those_of_the_ordinary_way_and_come_before_the_log(cluster):
     ]:
         with pytest.raises(error, match=words):
             herbs(cluster).create(**values)
+        with pytest.raises(error, match=words):
+            herbs(cluster).bulk_create([Herb(), Herb(**values)])
     assert_nothing_was_refused(cluster)
 
 
-def test_a_value_that_postgresql_changes_and_a_transaction_go_the_ordinary_way(cluster):
+def test_a_value_that_postgresql_changes_and_a_row_after_a_read_go_the_ordinary_way(cluster):
     rounded = herbs(cluster).create(price=Decimal("1.005"))
     assert not was_untried(cluster)
     assert herbs(cluster).get(pk=rounded.pk).price == Decimal("1.01")
     with transaction.atomic(cluster.hosts[0].name):
+        herbs(cluster).count()
         herbs(cluster).create()
     assert not was_untried(cluster)
     assert_nothing_was_refused(cluster)
@@ -206,7 +210,7 @@ def test_an_error_that_nobody_has_foreseen_is_a_verdict_and_stops_no_host(cluste
 
 
 def test_a_field_that_changes_its_value_in_pre_save_does_so_no_more_often(cluster, monkeypatch):
-    """Django 5.2 calls it once, and Django 6 twice. A row in a transaction is never untried, so it shows how often."""
+    """Django 5.2 calls it once, and Django 6 twice. A row after a read is never untried, so it shows how often."""
 
     def pre_save(herb, add):
         herb.note += "!"
@@ -216,6 +220,7 @@ def test_a_field_that_changes_its_value_in_pre_save_does_so_no_more_often(cluste
     rounded = herbs(cluster).create(note="once", price=Decimal("1.005"))
     assert not was_untried(cluster)
     with transaction.atomic(cluster.hosts[0].name):
+        herbs(cluster).count()
         ordinary = herbs(cluster).create(note="once")
     assert herbs(cluster).get(pk=rounded.pk).note == herbs(cluster).get(pk=ordinary.pk).note != "once"
 
@@ -268,3 +273,104 @@ def test_a_foreign_key_to_one_partition_holds_here_and_in_the_log(cluster):
     one.run("ALTER TABLE herb DROP CONSTRAINT herb_grams_fkey, ADD FOREIGN KEY (grams) REFERENCES size")
     assert herbs(cluster).create(grams=50).pk
     cluster.assert_equal()
+
+
+# Rows that wait
+
+
+def names(cluster, number=0):
+    return sorted(herbs(cluster, number).values_list("name", flat=True))
+
+
+def test_rows_of_a_transaction_and_of_bulk_create_are_one_untried_entry(cluster):
+    old = herbs(cluster).create(name="a")
+    with transaction.atomic(cluster.hosts[0].name):
+        new = herbs(cluster).create(name="b", parent=old)
+        herbs(cluster).bulk_create([Herb(name="c", parent=new), Herb(name="d", parent=old)])
+    assert was_untried(cluster)
+    assert decode_write_set(cluster.entries[-1]).row_count == 3
+    assert names(cluster) == ["a", "b", "c", "d"]
+    assert_nothing_was_refused(cluster)
+
+
+def test_another_statement_sees_the_rows_that_wait_and_a_rollback_drops_them(cluster):
+    host = cluster.hosts[0]
+    with transaction.atomic(host.name):
+        herbs(cluster).create(name="dropped")
+        transaction.set_rollback(True, host.name)
+    with transaction.atomic(host.name):
+        herbs(cluster).create(name="before")
+        with transaction.atomic(host.name):
+            herbs(cluster).create(name="inside")
+            assert host.run("SELECT 1") == [(1,)]
+            transaction.set_rollback(True, host.name)
+    with transaction.atomic(host.name):
+        first = herbs(cluster).create(name="first")
+        assert herbs(cluster).get(pk=first.pk).note == first.note
+    assert decode_write_set(cluster.entries[-1]).read_tables == []
+    assert names(cluster) == ["before", "first"]
+    assert_nothing_was_refused(cluster)
+
+
+def test_a_taken_value_raises_at_its_own_statement(cluster):
+    one, two = cluster.hosts
+    one.run("CREATE UNIQUE INDEX pair ON herb (grams, code)")
+    code = herbs(cluster).create(name="old").code
+    for values in ({"name": "mine"}, {"name": "since"}, {"code": code}):
+        with transaction.atomic(one.name):
+            herbs(cluster).create(name="mine")
+            if values == {"name": "since"}:
+                two.catch_up()
+                herbs(cluster, 1).create(name="since")
+                one.catch_up()
+            with pytest.raises(IntegrityError, match="already exists"):
+                herbs(cluster).create(**values)
+    with pytest.raises(IntegrityError, match="already exists"):
+        herbs(cluster).bulk_create([Herb(name="twice"), Herb(name="twice")])
+    assert names(cluster) == ["old", "since"]
+    assert_nothing_was_refused(cluster)
+
+
+def test_a_key_that_raw_sql_has_used_is_left_out(cluster):
+    key = herbs(cluster).create().pk
+    herbs(cluster).create(pk=key + 2)
+    with transaction.atomic(cluster.hosts[0].name):
+        assert [herbs(cluster).create().pk for _ in range(2)] == [key + 1, key + 3]
+    assert_nothing_was_refused(cluster)
+
+
+@pytest.mark.parametrize("reads", [False, True], ids=["commit", "statement"])
+def test_a_change_that_comes_between_is_a_conflict(cluster, reads):
+    one, two = cluster.hosts
+    herbs(cluster).create(name="mine")
+
+    def run(between, **values):
+        with transaction.atomic(one.name):
+            herbs(cluster).create(**values)
+            two.catch_up()
+            between()
+            one.catch_up()
+            if reads:
+                herbs(cluster).count()
+
+    with pytest.raises(UniqueConflict):
+        run(lambda: herbs(cluster, 1).create(name="sage"), name="sage")
+    parent = herbs(cluster).create()
+    with pytest.raises(IntegrityError if reads else TransactionConflict):
+        run(lambda: two.run("DELETE FROM herb WHERE name IS NULL"), parent=parent)
+    with pytest.raises(TransactionConflict, match="schema"):
+        run(lambda: two.run("CREATE INDEX i ON herb (grams)"))
+    books = "raftlog_appliedindex"  # an installed snapshot brings a new table
+    swap = f"ALTER TABLE {books} RENAME TO old; CREATE TABLE {books} AS TABLE old; DROP TABLE old"
+    with pytest.raises(TransactionConflict, match="snapshot"):
+        run(lambda: one.replica.connection.execute(swap))
+    assert names(cluster) == ["mine", "sage"]
+
+
+def test_texts_that_a_collation_takes_for_equal_raise_the_ordinary_error(cluster):
+    cluster.hosts[0].run(
+        "CREATE COLLATION loose (provider = icu, locale = 'und-u-ks-level2', deterministic = false); "
+        "ALTER TABLE herb ALTER name TYPE varchar(9) COLLATE loose"
+    )
+    with pytest.raises(IntegrityError, match="already exists"):
+        herbs(cluster).bulk_create([Herb(name="sage"), Herb(name="Sage")])
