@@ -23,7 +23,7 @@ from typing import Any, Final
 import msgspec
 from django.db import connections
 
-from raftlog.exceptions import RaftlogError
+from raftlog.exceptions import RaftlogError, SnapshotError
 from raftlog.fingerprints.differences import (
     ANSWERS,
     BY_HAND,
@@ -39,6 +39,7 @@ from raftlog.runtime import clock
 from raftlog.runtime.part import Part, Request, request
 from raftlog.runtime.server import RaftServer
 from raftlog.state_machine.apply import DatabaseStateMachine
+from raftlog.state_machine.failures import is_damage
 from raftlog.state_machine.port import port_of
 
 logger = logging.getLogger("raftlog.divergence")
@@ -82,6 +83,7 @@ class Comparison(Part):
         self.alike: dict[str, int] = {}
         # Why no majority is known to agree, although nodes differ; "": none differ, or a majority is known.
         self.undecided = ""  # Changes: the compare thread
+        self._has_found = False  # whether a scan has found an edit, even if its rows could not be named
         self._service = service
         self._machine = machine
         self._watch = machine.watch
@@ -264,7 +266,7 @@ class Comparison(Part):
             now_doing("waiting for a reason to compare tables")
             self._watch.wait(INTERVAL)
 
-    def scan(self, rest: float) -> bool:
+    def scan(self, rest: float, *, before_snapshot: bool = False) -> bool:
         """Compare every table with its sum. Rest for `rest` times as long as it works. False: it did not finish."""
         changed_at = self._watch.take_changed_at()
         try:
@@ -275,15 +277,18 @@ class Comparison(Part):
         except ScanEnded:
             return False
         except self._driver_error as error:
+            if before_snapshot and not is_damage(error):
+                raise SnapshotError(f"the scan for edits has failed: {error}. If that stays: {WAY_OUT}") from error
             self._log_unreadable("the tables could not be scanned, which is tried again", error)
             return False
         return True
 
     def find_edits(self) -> str:
-        """Scan now, and return which rows something else than the log has written; "": none. Any thread."""
-        self.scan(rest=0.0)
+        """Scan now, and return the rows that no entry has written; "": none. Any thread. Raises SnapshotError."""
+        self.scan(rest=0.0, before_snapshot=True)
         found = self.divergence
-        return f"rows that no log holds would be lost: {found}" if found and found.cause == BY_HAND else ""
+        is_edited = found and (found.cause == BY_HAND or self._has_found)
+        return f"rows that no log holds would be lost: {found}" if is_edited else ""
 
     def _is_alone(self) -> bool:
         voters: frozenset[str] = self._service.state.raft.configuration.all_voters
@@ -291,6 +296,7 @@ class Comparison(Part):
 
     def _found(self, table: str, index: int) -> None:
         """The rows of a table are not those that the log made. So this node has diverged, whatever others have."""
+        self._has_found = True
         self._declare(lambda namer: namer.changed_by_hand(table, index), withdraw=not self._is_alone())
 
     # Diverged

@@ -99,9 +99,9 @@ def lacks_schema(error: BaseException) -> bool:
     return code in POSTGRESQL_LACKS if code else bool(SQLITE_LACKS.match(str(cause)))
 
 
-def is_damage(error: DjangoDatabaseError) -> bool:
+def is_damage(error: Exception) -> bool:
     """Whether the database's files are damaged. Then a new database helps, and another attempt does not."""
-    cause = error.__cause__
+    cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
     if getattr(cause, "sqlstate", None) in POSTGRESQL_DAMAGED:
         return True
     return getattr(cause, "sqlite_errorcode", 0) & 0xFF in SQLITE_DAMAGED  # the rest says more exactly what

@@ -1,0 +1,57 @@
+"""No snapshot replaces tables that could not be read, unless the database is damaged (rule: rows set aside)."""
+
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+from django.db import connection
+
+from raftlog.exceptions import SnapshotError
+from raftlog.fingerprints.compare import Comparison
+from raftlog.state_machine.apply import DatabaseStateMachine
+from tests.fingerprints.test_compare import Service
+from tests.state_machine.log import apply_all, opened
+from tests.state_machine.test_books import replicated
+from tests.state_machine.warehouse import commands
+
+FAILURE = sqlite3.OperationalError("unable to open database file")
+
+
+@pytest.fixture
+def comparison(tmp_path, django_db_blocker):
+    """Of a node whose table warehouse_item was edited by hand."""
+    log = opened()
+    log.add(commands.add_item, name="nail")
+    with django_db_blocker.unblock(), replicated("sqlite", tmp_path) as other:
+        with closing(DatabaseStateMachine()) as machine:
+            apply_all(machine, log.payloads)
+        other.executescript("UPDATE warehouse_item SET stock = 7; PRAGMA wal_checkpoint(TRUNCATE)")
+        yield Comparison(Service("a"), machine, None, Mock(), None)
+
+
+def test_a_scan_that_fails_does_not_count_as_one_without_edits(comparison, monkeypatch):
+    monkeypatch.setattr(comparison, "open_reader", Mock(side_effect=FAILURE))
+    with pytest.raises(SnapshotError, match=r"unable to open.*raft repair --database"):
+        comparison.find_edits()
+    assert not comparison.scan(0.0)  # the scan thread lives on
+    monkeypatch.undo()
+    assert "warehouse_item" in comparison.find_edits()
+
+
+def test_an_edit_counts_although_its_rows_cannot_be_named(comparison, monkeypatch):
+    monkeypatch.setattr(comparison, "open_reader", Mock(side_effect=[comparison.open_reader(), FAILURE]))
+    assert "would be lost" in comparison.find_edits()
+
+
+def test_a_damaged_database_may_be_replaced(comparison, caplog):
+    path = Path(connection.settings_dict["NAME"])
+    with closing(sqlite3.connect(path)) as raw:
+        ((page,),) = raw.execute("SELECT rootpage FROM sqlite_master WHERE name = 'warehouse_item'")
+        ((size,),) = raw.execute("PRAGMA page_size")
+    with path.open("r+b") as file:
+        file.seek((page - 1) * size)
+        file.write(b"\xff" * size)
+    assert comparison.find_edits() == ""
+    assert "malformed" in caplog.text
