@@ -21,7 +21,7 @@ from raftlog.client.write_lock import TransactionWriteLock
 from raftlog.exceptions import NotProposed
 from raftlog.state_machine.altered import KeptTable
 from raftlog.state_machine.certify import Verdict, VerdictKind
-from raftlog.state_machine.context import applying, is_applying
+from raftlog.state_machine.context import is_applying, runs_command
 from raftlog.state_machine.write_set import FORMAT, SNAPSHOT, StepBuilder, WriteSet, encode_write_set
 
 MAX_ATTEMPTS: Final = 50  # of a single statement outside a transaction
@@ -155,7 +155,7 @@ class BaseTransaction(ABC):
 
     def check_end(self, *, has_changes: bool = False) -> None:
         """The project's code ends a transaction. A command would cut its batch, and a hook's rows have no entry."""
-        if self.applies and is_applying() and (has_changes or not getattr(applying, "is_over", False)):
+        if self.applies and (is_applying() if has_changes else runs_command()):
             raise NotReplicable("change rows inside the command, without COMMIT or ROLLBACK: else hosts would differ")
 
     def rollback(self) -> None:

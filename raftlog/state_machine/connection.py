@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Any, Final
 
 from django.db import IntegrityError, connections, transaction
@@ -15,6 +16,7 @@ from raftlog.exceptions import ApplyStopped, DatabaseReplaced, InvalidEntry
 from raftlog.state_machine.batch import SHORT
 from raftlog.state_machine.books import Applied, read_applied
 from raftlog.state_machine.certify import Verdict
+from raftlog.state_machine.context import runs_command
 from raftlog.state_machine.failures import is_infrastructure
 from raftlog.state_machine.foreign_keys import Guard, make_guard
 from raftlog.state_machine.port import Mode, RunAgain, TransactionPort, port_of
@@ -24,6 +26,13 @@ NOT_WHOLE: Final = (
     "the command caught a database error outside an atomic() of its own, so its changes are not whole. Put the "
     "statement into one, or let the error through"
 )
+ENDS_BATCH: Final = "a command shares its transaction with other entries: take out close(), COMMIT and ROLLBACK"
+
+
+def _unless_in_command(end: Callable[[Any], None], owner: object) -> None:
+    if runs_command():
+        raise transaction.TransactionManagementError(ENDS_BATCH)
+    end(owner)
 
 
 class ApplyConnection:
@@ -51,6 +60,10 @@ class ApplyConnection:
         self.close()
         self.transactions = self.port.apply_port()
         self.connection.ensure_connection()
+        raw = self.connection.connection
+        for owner, name in ((self.connection, "close"), (raw, "close")):
+            if hasattr(owner, "__dict__"):  # a driver's class in C takes no attributes
+                setattr(owner, name, partial(_unless_in_command, getattr(type(owner), name), owner))
         if self.connection.vendor == "sqlite":
             # Take the write lock at BEGIN. A wait for it later, under a read lock, can fail at once.
             self.connection.transaction_mode = "IMMEDIATE"  # type: ignore[attr-defined]

@@ -25,6 +25,10 @@ def is_applying() -> bool:
     return getattr(applying, "command", None) is not None
 
 
+def runs_command() -> bool:
+    return is_applying() and not getattr(applying, "is_over", False)
+
+
 class CommandContext:
     """One entry, as its command sees it. Unit tests make their own: `buy(CommandContext(index=7), item_id=3)`.
 

@@ -3,11 +3,13 @@
 from contextlib import closing, suppress
 
 import pytest
-from django.db import connection
+from django.db import close_old_connections, connection, connections
+from django.db.transaction import TransactionManagementError
 
 from raftlog.client.command import Command
 from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.apply import DatabaseStateMachine
+from raftlog.state_machine.connection import ENDS_BATCH
 from raftlog.state_machine.registry import Registry
 from tests.state_machine.log import apply_all, opened, value_or_failure
 from tests.state_machine.test_books import replicated
@@ -15,6 +17,7 @@ from tests.state_machine.warehouse import commands
 from tests.state_machine.warehouse.models import Item
 
 REFUSED = ("failed", "raftlog.client.exceptions.NotReplicable")
+ENDED = ("failed", "django.db.transaction.TransactionManagementError", ENDS_BATCH)
 TRIGGER = "CREATE TRIGGER fills AFTER INSERT ON warehouse_item BEGIN INSERT INTO search VALUES (random()); END"
 
 
@@ -64,3 +67,22 @@ def test_a_trigger_that_hosts_cannot_follow_is_refused_to_its_command_alone(is_c
         assert between_two_items(makes_trigger)[:2] == (["went on"] if is_caught else REFUSED)
         assert names(other) == (["before", "between", "after"] if is_caught else ["before", "after"])
         assert other.execute("SELECT name FROM sqlite_master WHERE name = 'fills'").fetchall() == []
+
+
+@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
+def test_a_command_that_closes_the_connection_fails(vendor, tmp_path, django_db_blocker):
+    def closes(ctx):
+        Item.objects.create(id=ctx.index, name="between")
+        for close in (connection.close, close_old_connections, connections.close_all):
+            with pytest.raises(TransactionManagementError):
+                close()
+        connection.connection.close()
+
+    with django_db_blocker.unblock(), replicated(vendor, tmp_path) as other:
+        assert between_two_items(closes) == ENDED
+        assert names(other) == ["before", "after"]
+
+
+def test_a_command_that_closes_the_connection_fails_on_djangos_engines(database):
+    assert between_two_items(lambda ctx: close_old_connections()) == ENDED
+    assert [item.name for item in Item.objects.order_by("id")] == ["before", "after"]
