@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 import msgspec
+from django.db.transaction import TransactionManagementError
 from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog.consensus.entries import HEADER_BYTES
@@ -13,7 +14,7 @@ from raftlog.runtime.ports import APPLIED, FAILED
 from raftlog.state_machine import codec, idempotency
 from raftlog.state_machine.batch import Entry
 from raftlog.state_machine.codec import CommandBody
-from raftlog.state_machine.connection import ApplyConnection
+from raftlog.state_machine.connection import ENDS_BATCH, ApplyConnection
 from raftlog.state_machine.context import CommandContext
 from raftlog.state_machine.failures import Blame, blame, encode_failure, lacks_schema
 from raftlog.state_machine.port import Mode, RunAgain
@@ -91,6 +92,8 @@ def judge(
         error = NotMigrated(
             f"the command {command.name!r} uses what the replicated database lacks: {lacking}; run `manage.py migrate`"
         )
+    elif getattr(error.__cause__ or error, "sqlite_errorname", "") == "SQLITE_AUTH":  # see ApplyConnection.open()
+        error = TransactionManagementError(ENDS_BATCH)
     whose = blame(error, command.raises, database.driver_error)
     if whose is Blame.INFRASTRUCTURE:
         if isinstance(error, DjangoDatabaseError):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from sqlite3 import SQLITE_DENY, SQLITE_TRANSACTION
 from typing import Any, Final
 
 from django.db import IntegrityError, connections, transaction
@@ -60,13 +61,15 @@ class ApplyConnection:
         self.close()
         self.transactions = self.port.apply_port()
         self.connection.ensure_connection()
-        raw = self.connection.connection
-        for owner, name in ((self.connection, "close"), (raw, "close")):
+        raw, ends = self.connection.connection, ["close"] if self.port.captures else ["close", "commit", "rollback"]
+        for owner, name in ((self.connection, "close"), *((raw, end) for end in ends)):
             if hasattr(owner, "__dict__"):  # a driver's class in C takes no attributes
                 setattr(owner, name, partial(_unless_in_command, getattr(type(owner), name), owner))
         if self.connection.vendor == "sqlite":
             # Take the write lock at BEGIN. A wait for it later, under a read lock, can fail at once.
             self.connection.transaction_mode = "IMMEDIATE"  # type: ignore[attr-defined]
+            if not self.port.captures:  # SQLite asks only when it prepares a statement (rule: applied once)
+                raw.set_authorizer(lambda what, *_: SQLITE_DENY if what == SQLITE_TRANSACTION and runs_command() else 0)
         with self.connection.wrap_database_errors:
             self.guard.connected()
         if not has_tables(self.connection):

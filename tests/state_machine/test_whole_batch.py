@@ -86,3 +86,26 @@ def test_a_command_that_closes_the_connection_fails(vendor, tmp_path, django_db_
 def test_a_command_that_closes_the_connection_fails_on_djangos_engines(database):
     assert between_two_items(lambda ctx: close_old_connections()) == ENDED
     assert [item.name for item in Item.objects.order_by("id")] == ["before", "after"]
+
+
+def fails_alone_on_djangos_engine(end):
+    def ends(ctx):
+        Item.objects.create(id=ctx.index, name="between")
+        end(connection.connection)
+
+    verdict = between_two_items(ends)
+    assert [item.name for item in Item.objects.order_by("id")] == ["before", "after"]
+    assert verdict == ENDED
+
+
+@pytest.mark.parametrize("end", ["commit", "rollback"])
+def test_a_command_that_ends_the_drivers_transaction_fails_on_djangos_engines(database, end):
+    """Rule: applied once. A rollback would lose the entry before. A commit would store it without the books."""
+    fails_alone_on_djangos_engine(lambda raw: getattr(raw, end)())
+
+
+@pytest.mark.parametrize(
+    "end", [lambda raw: raw.executescript("SELECT 1"), lambda raw: connection.cursor().execute("ROLLBACK")]
+)
+def test_a_statement_that_ends_the_transaction_fails_on_djangos_sqlite(sqlite, end):
+    fails_alone_on_djangos_engine(end)
