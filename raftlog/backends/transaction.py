@@ -156,7 +156,7 @@ class BaseTransaction(ABC):
     def check_end(self, *, has_changes: bool = False) -> None:
         """The project's code ends a transaction. A command would cut its batch, and a hook's rows have no entry."""
         if self.applies and (is_applying() if has_changes else runs_command()):
-            raise NotReplicable("change rows inside the command, without COMMIT or ROLLBACK: else hosts would differ")
+            raise NotReplicable("make changes inside the command, without COMMIT or ROLLBACK: else hosts would differ")
 
     def rollback(self) -> None:
         self._abandon()

@@ -72,6 +72,6 @@ class CommandContext:
         """Call `function` once the entry is committed to the database, on the node that leads then.
 
         At most once: it is lost if that node dies first, and not called where the command fails. It runs in the
-        thread that applies the log: hand long work to a queue. It cannot change rows. Its exceptions are logged.
+        thread that applies the log: hand long work to a queue. It changes no row or table. Its exceptions are logged.
         """
         self.effects.append(function)

@@ -326,6 +326,22 @@ def test_hooks_and_effects_may_read_rows_and_change_none(vendor, tmp_path, djang
     assert [type(record.exc_info[1]).__name__ for record in caplog.records if record.exc_info] == ["NotReplicable"] * 2
 
 
+@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
+def test_hooks_and_effects_change_no_schema(vendor, tmp_path, django_db_blocker, caplog):
+    def effects(ctx):
+        transaction.on_commit(lambda: connection.cursor().execute("DROP TABLE warehouse_shelf"))
+        ctx.on_leader(lambda: connection.cursor().execute("CREATE TABLE made (id integer PRIMARY KEY)"))
+
+    known, log = Registry(), opened()
+    known.add(command := Command(effects, name="effects"))
+    log.add(command)
+    with django_db_blocker.unblock(), replicated(vendor, tmp_path):
+        with closing(DatabaseStateMachine(commands=known, is_leader=lambda: True)) as machine:
+            apply_all(machine, log.payloads)
+        assert {"made", "warehouse_shelf"} & {*connection.introspection.table_names()} == {"warehouse_shelf"}
+    assert [type(record.exc_info[1]).__name__ for record in caplog.records if record.exc_info] == ["NotReplicable"] * 2
+
+
 def test_entry_applied_is_sent_for_each_command_after_the_commit(sqlite, caplog):
     sent = []
 

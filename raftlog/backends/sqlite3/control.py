@@ -253,6 +253,7 @@ class Control(Transaction):
         """DDL, and the copies of a schema editor, go into the entry as statements (rule: schema entries)."""
         self.raise_if_dead()
         if self.applies and self.state is State.IDLE:
+            self.check_end(has_changes=True)
             self._read(cursor, sql, parameters, info)  # the state machine's own preparations
         else:
             self.replay_in_entry(partial(self._replay, cursor, sql, parameters, info), sql)
