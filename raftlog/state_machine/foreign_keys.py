@@ -62,6 +62,7 @@ class PostgresqlGuard:
     def __init__(self, connection: BaseDatabaseWrapper) -> None:
         self._connection = connection
         self.can_batch = True
+        self._has_commands = True  # whether check_entry() may run in this transaction. Changes: begin()
 
     def connected(self) -> None:
         # After a crash the node applies the lost entries again, from its own log.
@@ -70,6 +71,7 @@ class PostgresqlGuard:
     def begin(self, *, has_commands: bool = True) -> bool:
         # check_entry() leaves all constraints deferred. That is wrong for those that are deferrable but immediate at
         # first, and PostgreSQL cannot restore their default.
+        self._has_commands = has_commands
         self.can_batch = not self._has_initially_immediate()
         return True
 
@@ -84,6 +86,8 @@ class PostgresqlGuard:
         return self.can_batch and self._has_initially_immediate()
 
     def _has_initially_immediate(self) -> bool:
+        if not self._has_commands:  # no other entry depends on when PostgreSQL checks
+            return False
         row = self._execute("SELECT EXISTS (SELECT 1 FROM pg_constraint WHERE condeferrable AND NOT condeferred)")
         return bool(row[0])
 

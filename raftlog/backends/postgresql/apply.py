@@ -86,8 +86,7 @@ class TransactionApplier(BaseApplier):
 
     def leave(self, settings: Mapping[str, str]) -> None:
         """Set the connection's own settings again: a command runs under these."""
-        self.cursor.execute("SET LOCAL session_replication_role = origin")
-        names, values = list(settings), list(settings.values())
+        names, values = ["session_replication_role", *settings], ["origin", *settings.values()]
         self.cursor.execute("SELECT set_config(name, value, true) FROM unnest(%s::text[], %s::text[]) AS given "
                             "(name, value)", (names, values))  # fmt: skip
         self.is_entered = False

@@ -61,9 +61,9 @@ class Marks(marks.Marks):
 
     def close(self, index: int) -> bytes:
         recent = self.open()
-        if self._sequences:
-            self._cursor.execute(_MOVE_SEQUENCES, (list(self._sequences), list(self._sequences.values())))
-        self._rows("SELECT setval('raftlog.newest', %s)", max(recent.last_data, recent.last_schema))
+        newest = max(recent.last_data, recent.last_schema)
+        sql = f"SELECT ARRAY({_MOVE_SEQUENCES}), setval('raftlog.newest', %s)"
+        self._cursor.execute(sql, (list(self._sequences), list(self._sequences.values()), newest))
         return super().close(index)
 
     def _stored_slot(self, slots: Sequence[int]) -> Any:
