@@ -5,6 +5,7 @@ Without the variable this file adds nothing to pyproject.toml. docs/performance.
 Rules for a compiled module, of which tests/house checks the first two:
 - No class has keywords, such as `frozen=True` of a msgspec.Struct. mypyc drops them without a word.
 - No generator expression is kept for later. mypyc may compute it at once.
+- No loop is long. A compiled loop keeps the GIL, so heartbeats would wait for its end.
 - A class that other modules extend says `@mypyc_attr(allow_interpreted_subclasses=True)`.
 - Types are checked at run time, and calls are bound early. So a test with a fake or a patch is marked `interpreted`.
 """
@@ -13,14 +14,14 @@ import os
 from importlib.util import find_spec
 
 MYPYC = "mypy==2.5.*"
-# Folder -> its compiled modules. The others define messages, run the loop of a thread, or are seldom used.
+# Folder -> its compiled modules. The others define messages, have long loops, or are seldom used.
 COMPILED = {
     "consensus": """append_entries clocks commit heartbeats install_snapshot leases log log_time membership priority
         progress quorum raft reads recovery removal request_vote roles rounds server_state settings timeout_now
         timing""",
-    "runtime": """apply apply_pace consensus_state log_writer measures monitor peer proposals reads server threads
+    "runtime": """apply_pace consensus_state log_writer measures monitor peer proposals reads server threads
         write_lock write_lock_queue""",
-    "storage": "record segment segmented_log",
+    "storage": "segment segmented_log",
     "transport": "framed_socket frames",
 }
 PATHS = [f"raftlog/{folder}/{name}.py" for folder, names in COMPILED.items() for name in names.split()]

@@ -34,11 +34,12 @@ from __future__ import annotations
 import struct
 import sys
 from array import array
-from collections.abc import Sequence
 from itertools import starmap
 from operator import itemgetter
 from typing import Final, NamedTuple
 from zlib import crc32
+
+import msgspec
 
 from raftlog.consensus.entries import CONFIGURATION, EntryBatch, Run
 from raftlog.storage.filesystem import SECTOR_BYTES
@@ -86,7 +87,7 @@ class RecordHeader(NamedTuple):
         return self.first_index + self.entries - 1
 
 
-class Draft(NamedTuple):
+class Draft(msgspec.Struct, frozen=True):
     """A record that has no place in a file yet. `configurations` are the indices of its CONFIGURATION entries."""
 
     magic: bytes
@@ -94,7 +95,7 @@ class Draft(NamedTuple):
     body: bytes = b""
     entries: int = 0
     runs: int = 0
-    configurations: Sequence[int] = ()
+    configurations: list[int] = []
 
 
 def sectors_for(body_bytes: int) -> int:
