@@ -81,7 +81,7 @@ def main() -> None:
     parser.add_argument("--pairs", type=int, default=15)
     parser.add_argument("--compiled", action="store_true", help="compile this build, and not the earlier one")
     parser.add_argument("--json", action="store_true")
-    options = parser.parse_args()
+    options = parser.parse_intermixed_args()
     with tempfile.TemporaryDirectory(prefix="raftlog-builds-") as folder:
         check_out(options.commit, Path(folder))
         found, pairs = {}, options.pairs
