@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from sqlite3 import SQLITE_DENY, SQLITE_TRANSACTION
@@ -22,12 +23,21 @@ from raftlog.state_machine.failures import is_infrastructure
 from raftlog.state_machine.foreign_keys import Guard, make_guard
 from raftlog.state_machine.port import Mode, RunAgain, TransactionPort, port_of
 from raftlog.state_machine.tables import has_tables
+from raftlog.state_machine.tokens import Words, postgresql_statements, postgresql_tokens
 
 NOT_WHOLE: Final = (
     "the command caught a database error outside an atomic() of its own, so its changes are not whole. Put the "
     "statement into one, or let the error through"
 )
 ENDS_BATCH: Final = "a command shares its transaction with other entries: take out close(), COMMIT and ROLLBACK"
+_ENDS: Final = re.compile("ABORT|COMMIT|END|ROLLBACK")
+
+
+def _has_end(sql: str) -> bool:
+    """Whether a text has a statement that ends PostgreSQL's transaction. Few texts need tokens (rule: applied once)."""
+    parts = postgresql_statements(sql, postgresql_tokens(sql)) if _ENDS.search(sql.upper()) else ()
+    statements = (Words(postgresql_tokens(part)) for part in parts)
+    return any(_ENDS.fullmatch(words[0]) and not words.has(("TO",)) for words in statements)
 
 
 def _unless_in_command(end: Callable[[Any], None], owner: object) -> None:
@@ -162,7 +172,11 @@ class ApplyConnection:
         self.connection.run_on_commit = []
         return hooks
 
-    def _watch(self, execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Any) -> Any:
+    def _watch(self, execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Any) -> Any:
+        if not self.port.captures and self.connection.vendor == "postgresql" and runs_command():
+            text = sql.as_string(self.connection.connection) if hasattr(sql, "as_string") else sql
+            if _has_end(text.decode(errors="replace") if isinstance(text, bytes) else text):
+                raise transaction.TransactionManagementError(ENDS_BATCH)
         try:
             return execute(sql, params, many, context)
         except DjangoDatabaseError as error:

@@ -61,6 +61,28 @@ def postgresql_tokens(sql: str) -> list[Token]:
     return list(_tokens(sql, _POSTGRESQL))
 
 
+def postgresql_statements(sql: str, tokens: Sequence[Token]) -> tuple[str, ...]:
+    """The statements of a text, each with the comments around it. BEGIN ATOMIC … END belongs to its function."""
+    parts: list[str] = []
+    start = depth = 0
+    before = ""
+    is_empty = True
+    for token in tokens:
+        word = token.text if token.kind in (Kind.WORD, Kind.OTHER) else ""
+        depth += (before == "BEGIN" and word == "ATOMIC") or (depth > 0 and word == "CASE")
+        depth -= depth > 0 and word == "END"
+        if word == ";" and not depth:
+            if not is_empty:
+                parts.append(sql[start : token.start])
+            start, is_empty = token.stop, True
+        else:
+            is_empty = False
+        before = word
+    if not is_empty:
+        parts.append(sql[start:])
+    return tuple(parts)
+
+
 def _tokens(sql: str, pattern: re.Pattern[str]) -> Iterator[Token]:
     position = 0
     while match := pattern.match(sql, position):

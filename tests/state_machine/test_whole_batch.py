@@ -5,6 +5,7 @@ from contextlib import closing, suppress
 import pytest
 from django.db import close_old_connections, connection, connections
 from django.db.transaction import TransactionManagementError
+from psycopg.sql import SQL
 
 from raftlog.client.command import Command
 from raftlog.client.exceptions import NotReplicable
@@ -109,3 +110,23 @@ def test_a_command_that_ends_the_drivers_transaction_fails_on_djangos_engines(da
 )
 def test_a_statement_that_ends_the_transaction_fails_on_djangos_sqlite(sqlite, end):
     fails_alone_on_djangos_engine(end)
+
+
+@pytest.mark.parametrize("database", ["postgresql"], indirect=True)
+@pytest.mark.parametrize(
+    "text", ["COMMIT", "/* undo */ rollback work", "BEGIN; SELECT 1; END;", b"ABORT", SQL("COMMIT AND CHAIN")], ids=repr
+)
+def test_a_statement_that_ends_the_transaction_fails_on_djangos_postgresql(database, text):
+    fails_alone_on_djangos_engine(lambda raw: connection.cursor().execute(text))
+
+
+@pytest.mark.parametrize("database", ["postgresql"], indirect=True)
+def test_words_that_end_no_transaction_pass_on_djangos_postgresql(database):
+    def goes_on(ctx):
+        connection.cursor().execute(
+            "SAVEPOINT s; ROLLBACK WORK TO s; SELECT '; COMMIT', CASE WHEN true THEN 1 END AS commit; "
+            "CREATE FUNCTION one() RETURNS integer BEGIN ATOMIC SELECT 1; END"
+        )
+        return "went on"
+
+    assert between_two_items(goes_on) == "went on"

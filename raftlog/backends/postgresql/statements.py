@@ -6,14 +6,14 @@ Descriptions never change, so all threads share them. Rules: certification, sche
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
 from raftlog.backends.statements import KINDS, Kind
 from raftlog.state_machine.tokens import Kind as TokenKind
-from raftlog.state_machine.tokens import Token, Words, postgresql_tokens, without_comments
+from raftlog.state_machine.tokens import Words, postgresql_statements, postgresql_tokens, without_comments
 
 _KINDS: Final = {
     **KINDS,
@@ -123,7 +123,7 @@ class StatementInfo:
 @lru_cache(maxsize=4096)
 def describe(sql: str) -> StatementInfo:
     tokens = postgresql_tokens(sql)
-    parts = _statements(sql, tokens)
+    parts = postgresql_statements(sql, tokens)
     if len(parts) > 1:
         return _several(parts)
     words = Words(tokens)
@@ -158,28 +158,6 @@ def describe(sql: str) -> StatementInfo:
         words=frozenset(names.values()),
         calls=frozenset(names[place] for place in names if words[place + 1] == "(" and words[place] not in _NO_CODE),
     )
-
-
-def _statements(sql: str, tokens: Sequence[Token]) -> tuple[str, ...]:
-    """The statements of a text, each with the comments around it. BEGIN ATOMIC … END belongs to its function."""
-    parts: list[str] = []
-    start = depth = 0
-    before = ""
-    is_empty = True
-    for token in tokens:
-        word = token.text if token.kind in (TokenKind.WORD, TokenKind.OTHER) else ""
-        depth += (before == "BEGIN" and word == "ATOMIC") or (depth > 0 and word == "CASE")
-        depth -= depth > 0 and word == "END"
-        if word == ";" and not depth:
-            if not is_empty:
-                parts.append(sql[start : token.start])
-            start, is_empty = token.stop, True
-        else:
-            is_empty = False
-        before = word
-    if not is_empty:
-        parts.append(sql[start:])
-    return tuple(parts)
 
 
 def _several(parts: tuple[str, ...]) -> StatementInfo:
