@@ -36,6 +36,7 @@ _NO_CODE: Final = frozenset(
 _LOCKS: Final = ("UPDATE", "SHARE", "KEY", "NO")
 # With one of these words, a SELECT may leave out a call in its list.
 _MAY_SKIP: Final = ("FROM", "WHERE", "HAVING", "LIMIT", "OFFSET", "FETCH", "CASE", "AND", "OR")
+_PLAIN_CASTS: Final = ("TEXT", "VARCHAR", "BOOL", "BOOLEAN")  # they change no name and no flag of set_config()
 LASTING_REFUSAL: Final = (
     "this set_config() is refused: its value may be lost at the commit, which rolls the local transaction back. "
     "Use a statement of its own, SELECT set_config('name', value, false), or end the call with true"
@@ -152,7 +153,7 @@ def describe(sql: str) -> StatementInfo:
         sets_context=_KINDS.get(word) is Kind.SESSION or words.has(("SET_CONFIG",), ("(",)),
         lasts=_KINDS.get(word) is Kind.SESSION
         and not (word == "SET" and words[words.main_verb() + 1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION")),
-        lasting_names=_lasting_names(words),
+        lasting_names=_lasting_names(words) if words.has(("SET_CONFIG",)) else (),
         sets=tuple(_sequences_set(words)),
         restarts=word == "TRUNCATE" and words.has(("RESTART",), ("IDENTITY",)),
         words=frozenset(names.values()),
@@ -236,14 +237,16 @@ def _sequences_set(words: Words) -> Iterator[str]:
 
 def _lasting_names(words: Words) -> tuple[str, ...] | None:
     """PostgreSQL does not tell whether a value is local. So a call that lasts must be sure to run, and to run alone."""
+    casts = {at for at in range(len(words)) if words[at] == words[at + 1] == ":" and words[at + 2] in _PLAIN_CASTS}
+    words = Words([token for at, token in enumerate(words.tokens) if casts.isdisjoint((at, at - 1, at - 2))])
     lasting, local = [], []
     for place in (place for place in range(len(words)) if (words[place], words[place + 1]) == ("SET_CONFIG", "(")):
         end = words.behind_parentheses(place + 1)
         is_named = words[place + 3] == "," and words.tokens[place + 2].kind == TokenKind.STRING
         name, flag = words.text(place + 2) if is_named else "", words.text(end - 2) if words[end - 3] == "," else ""
-        if flag in ("true", "t", "on"):
+        if flag in ("true", "t", "on", "yes", "1"):
             local.append(name)
-        elif flag in ("false", "f", "off") and name and place in words.at_top():
+        elif flag in ("false", "f", "off", "no", "0") and name and place in words.at_top():
             lasting.append(name)
         else:
             return None

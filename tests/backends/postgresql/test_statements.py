@@ -159,6 +159,16 @@ def test_a_lasting_setting_keeps_the_value_that_it_got_in_the_transaction(hosts)
     assert one.run(look) == [("1", "0", "")]
 
 
+def test_set_config_takes_casts_and_other_words_for_its_flag(hosts):
+    one = hosts[0]
+    look = "SELECT current_setting('x.a'), current_setting('x.b'), current_setting('x.c'), current_setting('x.d')"
+    with transaction.atomic(one.alias):
+        one.run("SELECT set_config('x.a', 'a', true::boolean), set_config('x.b', 'b', 'yes')")
+        one.run("SELECT set_config(%s::text, %s::text, %s::bool), set_config('x.d', 'd', '0')", "x.c", "c", False)
+        assert one.run(look) == [("a", "b", "c", "d")]
+    assert one.run(look) == [("", "", "c", "d")]
+
+
 def test_a_lasting_setting_that_would_be_lost_is_refused_before_it_runs(hosts):
     one = hosts[0]
     for sql in (
