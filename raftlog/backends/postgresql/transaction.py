@@ -284,7 +284,8 @@ class Transaction(BaseTransaction):
         return self.write_set(builder, self.observed.settle(locks, targets_only=self.snapshot_isolation))
 
     def _roll_back_locally(self) -> None:
-        if self.state is State.OPEN:
+        # A begin() that fails leaves a failed transaction in PostgreSQL, and the state is not OPEN.
+        if self.state is State.OPEN or self.connection.pgconn.transaction_status == TransactionStatus.INERROR:
             self.execute_internally("ROLLBACK")
             self.state = State.BEGUN
 

@@ -374,3 +374,18 @@ def test_texts_that_a_collation_takes_for_equal_raise_the_ordinary_error(cluster
     )
     with pytest.raises(IntegrityError, match="already exists"):
         herbs(cluster).bulk_create([Herb(name="sage"), Herb(name="Sage")])
+
+
+def test_a_begin_that_fails_drops_the_rows_that_wait_and_leaves_the_connection_usable(cluster):
+    one = cluster.hosts[0]
+    one.run("SET lock_timeout = 1")
+
+    def run():
+        herbs(cluster).create(name="dropped")
+        with one.replica.connection.transaction():  # as while a snapshot is installed
+            one.replica.connection.execute("LOCK raftlog_appliedindex")
+            herbs(cluster).count()
+
+    with pytest.raises(OperationalError, match="lock timeout"), transaction.atomic(one.name):
+        run()
+    assert names(cluster) == []
