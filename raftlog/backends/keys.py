@@ -22,9 +22,9 @@ class TakenKeys:
         self._taken.append((table, keys, epoch))
         return keys
 
-    def unused(self) -> None:
-        """Neither a row nor an object has got these keys, so other transactions may take them."""
-        while self._taken:
+    def unused(self, keys: list[int]) -> None:
+        """No row or object has got these newest keys, so others may take them. An INSERT may still need older ones."""
+        if self._taken and self._taken[-1][1] is keys:
             self._transaction.log.key_blocks.give_back(*self._taken.pop())
 
     def used(self) -> None:

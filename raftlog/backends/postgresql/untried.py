@@ -181,7 +181,7 @@ class UntriedRows:
                 return None  # the ordinary way raises it, or does without, or tries again
             finally:
                 if not transaction.held:
-                    self._keys.unused()  # unless the rows have them, or may have them
+                    self._keys.unused(keys)  # unless the rows have them, or may have them
 
     def _check(self, held: Held, shape: Table, known: KnownTable, images: list[list[Any]], keys: list[int]) -> None:
         """Raise Uncertain unless an INSERT of these rows would pass now. At most one query asks for all rows."""

@@ -129,7 +129,7 @@ class UntriedRows:
                 return None
             finally:
                 if is_alone:
-                    self._keys.unused()  # unless the rows have them, or may have them
+                    self._keys.unused(keys)  # unless the rows have them, or may have them
             transaction.base = self._positions.applied
             transaction.capture.add_rows(known.shape, images)
             transaction.held |= unique

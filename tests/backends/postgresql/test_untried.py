@@ -389,3 +389,16 @@ def test_a_begin_that_fails_drops_the_rows_that_wait_and_leaves_the_connection_u
     with pytest.raises(OperationalError, match="lock timeout"), transaction.atomic(one.name):
         run()
     assert names(cluster) == []
+
+
+def test_a_row_from_pre_save_does_not_get_the_key_of_the_statement_around_it(cluster, monkeypatch):
+    waiting = [Herb(name="inner", price=Decimal("1.005"))]  # its price is not certain, so its key is given back
+
+    def pre_save(herb, add):
+        if waiting:
+            waiting.pop().save(using=cluster.hosts[0].name)
+        return herb.note
+
+    monkeypatch.setattr(Herb._meta.get_field("note"), "pre_save", pre_save)
+    herbs(cluster).bulk_create([Herb(name="outer")], ignore_conflicts=True)
+    assert names(cluster) == ["inner", "outer"]
