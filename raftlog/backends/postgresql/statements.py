@@ -209,11 +209,14 @@ def _writes_to_own(word: str, words: Words) -> bool:
     return word != "SELECT" and in_own_schema
 
 
+def _set_configs(words: Words) -> list[int]:
+    return [place for place in range(len(words)) if words[place] == "SET_CONFIG" and words[place + 1] == "("]
+
+
 def _switches_triggers_off(words: Words) -> bool:
     if words.has(("SET", "RESET", "SESSION", "LOCAL"), ("SESSION_REPLICATION_ROLE",)):
         return True
-    call = words.find(("SET_CONFIG",), ("(",))
-    if call >= 0 and words.text(call + 2).startswith(("session_replication_role", "raftlog.")):
+    if any(words.text(call + 2).startswith(("session_replication_role", "raftlog.")) for call in _set_configs(words)):
         return True
     place = words.find(("ENABLE", "DISABLE"), ("TRIGGER",))
     return place >= 0 and (words[place + 2] in ("ALL", "USER") or words.text(place + 2).startswith("raftlog_"))
@@ -240,7 +243,7 @@ def _lasting_names(words: Words) -> tuple[str, ...] | None:
     casts = {at for at in range(len(words)) if words[at] == words[at + 1] == ":" and words[at + 2] in _PLAIN_CASTS}
     words = Words([token for at, token in enumerate(words.tokens) if casts.isdisjoint((at, at - 1, at - 2))])
     lasting, local = [], []
-    for place in (place for place in range(len(words)) if (words[place], words[place + 1]) == ("SET_CONFIG", "(")):
+    for place in _set_configs(words):
         end = words.behind_parentheses(place + 1)
         is_named = words[place + 3] == "," and words.tokens[place + 2].kind == TokenKind.STRING
         name, flag = words.text(place + 2) if is_named else "", words.text(end - 2) if words[end - 3] == "," else ""

@@ -292,6 +292,7 @@ REFUSED = [
     ("SELECT set_config('session_replication_role', 'replica', false)", "capture rests"),
     ("ALTER TABLE parent DISABLE TRIGGER ALL", "triggers"),
     ("SELECT set_config('raftlog.rows', '', true)", "capture rests"),
+    ("SELECT set_config('shop.user', 'ann', true), set_config('raftlog.note', '', true)", "capture rests"),
     ("UPDATE raftlog_appliedindex SET applied_index = 7", "belongs to raftlog"),
     ("CREATE DATABASE other", "the server"),
     ("CREATE ROLE somebody", "the server"),
