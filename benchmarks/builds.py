@@ -2,7 +2,7 @@
 
     python -m benchmarks.builds HEAD~5 create:16 put:1
     python -m benchmarks.builds HEAD --compiled
-    python -m benchmarks.builds HEAD~5 create:16 --pairs 2300    # an hour, to compare memory
+    python -m benchmarks.builds HEAD~5 create:16 --pairs 2200    # an hour, to compare memory
 
 A load is KIND:WRITERS. The kinds are put, create, fresh (a new connection each time), related, ten, update and get.
 Memory is that of the largest node after the last pair.
