@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from django.apps import AppConfig
+from django.db.models.signals import pre_migrate
 
 if TYPE_CHECKING:
     from raftlog.runtime.ports import Proposer
@@ -17,6 +18,7 @@ class RaftlogConfig(AppConfig):
 
     def ready(self) -> None:
         from raftlog import checks  # noqa: F401  (the import registers them)
+        from raftlog.backends.migration_records import record_with_migrations
         from raftlog.client import propose
         from raftlog.runtime import forks
         from raftlog.state_machine import registry
@@ -24,6 +26,7 @@ class RaftlogConfig(AppConfig):
         propose.set_proposer_factory(_local_proposer)
         forks.pauses[forks.LOADING] = forks.Pause(_load_node, lambda: None)
         registry.autodiscover()
+        pre_migrate.connect(record_with_migrations, sender=self)
 
 
 def _local_proposer() -> Proposer:
