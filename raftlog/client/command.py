@@ -24,7 +24,8 @@ class Command(CommandFunction):
         """The same command with options, such as `buy.with_options(timeout=2).propose(item_id=3)`.
 
         Args:
-            timeout: seconds to wait for the result; RAFTLOG["PROPOSAL_TIMEOUT"] by default.
+            timeout: seconds to wait for the result; by default the call waits RAFTLOG["PROPOSAL_TIMEOUT"] for the
+                commit, and then for as long as this host takes to apply the command.
             proposal_id: the id of an earlier attempt whose outcome is unknown. The command is not applied twice.
             idempotency_key: 1 to 200 printable characters. A second proposal under the same key is not applied, from
                 whichever process it comes. Its caller gets the recorded result.

@@ -80,9 +80,7 @@ class NodeLog:
         """Raises TransactionNotProposed: nothing was done; TransactionOutcomeUnknown."""
         reserved = write_lock.use if write_lock is not None else None
         try:
-            # The session has its own time limit, so that a transaction does not fail only because it opens slowly.
-            propose.current_session().open(self.timeout)
-            outcome = propose.EntryProposal(body, self.timeout, kind, reserved).propose()
+            outcome = propose.EntryProposal(body, self.timeout, kind, reserved, is_patient=True).propose()
             if outcome.status == APPLIED and kind != RESERVE:
                 effects.note_written(outcome.index)
             return verdict_of(outcome)

@@ -156,11 +156,20 @@ class EntryProposal:
     Args:
         timeout: seconds, over all attempts.
         reserved: a function that returns the sequence reserved for this entry in the session; 0: none.
+        is_patient: the time limit ends once the entry is committed: see ClientSession.wait().
     """
 
     def __init__(
-        self, body: bytes, timeout: float, kind: int = COMMAND, reserved: Callable[[ClientSession], int] | None = None
+        self,
+        body: bytes,
+        timeout: float,
+        kind: int = COMMAND,
+        reserved: Callable[[ClientSession], int] | None = None,
+        *,
+        is_patient: bool = False,
     ) -> None:
+        self._timeout = timeout
+        self._is_patient = is_patient
         self._body = body
         self._kind = kind
         self._reserved = reserved
@@ -173,11 +182,14 @@ class EntryProposal:
         """Seconds to wait for an answer: a little longer than the node itself does."""
         return self._remaining() + ANSWER_GRACE
 
+    def _wait(self, pending: Pending) -> Outcome | None:
+        return pending.session.wait(pending, pending.sequence, self._remaining(), is_patient=self._is_patient)
+
     def propose(self) -> Outcome:
         """Blocks until the outcome is known, or the time is over: then it is UNKNOWN. Raises NotProposed."""
         for _ in range(2):  # a second time if the session has expired
             pending = self._submit()
-            outcome = pending.wait(self._patience()) or pending.session.give_up(pending)
+            outcome = self._wait(pending) or pending.session.give_up(pending)
             if not _has_expired(pending.session, outcome):
                 break
         return outcome
@@ -187,7 +199,10 @@ class EntryProposal:
         for _ in range(2):
             pending = await _without_blocking(self._submit)
             try:
-                await pending.wait_async(self._patience())
+                if not self._is_patient:
+                    await pending.wait_async(self._patience())
+                elif await pending.wait_async(self._remaining()) is None:
+                    await asyncio.to_thread(self._wait, pending)
             finally:  # also when the task is cancelled
                 outcome = pending.session.give_up(pending)
             if not _has_expired(pending.session, outcome):
@@ -207,7 +222,9 @@ class EntryProposal:
         """Propose the entry, without waiting for its outcome. Opens the session first, if it is not open."""
         session = _process.session or _process.current()
         if not session.is_open:
-            session.open(self._remaining())
+            session.open(self._remaining(), is_patient=self._is_patient)
+            if self._is_patient:  # the session may have waited behind a migration
+                self._deadline = clock.monotonic() + self._timeout
         reserved = self._reserved(session) if self._reserved is not None else 0
         return session.submit(self._body, self._remaining(), self._kind, reserved=reserved)
 
@@ -297,7 +314,7 @@ def _entry(
     seconds = default_timeout if timeout is None else timeout
     if not 0 < seconds <= MAX_TIMEOUT:
         raise ValueError(f"timeout is {seconds!r}; it must be above 0 and at most {MAX_TIMEOUT} seconds")
-    return EntryProposal(body, seconds)
+    return EntryProposal(body, seconds, is_patient=timeout is None)
 
 
 def refuse_inside_transaction(alias: str, name: str) -> None:

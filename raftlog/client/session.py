@@ -20,7 +20,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.client.answer import Answer
+from raftlog.client.answer import Answer, Result
 from raftlog.consensus.entries import COMMAND, OPEN_SESSION, client_payload, proposal_key
 from raftlog.exceptions import NoLeader, Overloaded
 from raftlog.runtime import clock
@@ -35,6 +35,8 @@ DOUBT_SECONDS: Final = 60.0
 DOUBT_WINDOW: Final = 1_024
 MAX_LATE: Final = 1_024  # late answers that are kept
 ANSWER_GRACE: Final = 1.0  # seconds that a caller waits beyond its time limit, so that the node can say what happened
+ASK_INTERVAL: Final = 0.5  # seconds between two questions to a node that is still applying a committed entry
+BUSY_NODE_TIMEOUT: Final = 30.0  # seconds for its answers after the first, since a long migration keeps it busy
 NO_ANSWER: Final = msgspec.msgpack.encode(("OutcomeUnknown", "the node gave no answer in time"))
 
 # Ids of the sessions that this process has made. Each ClientSession adds its own, which needs no lock.
@@ -80,16 +82,33 @@ class ClientSession:
         # Whether the log has opened the session. Changes: open(), once.
         self.is_open = False
 
-    def open(self, timeout: float) -> None:
-        """Open the session through the log, unless it is open. Blocks. Raises NotProposed: no command was proposed."""
+    def wait(self, answer: Answer[Result], sequence: int, timeout: float, *, is_patient: bool) -> Result | None:
+        """Wait for the answer to a proposal of this session. None: there was none in time.
+
+        `is_patient`: if the entry is committed by then, keep waiting for as long as the node makes progress.
+        """
+        gives_up_at = clock.monotonic() + timeout + ANSWER_GRACE
+        if is_patient and answer.wait(timeout) is None:
+            key, patience = proposal_key(self.session_id, sequence), ANSWER_GRACE
+            while answer.result is None and self.proposer.is_being_applied(key, patience):
+                answer.wait(ASK_INTERVAL)
+                gives_up_at, patience = clock.monotonic() + ANSWER_GRACE, BUSY_NODE_TIMEOUT
+        return answer.result or answer.wait(gives_up_at - clock.monotonic())
+
+    def open(self, timeout: float, *, is_patient: bool = False) -> None:
+        """Open the session through the log, unless it is open. Blocks as wait() does.
+
+        Raises NotProposed: no command was proposed.
+        """
         if self.is_open:
             return
         deadline = clock.monotonic() + timeout
         failure = NoLeader(
             f"no session could be opened within {timeout:.3g} s; nothing was done. Try again, and see `raft status`"
         )
-        if not self._opening.acquire(timeout=timeout):
-            raise failure
+        while not self._opening.acquire(timeout=timeout):
+            if not is_patient or not self.proposer.is_being_applied(proposal_key(self.session_id, 0), ANSWER_GRACE):
+                raise failure
         try:
             if self.is_open:
                 return
@@ -97,7 +116,7 @@ class ClientSession:
             payload = client_payload(OPEN_SESSION, self.session_id, 0, 0, this_program().encode()[:MAX_PROGRAM_BYTES])
             remaining = max(deadline - clock.monotonic(), 0.001)
             self.proposer.propose([payload], remaining, answer.set)
-            outcomes = answer.wait(remaining + ANSWER_GRACE)
+            outcomes = self.wait(answer, 0, remaining, is_patient=is_patient)
             if outcomes is None or outcomes[0].status == UNKNOWN:
                 raise failure
             if outcomes[0].status != APPLIED:

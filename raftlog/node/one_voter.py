@@ -117,6 +117,12 @@ class HostProposer:
         """See ports.Proposer."""
         return self._keeper is None and self._client.may_block()
 
+    def is_being_applied(self, key: bytes, timeout: float) -> bool:
+        """See ports.Proposer."""
+        with self._changed:
+            node = self._node
+        return (node.service if node is not None else self._client).is_being_applied(key, timeout)
+
     def read(self, timeout: float, done: ReadDone) -> None:
         """See ports.Proposer. Raises NodeUnavailable."""
         with self._changed:

@@ -120,6 +120,10 @@ class NodeRequests:
                 batch = state.log_store.read(first, last, MAX_READ_BYTES)
         return answer | {"batch": batch}
 
+    @request("is_being_applied")
+    def _is_being_applied(self, arguments: dict[str, Any]) -> bool:
+        return self._server.is_being_applied(arguments["key"])
+
     def read_index(self, client: object, arguments: dict[str, Any], done: Callable[[Any], None]) -> None:
         """A deferred request: `done` gets the answer later, once the leader has confirmed the index."""
         timeout = float(arguments.get("timeout", 5.0))

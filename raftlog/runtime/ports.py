@@ -221,6 +221,13 @@ class Proposer(Protocol):
         has had exactly one outcome. Raises NodeUnavailable if the node cannot be reached: nothing was sent.
         """
 
+    def is_being_applied(self, key: bytes, timeout: float) -> bool:
+        """Whether the proposal `key` is committed and this host's node is working its way to it. Blocks.
+
+        True: the proposal stays open beyond its time limit, and its caller may ask again within a second. False also
+        if the node gives no answer within `timeout` seconds.
+        """
+
     def read(self, timeout: float, done: Callable[[int, str], None]) -> None:
         """Ask for an index that is safe to read at. Does not wait.
 

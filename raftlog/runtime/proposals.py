@@ -5,7 +5,8 @@ places the proposal again whenever the leader or the term changes, the connectio
 Repeats are safe, because each entry carries its session and sequence (rule: applied once).
 
 A proposal ends when *this* node has applied it, so that the caller can read its own write here. Or it ends at its
-deadline: as "unknown" if one of the placements may have put it into a log, else as "not proposed".
+deadline: as "unknown" if one of the placements may have put it into a log, else as "not proposed". The deadline
+does not end a proposal that is committed and only waits to be applied here, because a migration can take hours.
 
 Monitor: held, in every method. The methods return the calls to make outside, and call nothing themselves.
 """
@@ -31,6 +32,7 @@ from raftlog.runtime.write_lock_queue import WriteLockQueue
 
 MAX_FORWARD_BYTES: Final = 1 << 20  # payload bytes in one ForwardProposals. A larger payload goes alone
 RETRY_INTERVAL: Final = 0.05  # seconds until a refused proposal is placed again with the same leader
+COMMITTED_EXTENSION: Final = 1.0  # seconds by which the deadline of a committed proposal moves each time
 DEADLINES_PER_SECOND: Final = 20  # deadlines are rounded up, so that many callers share one
 
 # Reason in a leader's answer -> words for the caller, who raises Overloaded.
@@ -52,6 +54,8 @@ class Waiter:
     placed_with: tuple[str, int] | None = None
     # Placements that may have put it into a log. Each placement adds one. A refusal takes it back.
     doubts: int = 0
+    # (index, term) at which a leader has appended it; (0, 0): unknown. It stays once that entry is committed.
+    position: tuple[int, int] = (0, 0)
 
 
 class Proposals:
@@ -85,6 +89,8 @@ class Proposals:
         self.abilities: Abilities | None = None
         # Calls for proposals that were refused while they were placed. ConsensusState.settle() empties it.
         self.refused: Afterwards = []
+        # Whether committed proposals outlive their deadlines. node/node.py sets it once, if there is a database.
+        self.keeps_committed = False
 
     def __len__(self) -> int:
         return len(self.waiters)
@@ -222,6 +228,29 @@ class Proposals:
                     waited.observe(now - waiter.came_at)
         return list(answered.items())
 
+    def is_committed(self, key: bytes) -> bool:
+        """Whether this proposal is committed, and only waits for the state-machine thread to apply it."""
+        raft, waiter = self._raft, self.waiters.get(key)
+        if waiter is None or raft.lacks_database:
+            return False
+        index, term = waiter.position
+        return raft.last_applied < index <= min(raft.commit_index, raft.log.stable_index) and (
+            raft.log.term_at(index) == term
+        )
+
+    def _note_appended(self, keys: Iterable[bytes], first_index: int, term: int) -> None:
+        for index, key in enumerate(keys, first_index):
+            waiter = self.waiters.get(key)
+            if waiter is not None and not (waiter.position[0] and self.is_committed(key)):
+                waiter.position = index, term
+
+    def _postpone(self, waiter: Waiter, deadline: float) -> None:
+        waiting_until = self._waiting_until
+        if others := waiting_until.pop(waiter.deadline) - 1:
+            waiting_until[waiter.deadline] = others
+        waiter.deadline = deadline
+        waiting_until[deadline] = waiting_until.get(deadline, 0) + 1
+
     # From changes of leadership and the wire
 
     def leadership_changed(self, now: float) -> None:
@@ -268,6 +297,10 @@ class Proposals:
         """The leader says that it has appended forwarded proposals, or why not."""
         _, keys = self._forwarded.pop(response.request_id, ("", []))
         if response.first_index:
+            # Those that a write lock did not hold back were appended earlier, so first_index is an upper bound.
+            for key in set(keys).difference(response.keys) if response.keys else ():
+                self._note_appended([key], response.first_index, response.term)
+            self._note_appended(response.keys or keys, response.first_index, response.term)
             self._not_now = ""
             return []
         untouched: list[bytes] = []
@@ -316,6 +349,11 @@ class Proposals:
         if self._leaderless_since is not None and now >= self._leaderless_since + self._no_leader_timeout:
             ended = list(self.waiters)
             self._leaderless_since = now
+        if self.keeps_committed:
+            committed = set(filter(self.is_committed, ended))
+            ended = [key for key in ended if key not in committed]
+            for key in committed:
+                self._postpone(self.waiters[key], max(self.waiters[key].deadline, now + COMMITTED_EXTENSION))
         if self._raft.leader_id == "":
             voters = sorted(self._raft.configuration.voters)
             text = (
@@ -384,11 +422,12 @@ class Proposals:
         passing, held_back = self._divide([self.waiters[key].payload for key in keys])
         if passing:
             try:
-                self._raft.propose(passing, self._log_time(now), now)
+                first_index = self._raft.propose(passing, self._log_time(now), now).index
             except (NotLeader, Overloaded) as error:
                 self._not_now = str(error) if isinstance(error, NotNow) else ""
                 return False
             self._not_now = ""
+            self._note_appended([payload[KEY] for payload in passing], first_index, self._raft.current_term)
             self.write_locks.appended(passing)
         for payload in passing:
             self.waiters[payload[KEY]].doubts += 1

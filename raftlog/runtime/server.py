@@ -82,6 +82,8 @@ class RaftServer:
         self.machine = machine
         # node/snapshots.py or a test cluster replaces it before start(), if there is a database.
         self.care: ports.MachineCare = ports.NoCare()
+        # Whether apply makes progress, rather than waiting for the database or a lock. The node sets it before start().
+        self.is_applying: Callable[[], bool] = lambda: False
         self._election_timeout = raft.settings.election_timeout
         self._max_payload_bytes = max_payload_bytes
         # For the thread `callers`: functions to call in this order (None: it ends), and proposals. Any thread adds.
@@ -354,6 +356,12 @@ class RaftServer:
             if refused:
                 self._calls.put(partial(done, refused))
         return good
+
+    def is_being_applied(self, key: bytes, timeout: float = 0.0) -> bool:
+        """See ports.Proposer. Monitor: takes it."""
+        with self.state.monitor:
+            is_committed = self.state.proposals.is_committed(key)
+        return is_committed and self.is_applying()
 
     def read(self, timeout: float, done: ReadDone) -> None:
         self._refuse_if_stopping()

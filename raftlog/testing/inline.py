@@ -143,6 +143,9 @@ class Inline:
 
     # ports.Proposer, and propose.InlineProposer
 
+    def is_being_applied(self, key: bytes, timeout: float) -> bool:
+        return False  # propose() has applied it already
+
     def propose(self, payloads: list[bytes], timeout: float, done: Callable[[list[Outcome]], None]) -> None:
         """See ports.Proposer. `done` is called before this returns."""
         with self._lock:

@@ -169,6 +169,18 @@ class NodeClient:
             raise RequestFailed(name, answer.error, answer.text)
         return msgspec.msgpack.decode(answer.result)
 
+    def is_being_applied(self, key: bytes, timeout: float) -> bool:
+        """See ports.Proposer."""
+        with self._lock:
+            proposal = next((each for each in self._proposals.values() if key in each.payloads), None)
+            if proposal is None or self._connection is None:
+                return False
+            proposal.deadline = max(proposal.deadline, clock.monotonic() + timeout + GRACE)
+        try:
+            return bool(self.request("is_being_applied", {"key": key}, timeout))
+        except (NodeUnavailable, RequestFailed):
+            return False
+
     def read(self, timeout: float, done: Callable[[int, str], None]) -> None:
         """See ports.Proposer. Raises NodeUnavailable."""
 

@@ -28,6 +28,9 @@ class SilentNode:
         else:
             self.asked.append((payloads[0], done))
 
+    def is_being_applied(self, key, timeout):
+        return False
+
     def answer(self, position, status, result):
         payload, done = self.asked[position]
         done([Outcome(key=payload[KEY], status=status, index=9, result=result)])

@@ -244,6 +244,9 @@ class AttachedNode:
     def propose(self, payloads: list[bytes], timeout: float, done: Callable[[list[ports.Outcome]], None]) -> None:
         self._nodes.client(self._nodes.pinned).propose(payloads, timeout, done)
 
+    def is_being_applied(self, key: bytes, timeout: float) -> bool:
+        return self._nodes.client(self._nodes.pinned).is_being_applied(key, timeout)
+
     def read(self, timeout: float, done: Callable[[int, str], None]) -> None:
         self._nodes.client(self._nodes.pinned).read(timeout, done)
 
