@@ -60,22 +60,16 @@ def describe(batch: EntryBatch, columns_of: ColumnsOf, *, arguments: bool = True
     for count, term, log_time in batch.runs:
         start = index - batch.first_index
         for payload in batch.payloads[start : start + count]:
-            yield _entry(index, term, log_time, payload, columns_of, arguments)
+            moment = datetime.datetime.fromtimestamp(log_time / 1_000_000, datetime.UTC)
+            when = {"index": index, "term": term, "time": moment.isoformat(timespec="milliseconds")}
+            yield when | describe_entry(index, payload, columns_of, arguments=arguments)
             index += 1
 
 
-def _entry(
-    index: int, term: int, log_time: int, payload: bytes, columns_of: ColumnsOf, arguments: bool
-) -> dict[str, Any]:
+def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, *, arguments: bool = True) -> dict[str, Any]:
+    """One entry as in describe(), without its term and time."""
     kind = payload[0]
-    moment = datetime.datetime.fromtimestamp(log_time / 1_000_000, datetime.UTC)
-    entry: dict[str, Any] = {
-        "index": index,
-        "term": term,
-        "time": moment.isoformat(timespec="milliseconds"),
-        "kind": KIND_NAMES.get(kind, f"kind {kind}"),
-        "bytes": len(payload),
-    }
+    entry: dict[str, Any] = {"index": index, "kind": KIND_NAMES.get(kind, f"kind {kind}"), "bytes": len(payload)}
     try:
         if kind in CLIENT_KINDS:
             header = client_header(payload)

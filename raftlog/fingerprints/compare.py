@@ -16,7 +16,7 @@ import logging
 import threading
 from collections import Counter
 from collections.abc import Callable
-from contextlib import closing, nullcontext
+from contextlib import closing, nullcontext, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -34,13 +34,16 @@ from raftlog.fingerprints.differences import (
     differing_tables,
     pausing,
 )
+from raftlog.fingerprints.lost_writes import RESULTS, SaveLostWrites, answer_results, find_lost_writes
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.runtime.part import Part, Request, request
 from raftlog.runtime.server import RaftServer
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.failures import is_damage
+from raftlog.state_machine.held import Held
 from raftlog.state_machine.port import port_of
+from raftlog.state_machine.running_hash import History
 
 logger = logging.getLogger("raftlog.divergence")
 
@@ -83,7 +86,13 @@ class Comparison(Part):
         self.alike: dict[str, int] = {}
         # Why no majority is known to agree, although nodes differ; "": none differ, or a majority is known.
         self.undecided = ""  # Changes: the compare thread
+        # Saves acknowledged writes that the majority has rejected. The node sets it before the threads start.
+        self.save_lost_writes: SaveLostWrites = lambda indexes, rows, reason: None
+        # (history, index, peer): from that entry on, this database differs from the majority's. Changes: _diverged().
+        self._overruled: tuple[History, int, str] | None = None
+        self._saved: History | None = None  # of the database whose lost writes are saved. Changes: find_edits()
         self._has_found = False  # whether a scan has found an edit, even if its rows could not be named
+        self._failed_index = 0  # the last entry that _note_failure() has reported
         self._service = service
         self._machine = machine
         self._watch = machine.watch
@@ -127,15 +136,20 @@ class Comparison(Part):
     @request("fingerprint")
     def _answer(self, arguments: dict[str, Any]) -> dict[str, Any]:
         watch, index = self._watch, arguments["index"]
-        applied = watch.history.last_index
+        held, applied = watch.held, watch.history.last_index
         return {
             "applied": applied,
             "value": watch.history.value_at(applied),
             "since": self._machine.fingerprint_since,
             "at": watch.value_at(index),
             "differences": watch.history.differences_at(index),
+            "failed": watch.history.has_failed_at(index) or (held is not None and held.index == index),
             "diverged": watch.diverged,
         }
+
+    @request(RESULTS)
+    def _answer_results(self, arguments: dict[str, Any]) -> dict[str, Any]:
+        return answer_results(self._watch.history, arguments["index"])
 
     def _answer_from_tables(self, name: str, arguments: dict[str, Any]) -> Any:
         reader = self.open_reader()
@@ -168,10 +182,10 @@ class Comparison(Part):
         """One round: judge the entry that is held or unconfirmed. Without one, look at each peer."""
         history = self._watch.history
         if (held := self._watch.held) is not None:
-            self._judge(held.index, held.value)
+            (self._judge_held if self._machine.captures else self._judge_without_hashes)(history, held)
             return
         if index := self._watch.unconfirmed:
-            self._judge(index, history.value_at(index))
+            self._judge(history, index, self._ask_all(index))
             return
         suspicious: int | None = None
         for peer in self._peers():
@@ -192,12 +206,56 @@ class Comparison(Part):
                 suspicious = index if suspicious is None else suspicious
         self.undecided = ""
         if suspicious is not None:
-            self._judge(suspicious, history.value_at(suspicious))
+            self._judge(history, suspicious, self._ask_all(suspicious))
 
-    def _judge(self, index: int, mine: bytes | None) -> None:
+    def _judge_held(self, history: History, held: Held) -> None:
+        watch, voters = self._watch, self._service.state.raft.configuration.all_voters
+        answers = self._ask_all(held.index)
+        self._judge(history, held.index, answers, held)
+        if not watch.must_hold(held.index):
+            self._note_failure(held, sorted(set(self._peers()) - answers.keys()))
+            return
+        # A host that comes late, after restarts or many entries, finds nobody who remembers the result.
+        passed = [
+            answer
+            for peer, answer in answers.items()
+            if peer in voters and answer["applied"] >= held.index and not answer["diverged"]
+        ]
+        if len(passed) > len(voters) // 2 and any(answer["at"] is None for answer in passed):
+            reason = f"entry {held.index} fails here, and the other hosts no longer remember its result"
+            watch.want_snapshot(history, held.index, f"{reason}: this host takes a snapshot of a peer")
+
+    def _judge_without_hashes(self, history: History, held: Held) -> None:
+        """On Django's own engines nothing would notice a host that applied the entry, so every voter must fail."""
+        answers = self._ask_all(held.index)
+        others = self._service.state.raft.configuration.all_voters - {self._node_id}
+        if missing := sorted(peer for peer in others if not answers.get(peer, {}).get("failed")):
+            self.undecided = f"entry {held.index} fails on {self._node_id}, and is not known to fail on {missing}"
+        else:
+            self._watch.settle(held.index)
+            self._note_failure(held, [])
+
+    def _note_failure(self, held: Held, silent: list[str]) -> None:
+        """The failure of a held entry stands. A peer that is `silent` may have applied and acknowledged the entry."""
+        if self._failed_index == held.index or not held.cause.is_refusal:
+            return
+        self._failed_index = held.index
+        text = f"entry {held.index} has failed on a majority of the hosts: {held.cause.reason}"
+        fields = log_fields("entry_failed", node=self._node_id, index=held.index, reason=held.cause.reason)
+        logger.warning("%s: %s. Its caller gets this error", self._node_id, text, extra=fields)
+        if silent:
+            with suppress(OSError):  # save_lost_writes() has logged it, and the entry is still in the log
+                self.save_lost_writes([held.index], {}, f"{text}; {', '.join(silent)} may have acknowledged it")
+
+    def _ask_all(self, index: int) -> dict[str, dict[str, Any]]:
+        return {peer: answer for peer in self._peers() if (answer := self._ask(peer, index)) is not None}
+
+    def _judge(
+        self, history: History, index: int, answers: dict[str, dict[str, Any]], held: Held | None = None
+    ) -> None:
         """Find the value of the running hash at `index` that a majority of the voters has, and act on it."""
         watch, voters = self._watch, self._service.state.raft.configuration.all_voters
-        answers = {peer: answer for peer in self._peers() if (answer := self._ask(peer, index)) is not None}
+        mine = held.value if held is not None else history.value_at(index)
         is_all_known = all(answer["at"] is not None or answer["applied"] >= index for answer in answers.values())
         values: dict[str, bytes] = {self._node_id: mine} if mine is not None else {}
         for peer, answer in answers.items():
@@ -216,11 +274,11 @@ class Comparison(Part):
             for peer, value in values.items():
                 if value != best:
                     self._note(peer, answers[peer]["diverged"] or f"differs from the majority at entry {index}")
-        elif (held := watch.held) is not None and held.cause.is_schema:
+        elif held is not None and held.cause.is_refusal:
             here = f"not on {self._node_id}, which tries again: {held.cause.reason}"
-            self.undecided = f"schema entry {index} is applied on the other hosts, {here}"
+            self.undecided = f"entry {index} is applied on the other hosts, {here}"
         else:
-            self._diverged(index, next(node for node in sorted(values) if values[node] == best))
+            self._diverged(history, index, next(node for node in sorted(values) if values[node] == best))
 
     def _note(self, peer: str, text: str) -> None:
         """Note how a peer differs from the majority; "": it does not."""
@@ -285,10 +343,32 @@ class Comparison(Part):
 
     def find_edits(self) -> str:
         """Scan now, and return the rows that no entry has written; "": none. Any thread. Raises SnapshotError."""
+        self._save_overruled_writes()
         self.scan(rest=0.0, before_snapshot=True)
         found = self.divergence
         is_edited = found and (found.cause == BY_HAND or self._has_found)
         return f"rows that no log holds would be lost: {found}" if is_edited else ""
+
+    def _save_overruled_writes(self) -> None:
+        """Before a snapshot replaces this database: save what only this host has applied. Raises SnapshotError."""
+        if (
+            self._overruled is None
+            or self._overruled[0] is not self._watch.history
+            or self._saved is self._watch.history
+        ):
+            return
+        history, index, peer = self._overruled
+        reader = self.open_reader()
+        assert reader is not None, "only raftlog's engines have running hashes that can differ"
+        try:
+            with closing(reader):
+                ask = partial(self._ask_peer, peer)
+                indexes, rows = find_lost_writes(history, index, reader, ask, self._service.read_entry)
+            if indexes:
+                self.save_lost_writes(indexes, rows, f"this host applied entry {index}, which the majority rejected")
+        except (RaftlogError, OSError, self._driver_error) as error:
+            raise SnapshotError(f"the writes that only this host has applied are not saved yet: {error}") from error
+        self._saved = history
 
     def _is_alone(self) -> bool:
         voters: frozenset[str] = self._service.state.raft.configuration.all_voters
@@ -301,14 +381,15 @@ class Comparison(Part):
 
     # Diverged
 
-    def _diverged(self, index: int, peer: str) -> None:
+    def _diverged(self, history: History, index: int, peer: str) -> None:
         """The majority, `peer` among it, has another running hash at `index`."""
         held = self._watch.held
         if held is not None and held.index == index:
             self._declare(lambda namer: namer.refused(held, peer), withdraw=True)
-        elif schema_entry := self._namer(None).schema_entry(index, peer):
-            reason = f"this host did not do what the majority did at schema entry {schema_entry}"
-            self._watch.want_snapshot(schema_entry, f"{reason}: it takes a snapshot of a peer")
+        elif overruled := self._namer(None).overruled_entry(index, peer):
+            self._overruled = history, overruled, peer
+            reason = f"this host did not do what the majority did at entry {overruled}"
+            self._watch.want_snapshot(history, overruled, f"{reason}: it takes a snapshot of a peer")
         else:
             self._declare(lambda namer: namer.since(index, peer), withdraw=True)
 

@@ -319,10 +319,16 @@ class Namer:
         own = self._history
         return first_difference(own.value_at, lambda at: self._fingerprint(peer, at).get("at"), index, own.first_index)
 
-    def schema_entry(self, differing: int, peer: str) -> int:
-        """The schema entry since which this database differs from that of `peer`. 0: it was no schema entry."""
+    def overruled_entry(self, differing: int, peer: str) -> int:
+        """The entry since which this database differs from that of `peer`, if a snapshot may repair that; else 0.
+
+        That is a schema entry, or any entry that was applied here and failed there (rule: always a verdict).
+        """
         index, is_exact = self._first_difference(differing, peer)
-        return index if is_exact and self._entry(index)[0] == "schema" else 0
+        if not is_exact:
+            return 0
+        has_failed_there = self._fingerprint(peer, index).get("failed") and not self._history.has_failed_at(index)
+        return index if has_failed_there or self._entry(index)[0] == "schema" else 0
 
     def since(self, differing: int, peer: str) -> Divergence:
         """At index `differing` this node's running hash is not that of `peer` and the majority."""

@@ -35,6 +35,7 @@ from raftlog.fingerprints.differences import Divergence
 from raftlog.fingerprints.digest import Digests
 from raftlog.log_fields import log_fields
 from raftlog.node.history import History, leader_after
+from raftlog.node.lost_writes import LostWrites
 from raftlog.node.snapshots import Snapshots
 from raftlog.node.status import node_status
 from raftlog.runtime import clock
@@ -305,6 +306,8 @@ class Node:
         if not isinstance(machine, DatabaseStateMachine):
             return
         machine.on_unknown_entry = service.withdraw
+        service.is_applying = lambda: machine.healthy and not machine.waits_for()
+        service.state.proposals.keeps_committed = True
         self._count_sessions = lambda: machine.session_count
         remembered = load_members(storage.filesystem, storage.directory)
         state = service.state
@@ -312,7 +315,10 @@ class Node:
             state.raft, state.monitor, self.identity.commands, remembered, self._events.put
         )
         comparison = Comparison(service, machine, self._peers.ask, self._has_diverged, service.died)
+        lost_writes = LostWrites(settings, service)
+        comparison.save_lost_writes = lost_writes.save
         yield comparison
+        yield lost_writes
         yield Digests(node_id, service.died, comparison.open_reader, lambda: machine.watch.diverged or state.withdrawn)
         snapshots = Snapshots(settings, storage, service, machine, self._peers.ask, comparison.find_edits)
         if backups is not None:

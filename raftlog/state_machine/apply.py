@@ -8,77 +8,55 @@ Many entries share a database transaction, which also moves the applied index. A
 
 An entry gets the same verdict in all three. So it does not matter that the batches of two nodes differ.
 
-No entry is ever skipped. While the database is unavailable, apply tries again. At an entry that this node cannot apply,
-apply stops; all entries before it are applied.
+No entry is ever skipped. While the database is unavailable, apply tries again. An entry that the database rejects is
+held until the other hosts' results are known (held.py). At an entry that this node cannot read, apply stops.
 
 Signals and on_commit hooks fire on every node, after the commit of the batch. Code asks `is_applying()` there.
 """
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import threading
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
-import msgspec
-from django.db import IntegrityError, connections, transaction
+from django.db import IntegrityError, connections
 from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog.conf import load_settings
-from raftlog.consensus.configuration import decode_configuration
 from raftlog.consensus.entries import (
-    COMMAND,
-    CONFIGURATION,
-    HEADER_BYTES,
-    KEY,
-    NO_OP,
-    OPEN_SESSION,
-    SCHEMA,
-    TIME_SET_BACK,
-    WRITE_SET_KINDS,
-    ClientHeader,
     EntryBatch,
-    client_header,
 )
 from raftlog.exceptions import (
     ApplyStopped,
     DatabaseReplaced,
-    InvalidEntry,
-    NeedsSnapshot,
     NodeCannotApply,
     NotProposed,
     UnknownEntry,
 )
 from raftlog.log_fields import log_fields
-from raftlog.runtime.ports import APPLIED, FAILED, Outcome
-from raftlog.state_machine.batch import Entry, Run, after_commit, entries
+from raftlog.runtime.ports import Outcome
+from raftlog.state_machine.batch import Run, after_commit
 from raftlog.state_machine.books import NOT_ALONE, Applied, read_applied
-from raftlog.state_machine.call import find_command, judge
-from raftlog.state_machine.call import run as run_command
-from raftlog.state_machine.certify import VerdictKind, encode_verdict
 from raftlog.state_machine.changes import FeedWriter
 from raftlog.state_machine.connection import ApplyConnection
-from raftlog.state_machine.context import CommandContext, applying, is_applying
-from raftlog.state_machine.failures import is_infrastructure
+from raftlog.state_machine.context import is_applying
+from raftlog.state_machine.dispatch import MAKE_ANEW, Dispatcher, Rejection
+from raftlog.state_machine.failures import is_infrastructure, is_refusal, lacks_schema
 from raftlog.state_machine.held import Held, Watch
 from raftlog.state_machine.port import Mode, RunAgain, port_of
 from raftlog.state_machine.registry import Registry, registry
 from raftlog.state_machine.running_hash import History
-from raftlog.state_machine.sessions import Result, read_sessions
+from raftlog.state_machine.sessions import read_sessions
 from raftlog.state_machine.tables import ensure_tables, read_diverged, write_diverged
 
-__all__ = ["DatabaseStateMachine", "is_applying"]
+__all__ = ["MAKE_ANEW", "DatabaseStateMachine", "is_applying"]
 logger = logging.getLogger("raftlog.apply")
 
 FIRST_RETRY: Final = 0.05  # seconds until an unavailable database is tried again; doubled up to LAST_RETRY
 LAST_RETRY: Final = 2.0
 GUARDED_BATCHES: Final = 8  # how many batches are guarded from the start after one had a failure
-MAKE_ANEW: Final = (
-    "Run `manage.py raft repair --database` on this host, and start the node again: it makes a new database"
-)
 
 
 class DatabaseStateMachine:
@@ -141,6 +119,11 @@ class DatabaseStateMachine:
     @property
     def last_applied(self) -> int:
         return self._applied.index
+
+    @property
+    def captures(self) -> bool:
+        """Whether ENGINE is one of raftlog's. Otherwise there is no running hash. Thread-safe."""
+        return port_of(connections[self.alias]).captures
 
     def waits_for(self) -> str:
         """Which program keeps this thread from writing, in words; "" if none does. Thread-safe."""
@@ -246,133 +229,38 @@ class DatabaseStateMachine:
             part = part.slice(part.first_index, part.first_index)
         try:
             run = self._transact(database, part, mode, None)
-        except IntegrityError as error:
-            if self._committing is None and error is not database.failure:
-                raise ApplyStopped(
-                    f"raftlog's own tables refused entries from {part.first_index} on: {error}. {MAKE_ANEW}"
-                ) from error
-            # A deferred constraint has refused the commit, or a trigger has rolled the whole transaction back.
+        except DjangoDatabaseError as error:
+            if not isinstance(error, IntegrityError) and not is_refusal(error):
+                raise
+            if lacks_schema(error) and not database.port.captures:
+                raise  # each host migrates by itself, so this one may still do it
+            # The database has rejected the whole transaction, for example at its commit. Find the entry to blame.
+            is_certain = isinstance(error, IntegrityError) and bool(self._committing or error is database.failure)
             self._committing = None
             if mode is not Mode.ALONE:
                 raise RunAgain(Mode.ALONE) from error
-            run = self._transact(database, part, mode, error)
+            run = self._transact_failed(database, part, Rejection(error, is_certain))
         self._finish(run)
         return run
 
-    def _transact(self, database: ApplyConnection, part: EntryBatch, mode: Mode, failed: IntegrityError | None) -> Run:
+    def _transact_failed(self, database: ApplyConnection, part: EntryBatch, rejection: Rejection) -> Run:
+        """Record `rejection` as the result of the one entry in `part`."""
+        try:
+            return self._transact(database, part, Mode.ALONE, rejection)
+        except IntegrityError as error:
+            raise ApplyStopped(
+                f"raftlog's own tables refused entries from {part.first_index} on: {error}. {MAKE_ANEW}"
+            ) from error
+
+    def _transact(self, database: ApplyConnection, part: EntryBatch, mode: Mode, rejection: Rejection | None) -> Run:
         with database.transaction(mode, part.payloads) as cursor:
-            run = Run(cursor, self._applied, mode, failed)
-            self._run_entries(database, part, run)
+            run = Run(cursor, self._applied, mode)
+            Dispatcher(database, run, self._commands, self.watch, rejection).run_entries(part)
             database.end(mode)
             run.write(cursor, database.transactions.close_marks(run.applied.index), self.feed)
             run.hooks = database.take_hooks()
             self._committing = run
         return run
-
-    def _run_entries(self, database: ApplyConnection, part: EntryBatch, run: Run) -> None:
-        """Run all entries, or those before the first that cannot be part of this transaction."""
-        for entry in entries(part):
-            try:
-                self._run_entry(database, entry, run)
-            except (RunAgain, ApplyStopped) as cut:
-                is_first = run.applied is run.before
-                if is_first or (isinstance(cut, RunAgain) and cut.mode is Mode.GUARDED):
-                    raise
-                run.cut = cut
-                return
-            run.passed(entry, keeps_hash=database.port.captures)
-
-    def _run_entry(self, database: ApplyConnection, entry: Entry, run: Run) -> None:
-        kind = entry.payload[0]
-        if kind == COMMAND or kind in WRITE_SET_KINDS:
-            header = client_header(entry.payload)
-            first_time = partial(self._run_proposal, database, entry, run, header)
-            run.outcomes.append(Outcome(entry.payload[KEY], *run.sessions.once(header, entry.log_time, first_time)))
-        elif kind == OPEN_SESSION:
-            session_id, program = client_header(entry.payload).session, entry.payload[HEADER_BYTES:]
-            result = run.sessions.open(session_id, entry.index, entry.log_time, program)
-            run.outcomes.append(Outcome(entry.payload[KEY], *result))
-            run.session_count = run.sessions.count()
-        elif kind == CONFIGURATION:
-            self._adopt_cluster(database, entry, run)
-        elif kind == TIME_SET_BACK:
-            run.sessions.set_time_back(entry.log_time, run.applied.log_time - entry.log_time)
-        elif kind != NO_OP:
-            raise UnknownEntry(
-                f"entry {entry.index} is of kind {kind}, which this version of raftlog cannot apply. Install the "
-                "version that the other hosts have, and start the node again"
-            )
-
-    def _run_proposal(self, database: ApplyConnection, entry: Entry, run: Run, header: ClientHeader) -> Result:
-        """Run a command or a transaction that is no repeat."""
-        result = (self._run_command if header.kind == COMMAND else self._run_transaction)(database, entry, run)
-        differences, groups = database.transactions.take_effects()
-        run.fold(entry, result, differences)
-        if groups or differences:
-            run.changed(entry, header, groups)
-        return result
-
-    def _adopt_cluster(self, database: ApplyConnection, entry: Entry, run: Run) -> None:
-        """The database takes the cluster's id from the first configuration entry, and keeps it.
-
-        Only a cluster that goes on with this one's log changes the id. Then keys that were reserved before are void.
-        """
-        try:
-            configuration = decode_configuration(entry.payload)
-        except InvalidEntry as error:
-            raise ApplyStopped(f"entry {entry.index}: {error}") from error
-        known, new = run.applied.cluster_id, configuration.cluster_id
-        if known and new != known:
-            if configuration.recovered_from != known:
-                raise ApplyStopped(
-                    f"entry {entry.index} is of cluster {new}, the database of cluster {known}. {MAKE_ANEW}"
-                )
-            database.transactions.void_reserved_keys(entry.index)
-            run.feed_begins(entry.index)
-        run.applied = msgspec.structs.replace(run.applied, cluster_id=new)
-
-    def _run_transaction(self, database: ApplyConnection, entry: Entry, run: Run) -> Result:
-        mode, failed = run.mode, run.failed
-        if failed is not None:
-            raise ApplyStopped(
-                f"entry {entry.index}: this database refused the commit of a transaction that was certified: {failed}. "
-                f"{MAKE_ANEW}"
-            ) from failed
-        verdict = database.apply_transaction(entry.index, entry.payload[HEADER_BYTES:], mode)
-        status = APPLIED if verdict.kind is VerdictKind.APPLIED else FAILED
-        result = Result(status, entry.index, encode_verdict(verdict))
-        cause = database.transactions.unexplained()
-        if entry.payload[0] == SCHEMA:
-            run.schema_index = entry.index
-        if cause is not None and status == APPLIED:
-            if self.watch.has_peers():
-                raise NeedsSnapshot(entry.index, f"entry {entry.index}: {cause.reason}; this node pulls a snapshot")
-        elif cause is not None and self.watch.must_hold(entry.index):
-            if mode is not Mode.ALONE:
-                raise RunAgain(Mode.ALONE)
-            run.fold(entry, result, b"")
-            raise Held(entry.index, run.running_hash, cause)
-        return result
-
-    def _run_command(self, database: ApplyConnection, entry: Entry, run: Run) -> Result:
-        mode, failed = run.mode, run.failed
-        command, body = find_command(self._commands, entry)
-        context = CommandContext(index=entry.index, term=entry.term, log_time=entry.log_time, command=command.name)
-        applying.command = context
-        try:
-            if failed is not None:
-                raise failed
-            with contextlib.nullcontext() if mode is Mode.TOGETHER else transaction.atomic(using=database.alias):
-                result = run_command(database.alias, command, context, body)
-                database.check_command(entry.index, mode)
-        except BaseException as error:  # noqa: BLE001  (judge() records it, or raises)
-            result = judge(database, command, entry, mode, error)
-            context.effects.clear()
-        finally:
-            applying.command = None
-        if result.at == entry.index:  # else the command was run before, under the same idempotency key
-            run.commands.append((context, command, result.status))
-        return result
 
     # After the commit
 

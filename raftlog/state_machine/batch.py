@@ -12,7 +12,7 @@ from raftlog import signals
 from raftlog.consensus.entries import COMMAND, NO_OP, OPEN_SESSION, RESERVE, TRANSACTION, ClientHeader, EntryBatch
 from raftlog.exceptions import ApplyStopped
 from raftlog.log_fields import log_fields
-from raftlog.runtime.ports import Outcome
+from raftlog.runtime.ports import APPLIED, Outcome
 from raftlog.state_machine import running_hash
 from raftlog.state_machine.books import Applied, write_applied
 from raftlog.state_machine.changes import EntryChanges, FeedWriter, Group
@@ -39,16 +39,14 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 class Run:
-    """The effects of one transaction, kept until its commit. DatabaseStateMachine fills it; a rollback drops it."""
+    """The effects of one transaction, kept until its commit. A Dispatcher fills it; a rollback drops it."""
 
-    def __init__(self, cursor: Any, applied: Applied, mode: Mode = Mode.ALONE, failed: Exception | None = None) -> None:
+    def __init__(self, cursor: Any, applied: Applied, mode: Mode = Mode.ALONE) -> None:
         self.mode = mode
-        # The error that undid an earlier transaction with this entry alone. So it is the verdict on the entry.
-        self.failed = failed
         self.sessions = Sessions(cursor, applied.sessions)
         self.session_count = 0  # how many sessions are open; 0: no entry has opened one, so the number is unchanged
         self.before = applied  # where the database stood when the transaction began
-        # Where the database stands after the entries so far. Changes: passed(), and apply's _adopt_cluster().
+        # Where the database stands after the entries so far. Changes: passed(), Dispatcher._adopt_cluster().
         self.applied = applied
         self.outcomes: list[Outcome] = []  # one for each entry of a client, in log order
         # The commands that were run, each with its status: APPLIED or FAILED.
@@ -88,14 +86,15 @@ class Run:
         """Extend the running hash by `entry`."""
         essence = running_hash.essence(entry.payload[0], result.status, result.result)
         self.running_hash = running_hash.extend(self.running_hash, entry.index, result.status, essence, differences)
-        self.links.append(Link(entry.index, self.running_hash, differences))
+        self.links.append(Link(entry.index, self.running_hash, differences, result.status != APPLIED))
 
     def passed(self, entry: Entry, *, keeps_hash: bool) -> None:
         """`entry` is done. Without `keeps_hash` its changes are not captured, so the running hash begins anew."""
         since = self.applied.fingerprint_since
         if not keeps_hash:
             self.running_hash, since = EMPTY, entry.index
-            self.links.append(Link(entry.index, EMPTY, b""))
+            has_failed = bool(self.links) and self.links[-1].index == entry.index and self.links[-1].has_failed
+            self.links.append(Link(entry.index, EMPTY, b"", has_failed))
         cluster_id, sessions = self.applied.cluster_id, self.sessions.encoded
         self.applied = Applied(cluster_id, entry.index, entry.term, entry.log_time, self.running_hash, since, sessions)
 

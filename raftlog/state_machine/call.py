@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 import msgspec
+from django.db import IntegrityError
 from django.db.transaction import TransactionManagementError
 from django.db.utils import Error as DjangoDatabaseError
 
@@ -13,10 +14,11 @@ from raftlog.exceptions import ApplyStopped, NotMigrated, UnknownEntry
 from raftlog.runtime.ports import APPLIED, FAILED
 from raftlog.state_machine import codec, idempotency
 from raftlog.state_machine.batch import Entry
+from raftlog.state_machine.certify import Unexplained
 from raftlog.state_machine.codec import CommandBody
 from raftlog.state_machine.connection import ENDS_BATCH, ApplyConnection
 from raftlog.state_machine.context import CommandContext
-from raftlog.state_machine.failures import Blame, blame, encode_failure, lacks_schema
+from raftlog.state_machine.failures import Blame, blame, encode_failure, is_refusal, lacks_schema
 from raftlog.state_machine.port import Mode, RunAgain
 from raftlog.state_machine.registry import CommandFunction, Registry
 from raftlog.state_machine.sessions import Result
@@ -74,27 +76,26 @@ def run(alias: str, command: CommandFunction, context: CommandContext, body: Com
 
 def judge(
     database: ApplyConnection, command: CommandFunction, entry: Entry, mode: Mode, error: BaseException
-) -> Result:
+) -> tuple[Result, Unexplained | None]:
     """The recorded failure of a command that raised `error`. Its changes are undone already, except in Mode.TOGETHER.
+
+    The second value is set if the failure may be particular to this host, so that a majority has to confirm it.
 
     Raises:
         RunAgain: the failure can be judged in another mode only.
         ApplyStopped: this node alone cannot run the command.
         A database error: the database is unavailable, or a trigger has rolled the transaction back.
     """
-    lacking = database.failure
-    if lacking is not None:
-        if not database.port.captures or not lacks_schema(lacking):
-            raise lacking  # with its own cause, which tells what kind of failure it is
-        database.failure = None  # the next entry of the transaction must not be blamed for it
-
-        # Apply cannot wait for the migration, since that is a later entry of the log.
-        error = NotMigrated(
-            f"the command {command.name!r} uses what the replicated database lacks: {lacking}; run `manage.py migrate`"
-        )
+    met = database.failure
+    if met is not None:  # it counts even if the command has caught it
+        # On Django's own engines each host migrates by itself, so apply waits for the migration.
+        if isinstance(met, IntegrityError) or not is_refusal(met) or (lacks_schema(met) and not database.port.captures):
+            raise met  # with its own cause, which tells what kind of failure it is
+        error, database.failure = met, None  # the next entry of the transaction must not be blamed for it
     elif getattr(error.__cause__ or error, "sqlite_errorname", "") == "SQLITE_AUTH":  # see ApplyConnection.open()
         error = TransactionManagementError(ENDS_BATCH)
     whose = blame(error, command.raises, database.driver_error)
+    text = f"command {command.name!r}: {type(error).__name__}: {error}"
     if whose is Blame.INFRASTRUCTURE:
         if isinstance(error, DjangoDatabaseError):
             raise error
@@ -104,6 +105,10 @@ def judge(
     if isinstance(error, RunAgain):
         raise error
     if whose is Blame.NODE:
-        text = f"entry {entry.index}, command {command.name!r}: {type(error).__name__}: {error}"
-        raise ApplyStopped(f"{text}. Mend that on this host, and start the node again") from error
-    return Result(FAILED, entry.index, encode_failure(error, command.raises))
+        raise ApplyStopped(f"entry {entry.index}, {text}. Fix that on this host, and start the node again") from error
+    if met is not None and lacks_schema(met):  # apply cannot wait for the migration, which is a later entry of the log
+        error = NotMigrated(
+            f"the command {command.name!r} uses what the replicated database lacks: {met}; run `manage.py migrate`"
+        )
+    cause = Unexplained("", None, text, is_refusal=True) if whose is Blame.UNCERTAIN else None
+    return Result(FAILED, entry.index, encode_failure(error, command.raises)), cause

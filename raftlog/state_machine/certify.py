@@ -34,7 +34,7 @@ class VerdictKind(enum.IntEnum):
     CONFLICT = 1
     UNIQUE_CONFLICT = 2
     INTEGRITY = 3
-    # The database refused a schema statement; `reason` begins with the name of Django's class of the exception.
+    # The database rejected a statement or a row; `reason` begins with the name of Django's class of the exception.
     REFUSED = 4
 
 
@@ -63,14 +63,14 @@ def decode_verdict(result: bytes) -> Verdict:
 class Unexplained(NamedTuple):
     """An entry was refused, although no entry since its base has changed the tables that it uses.
 
-    So a database has diverged (rule: fingerprints). `is_schema`: this host's database refused a schema statement, or
-    did something else than that of the origin (rule: always a verdict).
+    Either a database has diverged (rule: fingerprints), or `is_refusal` is set: this host met an error that the others
+    may or may not meet, such as a missing function (rule: always a verdict).
     """
 
     table: str
     key: tuple[Any, ...] | None
     reason: str
-    is_schema: bool = False
+    is_refusal: bool = False
 
 
 class Refused(Exception):

@@ -1,10 +1,11 @@
 """Is a failure the command's, and so alike on every node, or does this node alone have it? (rule: verdicts)
 
 - Verdict: IntegrityError, DataError, and any exception of the command's function. The changes are rolled back. The
-  failure is recorded alike on every node, and the caller gets it. A missing table or column counts too, if the schema
-  comes through the log: lacks_schema().
+  failure is recorded alike on every node, and the caller gets it.
+- Uncertain: any other rejection by the database, a missing module or file, RecursionError, SystemExit. The entry or
+  this host may be at fault, so the failure counts only if a majority meets it (rule: always a verdict).
 - Infrastructure: the database is locked, full or gone. Apply tries again until it works.
-- Node: MemoryError, OSError, RecursionError, ImportError, SystemExit and the like. Apply stops on this node.
+- Node: MemoryError, and errors of a disk or a connection. Apply stops on this node.
 
 Any thread may call the functions. They take no lock.
 """
@@ -27,7 +28,9 @@ from raftlog.runtime.ports import REFUSED, Outcome
 MAX_TEXT: Final = 2_000  # characters of an exception's text that are kept
 IN_FAILED_TRANSACTION: Final = "25P02"  # PostgreSQL: an earlier statement failed, and the command went on
 
-STOPPING: Final = (ApplyStopped, MemoryError, OSError, RecursionError, ImportError)
+STOPPING: Final = (ApplyStopped, MemoryError, OSError)
+_BAD_PATH: Final = (FileNotFoundError, FileExistsError, IsADirectoryError, NotADirectoryError, PermissionError)
+UNCERTAIN: Final = (RecursionError, ImportError, SystemExit, *_BAD_PATH)
 # Declaring one of these would make this node's trouble the command's verdict.
 NOT_DECLARABLE: Final = (MemoryError, RecursionError, ApplyStopped, InterfaceError)
 
@@ -60,6 +63,7 @@ class Blame(enum.Enum):
     """The cause of a failure."""
 
     COMMAND = "command"
+    UNCERTAIN = "uncertain"
     INFRASTRUCTURE = "infrastructure"
     NODE = "node"
 
@@ -68,13 +72,17 @@ def blame(error: BaseException, declared: tuple[type[Exception], ...], driver_er
     """Judge what a command's function raised. `driver_error` is the base of the database driver's exceptions."""
     if declared and isinstance(error, declared):
         return Blame.COMMAND
+    if isinstance(error, UNCERTAIN):
+        return Blame.UNCERTAIN
     if isinstance(error, STOPPING) or not isinstance(error, Exception):
         return Blame.NODE
-    return Blame.INFRASTRUCTURE if is_infrastructure(error, driver_error) else Blame.COMMAND
+    if not is_infrastructure(error, driver_error):
+        return Blame.COMMAND
+    return Blame.UNCERTAIN if is_refusal(error) else Blame.INFRASTRUCTURE
 
 
 def is_infrastructure(error: BaseException, driver_error: type[Exception]) -> bool:
-    """Whether the database failed, rather than refused the data."""
+    """Whether a database error may be particular to this host. is_refusal() narrows it down."""
     if isinstance(error, (IntegrityError, DataError, transaction.TransactionManagementError)):
         return False
     cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
@@ -107,22 +115,28 @@ def is_damage(error: Exception) -> bool:
     return getattr(cause, "sqlite_errorcode", 0) & 0xFF in SQLITE_DAMAGED  # the rest says more exactly what
 
 
-# Refused schema statements (rule: always a verdict). A refusal that is about the statement is the same on every host
-# that has the same schema. So it may become the verdict of the entry.
+# Refusals (rule: always a verdict). An error that is about the statement is the same on every host that has the same
+# schema and code, so it may become the result of the entry.
 
-# PostgreSQL: connection, conflict with another transaction, resources, operator, system, configuration, internal.
-_OF_THE_HOST: Final = ("08", "40", "53", "57", "58", "F0", "XX", "55P03")
+# PostgreSQL: connection, conflict with another transaction, resources, operator, system, configuration, internal,
+# lock not available, read-only server.
+_OF_THE_HOST: Final = ("08", "40", "53", "57", "58", "F0", "XX", "55P03", "25006")
 # SQLite's primary codes: ERROR, TOOBIG, CONSTRAINT, MISMATCH, RANGE.
 _OF_THE_STATEMENT: Final = (1, 18, 19, 20, 25)
+# The drivers raise these by themselves, without a code, for example if a parameter is missing.
+_OF_THE_CALL: Final = ("ProgrammingError", "DataError", "NotSupportedError")
 
 
-def is_refusal(error: Exception) -> bool:
-    """Whether a driver's exception is about the statement."""
-    code = getattr(error, "sqlite_errorcode", None)
-    if code is not None:
+def is_refusal(error: BaseException) -> bool:
+    """Whether a database error is about the statement, and not about disk, memory, locks or the connection."""
+    cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
+    if (code := getattr(cause, "sqlite_errorcode", None)) is not None:
         return code & 0xFF in _OF_THE_STATEMENT
-    state: str | None = getattr(error, "sqlstate", None)
-    return state is not None and not state.startswith(_OF_THE_HOST)
+    if (state := getattr(cause, "sqlstate", None)) is not None:
+        return not state.startswith(_OF_THE_HOST)
+    if type(cause).__name__ in _OF_THE_CALL:
+        return "closed database" not in str(cause)
+    return str(cause).startswith("Could not decode to UTF-8")
 
 
 def refusal_words(error: Exception) -> str:

@@ -1,8 +1,8 @@
 """Messages between the thread that applies and the thread that compares nodes (rule: fingerprints).
 
-An entry is *held* if this database refuses it and no entry since its base explains why. Then this database, or that of
-the origin, is not what the log made it. The verdict must still be the same on all nodes. So apply waits, outside of any
-transaction, until the running hash of a majority is known.
+An entry is *held* if it fails on this host for a reason that the log does not explain: the database rejects it, or is
+not what the log made it. The result must still be the same on all nodes, so apply waits, outside of any transaction,
+until the running hash of a majority is known.
 
 Any thread may call anything, unless a method says otherwise.
 """
@@ -17,7 +17,7 @@ from raftlog.exceptions import NeedsSnapshot
 from raftlog.state_machine.certify import Unexplained
 from raftlog.state_machine.running_hash import History
 
-SCHEMA_RETRY: Final = 2.0  # seconds until this host tries a schema entry again that its database refused
+REFUSAL_RETRY: Final = 2.0  # seconds until this host retries an entry that its database rejected
 CONFIRM_TIMEOUT: Final = 10.0  # seconds for which the caller of a schema entry waits for slow hosts
 
 
@@ -47,7 +47,7 @@ class Watch:
         self.has_peers: Callable[[], bool] = lambda: False
         # A schema entry that was applied here, and whose caller waits for the other nodes; 0: none. Changes: confirm().
         self.unconfirmed = 0
-        # (index, reason) of a schema entry whose effects only a snapshot can bring. None: there is none.
+        # (index, reason) of an entry whose effects only a snapshot can bring. None: there is none.
         # Changes: want_snapshot(), raise_if_snapshot_wanted(), start_over().
         self._snapshot_wanted: tuple[int, str] | None = None
         # How this database differs from the majority's; "": no difference is known. Changes: diverge(), start_over().
@@ -71,13 +71,13 @@ class Watch:
         return self.has_judge and self._settled != index
 
     def hold(self, held: Held) -> None:
-        """Wait until the entry is settled, this database has diverged, or the node stops."""
+        """Wait until the entry is settled, this database has diverged or needs a snapshot, or the node stops."""
         with self._condition:
             self._held = held
             self._condition.notify_all()
-            while self.must_hold(held.index) and not self.diverged and not self._stopping:
-                self._condition.wait(SCHEMA_RETRY if held.cause.is_schema else None)
-                if held.cause.is_schema:  # this host may have been repaired meanwhile
+            while self.must_hold(held.index) and not (self.diverged or self._stopping or self._snapshot_wanted):
+                self._condition.wait(REFUSAL_RETRY if held.cause.is_refusal else None)
+                if held.cause.is_refusal:  # this host may have been repaired meanwhile
                     return
 
     def raise_if_snapshot_wanted(self) -> None:
@@ -143,10 +143,11 @@ class Watch:
             self._settled = index
             self._condition.notify_all()
 
-    def want_snapshot(self, index: int, reason: str) -> None:
-        """The majority's databases did something else at schema entry `index`. So this node takes a snapshot."""
+    def want_snapshot(self, history: History, index: int, reason: str) -> None:
+        """Replace the database that has this `history` by a peer's snapshot, which includes entry `index`."""
         with self._condition:
-            self._snapshot_wanted = (index, reason)
+            if history is self.history:  # else it was replaced while the peers were being asked
+                self._snapshot_wanted = (index, reason)
             self._condition.notify_all()
 
     def diverge(self, text: str) -> None:

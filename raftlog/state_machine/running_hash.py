@@ -20,7 +20,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.consensus.entries import COMMAND
+from raftlog.consensus.entries import WRITE_SET_KINDS
 from raftlog.runtime.ports import APPLIED
 from raftlog.state_machine.certify import decode_verdict
 from raftlog.state_machine.write_set import HASH_BYTES
@@ -37,7 +37,7 @@ def essence(kind: int, status: int, result: bytes) -> bytes:
     """The part of an entry's result that must be alike on all nodes."""
     if status == APPLIED:
         return result
-    if kind == COMMAND:
+    if kind not in WRITE_SET_KINDS:
         return _failure_decoder.decode(result)[0].encode()
     return bytes([decode_verdict(result).kind])
 
@@ -62,6 +62,7 @@ class Link(msgspec.Struct, frozen=True, gc=False):
     index: int
     value: bytes
     differences: bytes
+    has_failed: bool = False
 
 
 class History:
@@ -91,6 +92,16 @@ class History:
         """By how much entry `index` moved the sum of each table. {}: it changed none, or is not remembered."""
         link = self._link_at(index)
         return {} if link is None or link.index != index else decode_differences(link.differences)
+
+    def has_failed_at(self, index: int) -> bool:
+        """Whether entry `index` failed here. False: it was applied, or is not remembered."""
+        link = self._link_at(index)
+        return link is not None and link.index == index and link.has_failed
+
+    def links_from(self, index: int) -> list[Link]:
+        """The remembered entries from `index` on that moved the value."""
+        with self._lock:
+            return self._links[max(bisect_right(self._links, index - 1, key=lambda link: link.index), 1) :]
 
     def _link_at(self, index: int) -> Link | None:
         with self._lock:

@@ -42,6 +42,7 @@ from raftlog.state_machine.write_set import (
     Derive,
     Inserts,
     Reserve,
+    SearchPath,
     SequenceSet,
     Statement,
     Updates,
@@ -52,7 +53,7 @@ from raftlog.state_machine.write_set import (
 _LAST_KEY: Final = 2**63 - 1
 # Kind of step -> the method that applies it.
 _STEPS: Final[dict[type, str]] = {Inserts: "insert", Updates: "update", Deletes: "delete", Statement: "statement"}
-_STEPS.update({Derive: "derive", SequenceSet: "sequence", Reserve: "reserve"})
+_STEPS.update({Derive: "derive", SequenceSet: "sequence", Reserve: "reserve", SearchPath: "search_path"})
 
 
 class TransactionEntry:
@@ -312,7 +313,7 @@ class TransactionEntry:
                 has_statements = True
             elif isinstance(change, Derive):
                 self.derived(change)
-            else:
+            elif isinstance(change, tuple):
                 self.captured_row(shapes[change[1]], change[0], change[2])
         return has_statements
 
@@ -397,7 +398,7 @@ class TransactionEntry:
         if not self.unlike_origin:
             return None
         tables = ", ".join(self.unlike_origin)
-        return Unexplained(tables, None, f"the rows of {tables} are not those of where it ran", is_schema=True)
+        return Unexplained(tables, None, f"the rows of {tables} are not those of where it ran", is_refusal=True)
 
     def unexplained(self, reason: str, row: tuple[str, tuple[Any, ...]] | None) -> Unexplained | None:
         """The refusal, if no entry since the base has changed the tables of this one. None: an entry explains it."""

@@ -65,14 +65,14 @@ class BaseApplier(ABC):
         try:
             verdict = entry.run()
         except (Refused, self.connection.Error) as error:
-            verdict = error.verdict if isinstance(error, Refused) else self.verdict_of(error, write_set)
+            verdict = error.verdict if isinstance(error, Refused) else self.verdict_of(error)
             if saved:
                 self.undo()
                 self.marks.restore(saved)
             elif entry.is_certified:  # it may have changed rows
                 raise RunAgain(Mode.GUARDED) from error
             if verdict.kind is VerdictKind.REFUSED:
-                self.unexplained = Unexplained("", None, str(error), is_schema=True)
+                self.unexplained = Unexplained("", None, str(error), is_refusal=True)
             # A CHECK or a missing value may refuse a row that was not tried.
             elif verdict.kind is not VerdictKind.INTEGRITY or not write_set.flags & UNTRIED:
                 self.unexplained = entry.unexplained(verdict.reason, getattr(error, "row", None))
@@ -115,7 +115,7 @@ class BaseApplier(ABC):
         """Roll back to the savepoint raftlog_entry."""
 
     @abstractmethod
-    def verdict_of(self, error: Any, write_set: WriteSet) -> Verdict:
+    def verdict_of(self, error: Any) -> Verdict:
         """The verdict that every node draws from this error of the driver. Raises an error that is no verdict."""
 
     @abstractmethod
@@ -146,11 +146,11 @@ class TransactionApplier(BaseApplier):
         self.cursor.execute("ROLLBACK TO raftlog_entry")
         self.schema.refresh()
 
-    def verdict_of(self, error: sqlite3.Error, write_set: WriteSet) -> Verdict:
+    def verdict_of(self, error: sqlite3.Error) -> Verdict:
         if isinstance(error, sqlite3.IntegrityError):
             kind = VerdictKind.UNIQUE_CONFLICT if error.sqlite_errorname in _UNIQUE_ERRORS else VerdictKind.INTEGRITY
             return Verdict(kind, str(error))
-        if is_refusal(error) and (write_set.is_schema or write_set.flags & UNTRIED or self.schema.derived.modules):
+        if is_refusal(error):
             return Verdict(VerdictKind.REFUSED, refusal_words(error))
         raise error
 

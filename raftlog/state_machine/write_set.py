@@ -92,7 +92,13 @@ class Derive(msgspec.Struct, array_like=True, tag=6):
     settings: dict[str, str] = {}  # as those of a Statement
 
 
-Captured = RowChange | tuple[Any, ...] | Statement | SequenceSet | Derive
+class SearchPath(msgspec.Struct, array_like=True, frozen=True, tag=7):
+    """PostgreSQL: the following rows were written under this search path, given as the text of an array."""
+
+    schemas: str
+
+
+Captured = RowChange | tuple[Any, ...] | Statement | SequenceSet | Derive | SearchPath
 
 
 # Steps of a write set. `table` is a position in its `tables`.
@@ -120,7 +126,7 @@ class Deletes(msgspec.Struct, array_like=True, tag=2):
     rows: list[list[Any]]
 
 
-Step = Inserts | Updates | Deletes | Statement | SequenceSet | Reserve | Derive
+Step = Inserts | Updates | Deletes | Statement | SequenceSet | Reserve | Derive | SearchPath
 
 
 class Altered(msgspec.Struct, array_like=True, frozen=True):
@@ -239,11 +245,11 @@ class StepBuilder:
 
     def add_all(self, captured: Iterable[Captured]) -> None:
         for change in captured:
-            if isinstance(change, (Statement, SequenceSet)):
+            if isinstance(change, (Statement, SequenceSet, SearchPath)):
                 # Changes are not merged across a schema statement. Rows that this write set made still need no hash.
                 self._mergeable.clear()
                 self.steps.append(change)
-                self.changes_anything = True
+                self.changes_anything |= not isinstance(change, SearchPath)
                 continue
             if isinstance(change, Derive):
                 self._derive(change)

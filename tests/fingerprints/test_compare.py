@@ -38,7 +38,7 @@ def made(voters, peers, value=A, monkeypatch=None):
     """
     history = History(START, b"0" * 16)
     history.extend([Link(11, value, b"")], 11)
-    machine = types.SimpleNamespace(watch=Watch(history, ""), fingerprint_since=0, alias="default")
+    machine = types.SimpleNamespace(watch=Watch(history, ""), fingerprint_since=0, alias="default", captures=True)
     reported = []
 
     def ask(peer, name, arguments):
@@ -103,6 +103,46 @@ def test_the_majority_decides_about_a_held_entry(monkeypatch, voters, peers, exp
     comparison.compare()
     assert watch.must_hold(11) == (expected != "settled")
     assert bool(watch.diverged) == (expected == "diverged")
+
+
+def holding(comparison):
+    """Make the comparison's node hold entry 11, which its database has rejected."""
+    watch = comparison._watch = Watch(History(START, b"0" * 16), "")
+    watch.has_judge = True
+    watch._held = Held(11, A, Unexplained("", None, "no such function", is_refusal=True))
+    return watch
+
+
+@pytest.mark.parametrize(
+    ("peers", "is_saved"), [({"b": (A, {}), "c": (None, {"applied": 9})}, False), ({"b": (A, {})}, True)]
+)
+def test_a_rejected_entry_is_saved_if_a_silent_host_may_have_acknowledged_it(monkeypatch, peers, is_saved):
+    comparison, _ = made("abc", peers, monkeypatch=monkeypatch)
+    watch, saved = holding(comparison), []
+    comparison.save_lost_writes = lambda indexes, rows, reason: saved.append((indexes, reason))
+    comparison.compare()
+    comparison.compare()
+    assert not watch.must_hold(11)
+    assert [(indexes, "c may have acknowledged" in reason) for indexes, reason in saved] == [([11], True)] * is_saved
+
+
+@pytest.mark.parametrize(("passed", "takes_snapshot"), [("bc", True), ("b", False)])
+def test_a_late_host_takes_a_snapshot_if_the_majority_has_forgotten_the_result(monkeypatch, passed, takes_snapshot):
+    comparison, _ = made("abc", dict.fromkeys(passed, (None, {"applied": 99_999})), monkeypatch=monkeypatch)
+    watch = holding(comparison)
+    comparison.compare()
+    assert watch.must_hold(11)
+    assert (watch._snapshot_wanted is not None) == takes_snapshot
+
+
+@pytest.mark.parametrize(("failed", "is_settled"), [((True, True), True), ((True, False), False), ((True,), False)])
+def test_on_djangos_own_engines_an_entry_fails_only_if_it_fails_on_every_voter(monkeypatch, failed, is_settled):
+    peers = {peer: (None, {"failed": each}) for peer, each in zip("bc", failed, strict=False)}
+    comparison, _ = made("abc", peers, monkeypatch=monkeypatch)
+    comparison._machine.captures = False
+    watch = holding(comparison)
+    comparison.compare()
+    assert watch.must_hold(11) != is_settled
 
 
 def test_a_peer_that_was_healed_is_alike_again(monkeypatch):

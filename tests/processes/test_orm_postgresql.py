@@ -1,5 +1,6 @@
 """As test_orm, on three PostgreSQL databases."""
 
+import contextlib
 import json
 import os
 
@@ -14,8 +15,8 @@ from tests.processes.test_snapshots import SMALL
 pytestmark = pytest.mark.processes
 
 
-@pytest.fixture
-def server():
+@contextlib.contextmanager
+def node_databases():
     """Settings of the server, and the prefix under which the nodes' databases are made and dropped."""
     found = services.postgresql("public")
     prefix = f"raftlog_test_{os.getpid()}_node"
@@ -29,12 +30,18 @@ def server():
             admin.execute(f"DROP DATABASE IF EXISTS {name} WITH (FORCE)")
 
 
-def cluster_of(server, path, **options) -> ProcessCluster:
+@pytest.fixture
+def server():
+    with node_databases() as found:
+        yield found
+
+
+def cluster_of(server, path, settings_module="tests.processes.orm_postgresql_settings", **options) -> ProcessCluster:
     found, prefix = server
     return ProcessCluster(
         3,
         path,
-        settings_module="tests.processes.orm_postgresql_settings",
+        settings_module=settings_module,
         environment={"TEST_POSTGRESQL": json.dumps(found), "TEST_POSTGRESQL_PREFIX": prefix},
         **options,
     )

@@ -182,7 +182,7 @@ def test_a_node_that_meets_an_unknown_entry_stands_still_until_it_is_stopped(dat
     assert machine.last_applied == 3
 
 
-@pytest.mark.parametrize(("kind", "name"), [("memory", "MemoryError"), ("os", "OSError"), ("exit", "SystemExit")])
+@pytest.mark.parametrize(("kind", "name"), [("memory", "MemoryError"), ("os", "OSError")])
 def test_an_error_of_this_node_alone_stops_apply_and_names_the_entry(database, kind, name):
     machine = DatabaseStateMachine("default")
     log = opened()

@@ -57,11 +57,13 @@ class Altering(BaseAltering):
     @contextmanager
     def _taken_back(self, kept: list[KeptTable]) -> Iterator[None]:
         applier, cursor = self._applier, self._cursor
+        ((path,),) = cursor.execute("SELECT current_schemas(false)::text").fetchall()
         cursor.execute(f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SELECT {START}".encode())
         try:
             applier.begun()
             applier.schema.forget()
             applier.enter()
+            applier.use_path(path)
             for table in kept:
                 self._disorder(table.name)
             yield
@@ -86,5 +88,6 @@ class Altering(BaseAltering):
                 f"UPDATE ONLY {shape.sql_name} SET {quoted(column)} = {quoted(column)} "
                 f"WHERE ctid = (SELECT ctid FROM ONLY {shape.sql_name} LIMIT 1)".encode()
             )
-        except psycopg.IntegrityError:  # the row breaks a constraint that is NOT VALID, and so cannot move
+        except (psycopg.IntegrityError, psycopg.ProgrammingError):
+            # The row breaks a constraint that is NOT VALID, or the constraint needs another search path.
             self._cursor.execute("ROLLBACK TO disorder")

@@ -30,9 +30,9 @@ from raftlog.state_machine.transactions import BaseApplier
 from raftlog.state_machine.write_set import (
     DELETE,
     INSERT,
-    UNTRIED,
     Captured,
     Deletes,
+    SearchPath,
     SequenceSet,
     Statement,
     Updates,
@@ -43,8 +43,10 @@ from raftlog.state_machine.write_set import (
 # For a schema statement: the project's triggers fire, as they did where it ran. Nothing is captured.
 _AS_WHEN_IT_RAN: Final = "SET LOCAL session_replication_role = origin; SELECT set_config('raftlog.rows', '-', true)"
 _ENTER: Final = "SET LOCAL role = none; SET LOCAL session_replication_role = replica; " + "; ".join(
-    f"SET LOCAL {name} = '{value}'" for name, value in CANONICAL.items()
+    f"SET LOCAL {name} = '{value}'" for name, value in CANONICAL.items() if name != "search_path"
 )
+_SET_PATH: Final = """
+SELECT set_config('search_path', array_to_string(ARRAY(SELECT quote_ident(unnest(%s::text[]))), ','), true)"""
 
 
 class TransactionApplier(BaseApplier):
@@ -61,6 +63,8 @@ class TransactionApplier(BaseApplier):
         # Whether the transaction has the settings under which entries are applied; None: it may have.
         # Changes: begun(), enter(), leave(), _Entry.statement().
         self.is_entered: bool | None = False
+        # The search path while is_entered; None: unknown. Changes: enter(), use_path(), undo(), _Entry.statement().
+        self.path: str | None = None
 
     def make_tables(self) -> None:
         """Make raftlog's own tables. The fingerprints begin with the rows that exist. Outside a transaction."""
@@ -81,8 +85,14 @@ class TransactionApplier(BaseApplier):
     def enter(self) -> None:
         """Set the settings under which entries are applied, until leave()."""
         if not self.is_entered:
-            self.cursor.execute(_ENTER)
-            self.is_entered = True
+            self.cursor.execute(f"{_ENTER}; SET LOCAL search_path = {quoted(self.schema.project_schema)}".encode())
+            self.is_entered, self.path = True, self.schema.default_path
+
+    def use_path(self, schemas: str) -> None:
+        """Resolve names in these schemas, as the origin did: indexes and constraints may call functions by name."""
+        if schemas != self.path:
+            self.cursor.execute(_SET_PATH, (schemas,))
+            self.path = schemas
 
     def leave(self, settings: Mapping[str, str]) -> None:
         """Set the connection's own settings again: a command runs under these."""
@@ -93,13 +103,15 @@ class TransactionApplier(BaseApplier):
 
     def prepare(self) -> None:
         self.enter()
+        self.use_path(self.schema.default_path)
         self.schema.refresh_to(self.marks.positions().last_schema)
 
     def undo(self) -> None:
         self.cursor.execute("ROLLBACK TO raftlog_entry")
+        self.path = None
         self.schema.forget()
 
-    def verdict_of(self, error: psycopg.Error, write_set: WriteSet) -> Verdict:
+    def verdict_of(self, error: psycopg.Error) -> Verdict:
         # The server's own message is in its own language, and a verdict is the same on every node.
         diagnostics = error.diag
         if isinstance(error, (errors.UniqueViolation, errors.ExclusionViolation)):
@@ -108,7 +120,7 @@ class TransactionApplier(BaseApplier):
         if isinstance(error, psycopg.IntegrityError):
             violated = diagnostics.constraint_name or f"NOT NULL of column {diagnostics.column_name}"
             return Verdict(VerdictKind.INTEGRITY, f"table {diagnostics.table_name}: {violated} does not hold")
-        if (write_set.is_schema or write_set.flags & UNTRIED) and is_refusal(error):
+        if is_refusal(error):
             return Verdict(VerdictKind.REFUSED, refusal_words(error))
         raise error
 
@@ -291,10 +303,15 @@ class _Entry(TransactionEntry):
         set_all(self.cursor, step.settings)
         self.applier.is_entered = None  # these are not the settings for entries, but undo() brings those back
         self.cursor.execute(step.sql.encode())
-        self.applier.enter()
+        self.cursor.execute(_ENTER.encode())
+        # The statement's search path stays, because the rows of the tables that it altered may be written again.
+        self.applier.is_entered, self.applier.path = True, None
         self.cursor.execute("SELECT raftlog.install(), set_config('raftlog.rows', '+', true)")
         self.schema.forget()
         self.references.forget()
+
+    def search_path(self, step: SearchPath) -> None:
+        self.applier.use_path(step.schemas)
 
     def sequence(self, step: SequenceSet) -> None:
         value = step.value or 0
@@ -321,8 +338,8 @@ class _Entry(TransactionEntry):
         for change in changes:
             if isinstance(change, SequenceSet):
                 self.sequence(change)
-                continue
-            others.append(change)
+            elif not isinstance(change, SearchPath):
+                others.append(change)
             if isinstance(change, tuple) and change[0] == INSERT:
                 self.moves_counter(shapes[change[1]], [change[2]])
         return super().captured(others, shapes)

@@ -19,17 +19,17 @@ from psycopg.errors import Diagnostic
 from raftlog.backends.postgresql.setup import CAPTURED
 from raftlog.backends.postgresql.shapes import Schema, Table
 from raftlog.state_machine.shapes import TableShape
-from raftlog.state_machine.write_set import DELETE, INSERT, UPDATE, Captured, SequenceSet, Statement
+from raftlog.state_machine.write_set import DELETE, INSERT, UPDATE, Captured, SearchPath, SequenceSet, Statement
 
 Note = Statement | SequenceSet | None  # None: the tables that were truncated since the last note start their keys anew
 START: Final = "set_config('raftlog.rows', '+', true), set_config('raftlog.chunk', '', true)"
 ROWS: Final = "SELECT current_setting('raftlog.rows'), current_setting('raftlog.chunk')"
 _OPERATIONS: Final = {"I": INSERT, "U": UPDATE, "D": DELETE}
-_HEADER: Final = re.compile(r"(\D)(\d+) (\d+) (\d+) ")
+_HEADER: Final = re.compile(r"(\D)(\d+) (\d+) (\d+) (\d+) ")
 
 
-def _changes(rows: str) -> Iterator[tuple[str, int, str, str]]:
-    """The changes in the setting raftlog.rows: kind, OID of the table, old row, new row.
+def _changes(rows: str) -> Iterator[tuple[str, int, str, str, str]]:
+    """The changes in the setting raftlog.rows: kind, OID of the table, old row, new row, search path.
 
     Kinds: I, U or D for a row; T for a truncated table; S for a note, whose number takes the place of the OID.
     """
@@ -38,8 +38,9 @@ def _changes(rows: str) -> Iterator[tuple[str, int, str, str]]:
         match = _HEADER.match(rows, position)
         assert match is not None, "another program has written raftlog.rows; leave that setting to raftlog"
         middle = match.end() + int(match[3])
-        position = middle + int(match[4])
-        yield match[1], int(match[2]), rows[match.end() : middle], rows[middle:position]
+        end = middle + int(match[4])
+        position = end + int(match[5])
+        yield match[1], int(match[2]), rows[match.end() : middle], rows[middle:end], rows[end:position]
 
 
 class Capture:
@@ -102,7 +103,12 @@ class Capture:
         found: list[Captured] = []
         numbers: dict[Table, int] = {}
         truncated: list[Table] = []
-        for kind, about, before, after in self._with_shapes(rows, last_chunk):
+        path_of_apply = self._schema.default_path
+        for kind, about, before, after, path in self._with_shapes(rows, last_chunk):
+            if isinstance(about, Statement):
+                path_of_apply = ""  # apply continues under the statement's own path
+            elif kind in _OPERATIONS and path and path != path_of_apply:
+                found.append(SearchPath(path_of_apply := path))
             if about is None:
                 found += [SequenceSet(table.name, None) for table in truncated if table.autoincrement]
                 truncated = []
@@ -115,18 +121,18 @@ class Capture:
                 found.append((_OPERATIONS[kind], numbers.setdefault(about, len(numbers)), values))
         return found, dict(enumerate(numbers))
 
-    def _with_shapes(self, rows: str, chunk: str) -> Iterator[tuple[str, Table | Note, str, str]]:
+    def _with_shapes(self, rows: str, chunk: str) -> Iterator[tuple[str, Table | Note, str, str, str]]:
         """Each change that was not undone, with its note, or with the shape of its table at that time."""
         texts, last_statement = [rows], 0
         while chunk:
             chunk, rows = self._chunks[chunk]
             texts.append(rows)
-        for kind, number, before, after in chain.from_iterable(map(_changes, reversed(texts))):
+        for kind, number, before, after, path in chain.from_iterable(map(_changes, reversed(texts))):
             if kind == "S":
                 if isinstance(self._notes[number], Statement):
                     last_statement = number
-                yield kind, self._notes[number], before, after
+                yield kind, self._notes[number], before, after, path
                 continue
             if (last_statement, number) not in self._old_shapes:
                 self._old_shapes[last_statement, number] = self._schema.table_by_oid(number)
-            yield kind, self._old_shapes[last_statement, number], before, after
+            yield kind, self._old_shapes[last_statement, number], before, after, path

@@ -39,7 +39,7 @@ class TableRows:
         if in_order:
             key = [shape.image_text] if shape.hidden_key else shape.names(shape.key, "raftlog_row.")
             order = f" ORDER BY {', '.join(key)}"
-        sql = f"SELECT raftlog_row::text FROM ONLY {shape.sql_name} AS raftlog_row{order}"
+        sql = f"SELECT {shape.as_text()} FROM ONLY {shape.sql_name} AS raftlog_row{order}"
         for (literal,) in self._cursor.stream(sql.encode()):
             yield shape.image(literal)
 

@@ -59,6 +59,7 @@ CREATE OR REPLACE FUNCTION raftlog.add(kind text, relation oid, before text, aft
 LANGUAGE plpgsql AS $$
 DECLARE
     held text := current_setting('raftlog.rows', true);
+    path text := coalesce(current_setting('raftlog.path', true), '');
     number bigint;
 BEGIN
     IF held IS NULL OR held = '' THEN
@@ -73,7 +74,7 @@ BEGIN
         RAISE INFO USING ERRCODE = '{CAPTURED}', MESSAGE = '';
     END IF;
     held := held || kind || relation || ' ' || coalesce(length(before), 0) || ' ' || coalesce(length(after), 0) || ' '
-        || coalesce(before, '') || coalesce(after, '');
+        || length(path) || ' ' || coalesce(before, '') || coalesce(after, '') || path;
     IF length(held) > {_BUFFER} THEN
         number := nextval('raftlog.chunks');
         RAISE INFO USING ERRCODE = '{CAPTURED}',
@@ -103,6 +104,14 @@ BEGIN
     RETURN NULL;
 END $$"""
 
+# The text of a value such as a regclass depends on the search_path, and apply runs under that of the origin.
+_ROW_TEXT: Final = """
+CREATE OR REPLACE FUNCTION raftlog.row_text(value anyelement) RETURNS text LANGUAGE plpgsql STABLE
+SET search_path = pg_catalog AS 'BEGIN RETURN value::text; END'"""
+
+# raftlog.capture() has its own search_path, so the trigger's WHEN clause notes the one under which a row was written.
+_NOTE_PATH: Final = "WHEN (set_config(''raftlog.path'', current_schemas(false)::text, true) IS NOT NULL)"
+
 _WATCH: Final = """
 CREATE OR REPLACE FUNCTION raftlog.watch() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
@@ -126,7 +135,7 @@ BEGIN
             AND NOT EXISTS (SELECT 1 FROM pg_trigger t WHERE t.tgrelid = c.oid AND t.tgname = 'raftlog_capture')
     LOOP
         EXECUTE format('CREATE TRIGGER raftlog_capture AFTER INSERT OR UPDATE OR DELETE ON %s '
-                       'FOR EACH ROW EXECUTE FUNCTION raftlog.capture()', made);
+                       'FOR EACH ROW {_NOTE_PATH} EXECUTE FUNCTION raftlog.capture()', made);
         EXECUTE format('CREATE TRIGGER raftlog_truncate BEFORE TRUNCATE ON %s '
                        'FOR EACH STATEMENT EXECUTE FUNCTION raftlog.capture_truncate()', made);
         EXECUTE format('CREATE TRIGGER raftlog_watch AFTER INSERT OR UPDATE OR DELETE OR TRUNCATE ON %s '
@@ -201,8 +210,9 @@ def make_tables(cursor: psycopg.Cursor, make_marks: Callable[[], None]) -> None:
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.newest MINVALUE 0")
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.chunks")
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.edits")
-        for statement in (_ADD, _CAPTURE, _CAPTURE_TRUNCATE, _WATCH, _INSTALL, _COUNTERS, "SELECT raftlog.install()"):
+        for statement in (_ADD, _CAPTURE, _CAPTURE_TRUNCATE, _ROW_TEXT, _WATCH, _INSTALL, _COUNTERS):
             cursor.execute(statement.encode())
+        cursor.execute("SELECT raftlog.install()")
         make_marks()
         cursor.execute(*in_own_schema)
         cursor.execute(_GRANTS)

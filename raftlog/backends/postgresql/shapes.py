@@ -10,6 +10,7 @@ Tests: test_statements.py and test_transaction.py in tests/backends/postgresql.
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -25,6 +26,7 @@ from raftlog.state_machine.shapes import OWN_TABLES_SQL, ForeignKey, TableShape,
 
 # In these types, equal values have equal texts, so that a parameter names a row.
 _LOOKUP_TYPES: Final = {"int2": int, "int4": int, "int8": int, "varchar": str, "text": str}
+_BUILT_IN_VALUE: Final = re.compile(r"pg_catalog\.(?!_?reg)")
 
 _TABLE: Final = """
 SELECT c.oid, n.nspname, c.relname, coalesce(root.relname, ''), c.relrowsecurity OR EXISTS (
@@ -150,6 +152,12 @@ class Table(TableShape):
     # Positions of each deferrable unique constraint. PostgreSQL checks these by triggers, and none fires while an entry
     # is applied. So apply.py checks them.
     deferrable: tuple[tuple[int, ...], ...]
+    # A column may hold names of database objects (regclass, regconfig), whose text depends on the search_path.
+    may_name_objects: bool
+
+    def as_text(self, row: str = "raftlog_row") -> str:
+        """SQL for the text of a row, as the capture trigger writes it."""
+        return f"raftlog.row_text({row})" if self.may_name_objects else f"{row}::text"
 
     def image(self, literal: str) -> Image:
         """The image in the text of a whole row."""
@@ -177,7 +185,7 @@ class Table(TableShape):
         if self.hidden_key:
             return f"SELECT 1 FROM ONLY {self.sql_name} AS raftlog_row WHERE {self.image_text} = %s LIMIT 1"
         return (
-            f"SELECT given.number, raftlog_row::text FROM {self._keys_given} "
+            f"SELECT given.number, {self.as_text()} FROM {self._keys_given} "
             f"JOIN ONLY {self.sql_name} AS raftlog_row ON {self._key_matches('raftlog_row')}"
         )
 
@@ -242,7 +250,7 @@ class Table(TableShape):
 
     @cached_property
     def image_text(self) -> str:
-        return f"ROW({', '.join(self.names(range(len(self.columns)), 'raftlog_row.'))})::text"
+        return self.as_text(f"ROW({', '.join(self.names(range(len(self.columns)), 'raftlog_row.'))})")
 
     @cached_property
     def _one(self) -> str:
@@ -268,6 +276,7 @@ class Schema:
     def __init__(self, cursor: psycopg.Cursor, schema: str) -> None:
         self._cursor = cursor
         self.project_schema = schema
+        self.default_path = f"{{{schema}}}"  # under which entries are applied, in the form of SearchPath.schemas
         # -1: not known, or this transaction has changed the schema. Changes: refresh_to(), share(), forget().
         self.version = -1
         self._catalog = Catalog()  # the tables at `version`; inside apart(), a private copy
@@ -400,6 +409,7 @@ class Schema:
             sequence=automatic[0].sequence if automatic else "",
             is_view=is_view,
             deferrable=deferrable,
+            may_name_objects=not all(_BUILT_IN_VALUE.match(row.cast) for row in stored),
         )
         shape = self._catalog.by_oid.setdefault(oid, shape)
         self._catalog.by_name[name] = shape

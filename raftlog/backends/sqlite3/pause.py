@@ -18,7 +18,7 @@ from raftlog.client.exceptions import UniqueConflict
 from raftlog.state_machine.derived import Copies
 from raftlog.state_machine.shapes import Schema, TableShape, quoted
 from raftlog.state_machine.sqlite_settings import switch_triggers
-from raftlog.state_machine.write_set import Captured, Derive, SequenceSet, Statement, columns_to_set
+from raftlog.state_machine.write_set import Captured, Derive, SequenceSet, columns_to_set
 
 
 def redo(
@@ -64,7 +64,7 @@ def _statements(change: Captured, shapes: Mapping[int, TableShape]) -> Iterator[
     if isinstance(change, Derive):
         yield from ((change.sql, parameters) for parameters in change.runs)
         return
-    assert not isinstance(change, Statement), "a schema change was paused: this is a bug in raftlog"
+    assert isinstance(change, tuple), "a schema change was paused: this is a bug in raftlog"
     for shape, old, new in changed_rows([change], shapes):
         if new is None:
             yield shape.delete_by_key(), shape.key_of(old)

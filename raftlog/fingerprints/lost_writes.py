@@ -1,0 +1,67 @@
+"""Finds the writes that this host has applied and a majority has rejected (rule: always a verdict).
+
+A host acknowledges a write as soon as it has applied it. If the other hosts' databases reject that entry, the majority
+wins, and a snapshot replaces this database. The write must not vanish unnoticed, so it is saved first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from raftlog.consensus.entries import COMMAND
+from raftlog.exceptions import SnapshotError
+from raftlog.fingerprints.differences import CHUNK, Ask, TableReader
+from raftlog.state_machine.running_hash import History, decode_differences
+from raftlog.state_machine.write_set import row_hash
+
+RESULTS: Final = "fingerprint_results"  # name of the request that answer_results() answers
+
+Rows = dict[str, list[dict[str, Any]]]  # table -> rows, each as column -> value
+# Writes the entries with these indexes, the rows and the reason to a file, and reports it. Raises OSError.
+SaveLostWrites = Callable[[list[int], Rows, str], None]
+
+
+def answer_results(history: History, first_index: int) -> dict[str, Any]:
+    """For a peer: how far this node has applied the log, and what each successful entry from `first_index` changed."""
+    applied = history.last_index
+    links = history.links_from(first_index)
+    return {"applied": applied, "changes": [(link.index, link.differences) for link in links if not link.has_failed]}
+
+
+def find_lost_writes(
+    history: History, first_index: int, reader: TableReader, ask: Ask, read_entry: Callable[[int], bytes | None]
+) -> tuple[list[int], Rows]:
+    """The entries from `first_index` on that succeeded here and did not change the same rows on the peer.
+
+    A transaction's entry contains its rows, but a command's does not. So the second value has the rows of the tables
+    that such commands changed, as far as the peer does not have them. Apply must have stopped.
+
+    Raises RaftlogError or OSError if the peer cannot answer yet.
+    """
+    answer = ask(RESULTS, {"index": first_index})
+    if answer["applied"] < history.last_index:
+        raise SnapshotError(f"the peer has applied entry {answer['applied']}, and this host {history.last_index}")
+    theirs = dict(answer["changes"])
+    lost = [
+        link
+        for link in history.links_from(first_index)
+        if not link.has_failed and theirs.get(link.index) != link.differences
+    ]
+    commands = [link for link in lost if (read_entry(link.index) or bytes([COMMAND]))[0] == COMMAND]
+    tables = sorted({table for link in commands for table in decode_differences(link.differences)})
+    return [link.index for link in lost], {table: list(_rows_only_here(reader, ask, table)) for table in tables}
+
+
+def _rows_only_here(reader: TableReader, ask: Ask, table: str) -> Iterator[dict[str, Any]]:
+    after = None
+    while True:
+        with reader.snapshot() as snapshot:
+            rows = snapshot.rows(table, after, None, CHUNK)
+            if not rows:
+                return
+            columns = snapshot.columns(table)
+        limits = {"table": table, "after": after, "upto": rows[-1].key}
+        theirs = {hashed for _, hashed in ask("fingerprint_hashes", limits)}
+        yield from (dict(zip(columns, row.image, strict=True)) for row in rows if row_hash(row.image) not in theirs)
+        after = rows[-1].key

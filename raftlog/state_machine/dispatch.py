@@ -1,0 +1,199 @@
+"""Runs the entries of one apply transaction, each according to its kind. In the state-machine thread.
+
+Rule: always a verdict.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, NamedTuple
+
+import msgspec
+from django.db import transaction
+
+from raftlog.consensus.configuration import decode_configuration
+from raftlog.consensus.entries import (
+    COMMAND,
+    CONFIGURATION,
+    HEADER_BYTES,
+    KEY,
+    NO_OP,
+    OPEN_SESSION,
+    SCHEMA,
+    TIME_SET_BACK,
+    WRITE_SET_KINDS,
+    ClientHeader,
+    EntryBatch,
+    client_header,
+)
+from raftlog.exceptions import ApplyStopped, InvalidEntry, NeedsSnapshot, UnknownEntry
+from raftlog.runtime.ports import APPLIED, FAILED, Outcome
+from raftlog.state_machine.batch import Entry, Run, entries
+from raftlog.state_machine.call import find_command, judge
+from raftlog.state_machine.call import run as run_command
+from raftlog.state_machine.certify import Unexplained, Verdict, VerdictKind, encode_verdict
+from raftlog.state_machine.connection import ApplyConnection
+from raftlog.state_machine.context import CommandContext, applying
+from raftlog.state_machine.failures import encode_failure, refusal_words
+from raftlog.state_machine.held import Held, Watch
+from raftlog.state_machine.port import Mode, RunAgain
+from raftlog.state_machine.registry import Registry
+from raftlog.state_machine.sessions import Result
+
+MAKE_ANEW: Final = (
+    "Run `manage.py raft repair --database` on this host, and start the node again: it makes a new database"
+)
+
+
+class Rejection(NamedTuple):
+    """The error that rolled back a transaction with a single entry, and so becomes the result of that entry."""
+
+    error: Exception
+    # A constraint has refused a command's changes, which happens on every host.
+    is_certain: bool
+
+    @property
+    def cause(self) -> Unexplained:
+        return Unexplained("", None, refusal_words(self.error), is_refusal=True)
+
+
+@dataclass(slots=True)
+class Dispatcher:
+    """Fills a Run, inside the open transaction of the apply connection."""
+
+    _database: ApplyConnection
+    _run: Run
+    _commands: Registry
+    _watch: Watch
+    _rejection: Rejection | None
+
+    def run_entries(self, part: EntryBatch) -> None:
+        """Run all entries, or those before the first that cannot be part of this transaction.
+
+        Raises RunAgain, Held, NeedsSnapshot, ApplyStopped, database errors.
+        """
+        run = self._run
+        for entry in entries(part):
+            try:
+                self._run_entry(entry)
+            except (RunAgain, ApplyStopped) as cut:
+                is_first = run.applied is run.before
+                if is_first or (isinstance(cut, RunAgain) and cut.mode is Mode.GUARDED):
+                    raise
+                run.cut = cut
+                return
+            run.passed(entry, keeps_hash=self._database.port.captures)
+
+    def _run_entry(self, entry: Entry) -> None:
+        kind, run = entry.payload[0], self._run
+        if kind == COMMAND or kind in WRITE_SET_KINDS:
+            header = client_header(entry.payload)
+            first_time = partial(self._run_proposal, entry, header)
+            run.outcomes.append(Outcome(entry.payload[KEY], *run.sessions.once(header, entry.log_time, first_time)))
+        elif kind == OPEN_SESSION:
+            run.outcomes.append(Outcome(entry.payload[KEY], *self._open_session(entry)))
+        elif kind == CONFIGURATION:
+            self._adopt_cluster(entry)
+        elif kind == TIME_SET_BACK:
+            run.sessions.set_time_back(entry.log_time, run.applied.log_time - entry.log_time)
+        elif kind != NO_OP:
+            raise UnknownEntry(
+                f"entry {entry.index} is of kind {kind}, which this version of raftlog cannot apply. Install the "
+                "version that the other hosts have, and start the node again"
+            )
+
+    def _open_session(self, entry: Entry) -> Result:
+        run = self._run
+        if self._rejection is not None:
+            result = Result(FAILED, entry.index, encode_failure(self._rejection.error, ()))
+            self._hold_until_confirmed(entry, result, self._rejection.cause)
+            run.fold(entry, result, b"")
+            return result
+        session_id, program = client_header(entry.payload).session, entry.payload[HEADER_BYTES:]
+        result = run.sessions.open(session_id, entry.index, entry.log_time, program)
+        run.session_count = run.sessions.count()
+        return result
+
+    def _run_proposal(self, entry: Entry, header: ClientHeader) -> Result:
+        """Run a command or a transaction that is not a repeat."""
+        result = self._run_command(entry) if header.kind == COMMAND else self._run_transaction(entry)
+        differences, groups = self._database.transactions.take_effects()
+        if result.status != APPLIED:  # a rejected transaction may have left the effects of its rolled-back attempt
+            differences, groups = b"", []
+        self._run.fold(entry, result, differences)
+        if groups or differences:
+            self._run.changed(entry, header, groups)
+        return result
+
+    def _adopt_cluster(self, entry: Entry) -> None:
+        """The database takes the cluster's id from the first configuration entry, and keeps it.
+
+        Only a cluster that goes on with this one's log changes the id. Then keys that were reserved before are void.
+        """
+        run = self._run
+        try:
+            configuration = decode_configuration(entry.payload)
+        except InvalidEntry as error:
+            raise ApplyStopped(f"entry {entry.index}: {error}") from error
+        known, new = run.applied.cluster_id, configuration.cluster_id
+        if known and new != known:
+            if configuration.recovered_from != known:
+                raise ApplyStopped(
+                    f"entry {entry.index} is of cluster {new}, the database of cluster {known}. {MAKE_ANEW}"
+                )
+            self._database.transactions.void_reserved_keys(entry.index)
+            run.feed_begins(entry.index)
+        run.applied = msgspec.structs.replace(run.applied, cluster_id=new)
+
+    def _run_transaction(self, entry: Entry) -> Result:
+        cause: Unexplained | None
+        if self._rejection is not None:
+            cause = self._rejection.cause
+            verdict = Verdict(VerdictKind.REFUSED, cause.reason)
+        else:
+            verdict = self._database.apply_transaction(entry.index, entry.payload[HEADER_BYTES:], self._run.mode)
+            cause = self._database.transactions.unexplained()
+        status = APPLIED if verdict.kind is VerdictKind.APPLIED else FAILED
+        result = Result(status, entry.index, encode_verdict(verdict))
+        if entry.payload[0] == SCHEMA:
+            self._run.schema_index = entry.index
+        if cause is not None and status == FAILED:
+            self._hold_until_confirmed(entry, result, cause)
+        elif cause is not None and self._watch.has_peers():
+            raise NeedsSnapshot(entry.index, f"entry {entry.index}: {cause.reason}; this node pulls a snapshot")
+        return result
+
+    def _run_command(self, entry: Entry) -> Result:
+        database, mode, rejection = self._database, self._run.mode, self._rejection
+        command, body = find_command(self._commands, entry)
+        context = CommandContext(index=entry.index, term=entry.term, log_time=entry.log_time, command=command.name)
+        applying.command, cause = context, None
+        try:
+            if rejection is not None:
+                raise rejection.error
+            with contextlib.nullcontext() if mode is Mode.TOGETHER else transaction.atomic(using=database.alias):
+                result = run_command(database.alias, command, context, body)
+                database.check_command(entry.index, mode)
+        except BaseException as error:  # noqa: BLE001  (judge() records it, or raises)
+            result, cause = judge(database, command, entry, mode, error)
+            context.effects.clear()
+        finally:
+            applying.command = None
+        if rejection is not None and not rejection.is_certain:
+            cause = rejection.cause
+        if cause is not None:
+            self._hold_until_confirmed(entry, result, cause)
+        if result.at == entry.index:  # else the command was run before, under the same idempotency key
+            self._run.commands.append((context, command, result.status))
+        return result
+
+    def _hold_until_confirmed(self, entry: Entry, failure: Result, cause: Unexplained) -> None:
+        """Return only if `failure` may be recorded. Until the other hosts have confirmed it, raise Held."""
+        if not self._watch.must_hold(entry.index):
+            return
+        if self._run.mode is not Mode.ALONE:
+            raise RunAgain(Mode.ALONE)
+        self._run.fold(entry, failure, b"")
+        raise Held(entry.index, self._run.running_hash, cause)

@@ -1,0 +1,9 @@
+from django.db import connection
+
+from raftlog import command
+
+
+@command
+def add_row(ctx, *, name: str) -> None:
+    with connection.cursor() as cursor:
+        cursor.execute("INSERT INTO gated (name) VALUES (%s)", [name])
