@@ -17,6 +17,8 @@ from django.db import connections
 
 from raftlog.conf import Settings
 from raftlog.runtime import clock
+from raftlog.snapshots.file import rename_durably
+from raftlog.snapshots.unreplicated import look
 from raftlog.storage.filesystem import RealFileSystem
 from raftlog.storage.folder import LOCK
 
@@ -73,9 +75,30 @@ def empty_database(settings: Settings, stamp: str) -> list[str]:
     name = str(connection.settings_dict["NAME"])
     if connection.vendor == "sqlite":
         return _move_file(Path(name).absolute(), stamp)
-    target = settings.data_dir.absolute().with_name(f"{Path(name).name}.before-{stamp}.dump")
     with connection.wrap_database_errors:
-        return _drop_everything(settings.database, target)
+        return _drop_everything(settings.database, _dump_path(settings, stamp))
+
+
+def keep_database(settings: Settings, stamp: str) -> list[str]:
+    """Preserve a database that a snapshot is about to replace: see install_snapshot(). Returns a line for each step."""
+    connection = connections[settings.database]
+    if connection.vendor == "sqlite":
+        return empty_database(settings, stamp)
+    if not look(settings.database).tables:
+        return []
+    from raftlog.snapshots import postgresql
+
+    target = _dump_path(settings, stamp)
+    target.parent.mkdir(parents=True, exist_ok=True)
+    part = target.with_suffix(".part")  # an interrupted dump must not look like a complete one
+    postgresql.dump(settings.database, part)
+    rename_durably(part, target)
+    return [f"a copy of DATABASES[{settings.database!r}] is now in {target} (pg_restore puts it back)"]
+
+
+def _dump_path(settings: Settings, stamp: str) -> Path:
+    name = Path(str(connections[settings.database].settings_dict["NAME"])).name
+    return settings.data_dir.absolute().with_name(f"{name}.before-{stamp}.dump")
 
 
 def _move_file(path: Path, stamp: str) -> list[str]:

@@ -20,7 +20,7 @@ from raftlog.consensus.log_base import LogBase
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable, RaftlogError, StorageError
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.snapshots.file import Progress, SnapshotHeader, check_signature, verify_snapshot
-from raftlog.snapshots.make import Describe, make_snapshot
+from raftlog.snapshots.make import Describe, make_snapshot, rehearse_snapshot
 from raftlog.snapshots.signing import signing_keys
 from raftlog.storage import open_for_reading
 from raftlog.storage.filesystem import RealFileSystem
@@ -120,12 +120,14 @@ def back_up_to_storage(
 
 
 def verify_file(settings: Settings, path: Path, on_progress: Progress) -> SnapshotHeader:
-    """Check the signature and every checksum. Raises BackupError, OSError."""
+    """Check the signature and checksums, then restore into a scratch database. Raises BackupError, OSError."""
     try:
         check_signature(path, signing_keys(settings.secret_keys))
-        return verify_snapshot(path, on_progress)
+        header = verify_snapshot(path, on_progress)
+        rehearse_snapshot(settings.database, path, on_progress, is_live=True)
     except RaftlogError as error:
         raise BackupError(str(error)) from error
+    return header
 
 
 def verify_storage(settings: Settings, alias: str, folder: Path, on_progress: Progress) -> tuple[SnapshotHeader, int]:

@@ -19,12 +19,13 @@ from itertools import takewhile
 from pathlib import Path
 
 from raftlog.backup.archive import PieceDamaged, read_piece
+from raftlog.backup.empty import keep_database, move_folder, now_stamp
 from raftlog.backup.new_cluster import begin_new_cluster, open_folder
 from raftlog.backup.store import BackupError, BackupStore, StoredPiece, StoredSnapshot
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration
 from raftlog.consensus.entries import EntryBatch
-from raftlog.snapshots.file import Progress, SnapshotHeader, read_header, verify_snapshot
+from raftlog.snapshots.file import Progress, SnapshotHeader, verify_snapshot
 from raftlog.snapshots.make import check_installable, install_snapshot
 from raftlog.snapshots.unreplicated import look
 from raftlog.storage.folder import METADATA
@@ -177,13 +178,31 @@ def refuse_unusable(settings: Settings, path: Path, entries: Entries, on_progres
         pass
 
 
-def restore(settings: Settings, path: Path, entries: Entries, on_progress: Progress) -> Restored:
+def restore(
+    settings: Settings,
+    path: Path,
+    entries: Entries,
+    on_progress: Progress,
+    note: Callable[[str], None] = lambda text: None,
+    *,
+    replace: bool = False,
+) -> Restored:
     """Make the folder and the database of this host from the snapshot at `path` and the entries after it.
 
-    The host has neither of them yet. The caller has run check_signature() and refuse_unusable(). Raises BackupError,
-    PieceDamaged, WrongSignature, SnapshotError, StorageError, OSError, DirectoryInUse.
+    With `replace` the old ones are set aside, but only when the new database is complete. `note` gets a line for each.
+    The caller has run check_signature() and refuse_unusable(). Raises BackupError, PieceDamaged, WrongSignature,
+    SnapshotError, StorageError, OSError, DirectoryInUse.
     """
-    header = read_header(path)
+    stamp = now_stamp()
+
+    def set_aside() -> None:
+        for text in keep_database(settings, stamp):
+            note(text)
+
+    header = install_snapshot(settings.database, path, on_progress, set_aside)
+    if replace:
+        for text in move_folder(settings, stamp):
+            note(text)
     with open_folder(settings, cluster_id=uuid.uuid4().hex, new_incarnation=uuid.uuid4().hex) as storage:
         storage.log.reset_to(header.base)
         last_term, last_log_time = header.base.term, header.base.log_time
@@ -192,7 +211,6 @@ def restore(settings: Settings, path: Path, entries: Entries, on_progress: Progr
             last_term, last_log_time = batch.last_term, batch.runs[-1].log_time
         storage.log.sync()
         last_index, last_term = storage.log.last_index, max(last_term, header.base.committed_in)
-        install_snapshot(settings.database, path, on_progress=on_progress)
         configuration = begin_new_cluster(
             storage, header.cluster_id, settings.address, last_term=last_term, last_log_time=last_log_time
         )

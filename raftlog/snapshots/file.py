@@ -29,7 +29,7 @@ from raftlog.state_machine.apply import MAKE_ANEW
 from raftlog.storage.filesystem import RealFileSystem
 
 BLOCK_BYTES: Final = 256 << 10  # read at once
-MAGIC: Final = b"raftlogJ"
+MAGIC: Final = b"raftlogK"
 TAIL: Final = struct.Struct(f">8sI{SIGNATURE_BYTES}s16s")
 MAX_HEADER_BYTES: Final = 16 << 20
 _INSTEAD: Final = "take another copy of this snapshot, or another snapshot"

@@ -67,16 +67,20 @@ def pack_all(hooks: Mapping[str, Hook], file: IO[bytes]) -> list[Attachment]:
     return attachments
 
 
-def unpack_all(hooks: Mapping[str, Hook], header: SnapshotHeader, file: IO[bytes]) -> None:
-    """Let each hook read its part of `file`. If a hook is missing, none is called. Raises SnapshotError, OSError."""
+def check_hooks(hooks: Mapping[str, Hook], header: SnapshotHeader, name: object) -> None:
+    """Raises SnapshotError if the snapshot `name` has data for a hook that this host lacks."""
     for attachment in header.attachments:
         if attachment.name not in hooks:
             raise SnapshotError(
-                f"{file.name} holds data of the hook {attachment.name!r}; name it in RAFTLOG['SNAPSHOT_HOOKS'] of this "
-                "node"
+                f"{name} holds data of the hook {attachment.name!r}; name it in RAFTLOG['SNAPSHOT_HOOKS'] of this node"
             )
+
+
+def unpack_all(hooks: Mapping[str, Hook], header: SnapshotHeader, file: IO[bytes]) -> None:
+    """Let each hook read its part of `file`. If a hook is missing, none is called. Raises SnapshotError, OSError."""
+    check_hooks(hooks, header, file.name)
     for attachment in header.attachments:
-        stream = io.BufferedReader(cast(io.RawIOBase, _Reader(file, attachment)))
+        stream = io.BufferedReader(cast(io.RawIOBase, PartReader(file, attachment.offset, attachment.size)))
         with _errors_of(attachment.name, "unpack()", SnapshotError, OSError):
             hooks[attachment.name].unpack(cast(BinaryIO, stream))
 
@@ -110,12 +114,12 @@ class _Writer(io.RawIOBase):
         return self._file.tell() - self._start
 
 
-class _Reader(io.RawIOBase):
-    """One attachment of a file, as a stream of its own."""
+class PartReader(io.RawIOBase):
+    """`size` bytes of a file from `offset` on, as a stream of its own."""
 
-    def __init__(self, file: IO[bytes], attachment: Attachment) -> None:
+    def __init__(self, file: IO[bytes], offset: int, size: int) -> None:
         self._file = file
-        self._end = file.seek(attachment.offset) + attachment.size
+        self._end = file.seek(offset) + size
 
     def readable(self) -> bool:
         return True

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import importlib
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,11 +25,12 @@ from raftlog.snapshots.file import (
     SnapshotHeader,
     digest_content,
     ignore_progress,
+    read_header,
     rename_durably,
     seal,
     verify_snapshot,
 )
-from raftlog.snapshots.hooks import load_hooks, pack_all, unpack_all
+from raftlog.snapshots.hooks import check_hooks, load_hooks, pack_all, unpack_all
 from raftlog.snapshots.signing import signing_keys
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.books import SCHEMA_VERSION
@@ -97,11 +99,16 @@ def make_snapshot(
     return header
 
 
-def install_snapshot(alias: str, path: str | Path, on_progress: Progress = ignore_progress) -> SnapshotHeader:
+def install_snapshot(
+    alias: str, path: str | Path, on_progress: Progress = ignore_progress, set_aside: Callable[[], None] | None = None
+) -> SnapshotHeader:
     """Verify a snapshot, and replace the content of `DATABASES[alias]` by it, in one transaction.
 
     Called where nothing is applied meanwhile: by the thread that applies entries, or before a node runs. That thread
     has no transaction open on `alias`. The hooks come first, since nobody would call them after a crash in between.
+
+    `set_aside`, for a host whose node is stopped, preserves the old database. On SQLite it must move the file away, and
+    is called once the new file is complete. On PostgreSQL it must make a copy.
 
     Raises SnapshotError, OSError. Then the database is unchanged, unless the error says "was installed".
     """
@@ -110,13 +117,27 @@ def install_snapshot(alias: str, path: str | Path, on_progress: Progress = ignor
     check_installable(alias, source, header)
     with source.open("rb") as file:
         unpack_all(load_hooks(), header, file)
-    position = vendor.install(alias, source, header, lambda done, total: on_progress(total + done, 2 * total))
+    install = partial(vendor.replace, set_aside=set_aside) if set_aside else vendor.install
+    position = install(alias, source, header, lambda done, total: on_progress(total + done, 2 * total))
     if (position.cluster_id, position.index, position.term) != (header.cluster_id, header.index, header.term):
         raise SnapshotError(
             f"{path} was installed, but the database stands at entry {position.index} of term {position.term}, and "
             f"not at entry {header.index} of term {header.term}. Install the snapshot of another node"
         )
     return header
+
+
+def rehearse_snapshot(alias: str, path: Path, on_progress: Progress = ignore_progress, *, is_live: bool) -> None:
+    """Prove that this host can restore a verified snapshot, by restoring it and discarding the result.
+
+    `is_live`: `DATABASES[alias]` may be in use, so it must not be locked. Raises SnapshotError, OSError.
+    """
+    header = read_header(path)
+    check_installable(alias, path, header)
+    check_hooks(load_hooks(), header, path)
+    position = _vendor(alias).rehearse(alias, path, header, on_progress, is_live=is_live)
+    if (position.index, position.term) != (header.index, header.term):
+        raise SnapshotError(f"{path} holds entry {position.index}, but its header says {header.index}. Make a new one")
 
 
 def install_into(
@@ -157,7 +178,7 @@ def estimated_bytes(alias: str) -> int:
 
 
 def _vendor(alias: str) -> Any:
-    """The module with make(), install(), make_durable() and estimated_bytes(): see sqlite.py. Raises SnapshotError."""
+    """The module for the database system: sqlite.py or postgresql.py. Raises SnapshotError."""
     name = connections[alias].vendor
     if name not in ("sqlite", "postgresql"):
         raise SnapshotError(

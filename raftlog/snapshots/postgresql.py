@@ -1,8 +1,10 @@
-"""The database part of a snapshot on PostgreSQL: an archive of pg_dump, put back through pg_restore.
+"""The database part of a snapshot on PostgreSQL: the SQL that pg_dump prints, compressed with gzip.
+
+It is plain SQL because pg_restore refuses the archives of a newer pg_dump, and hosts are upgraded one at a time.
 
 Making: one read transaction reads the position and exports its snapshot, which pg_dump uses.
 
-Installing: one transaction renames the project's schemas, makes those of the archive under the old names, and drops the
+Installing: one transaction renames the project's schemas, makes those of the dump under the old names, and drops the
 renamed ones at the end. Readers see the old content until the commit. They wait only while the old schemas are dropped.
 An extension that cannot change its schema, such as PostGIS, is dropped and made anew. Its readers wait from then on.
 The schema `raftlog` belongs to this host (functions, sequences). It stays, and is in no snapshot.
@@ -16,14 +18,12 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
-from itertools import takewhile
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import IO, Any, Final
+from typing import Any, Final
 
 import psycopg
 from django.db import connections
@@ -34,15 +34,15 @@ from psycopg.rows import tuple_row
 
 from raftlog.exceptions import SnapshotError
 from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader, read_position
+from raftlog.snapshots.sql_dump import load
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.shapes import quoted
 
 POLL: Final = 0.2  # seconds between two reports of progress
-COPY_BYTES: Final = 256 << 10
 OLD: Final = "raftlog_replaced_"  # prefix of schemas that are about to be dropped
 
 _DUMP: Final = (
-    *("--format=custom", "--encoding=UTF8", "--exclude-schema=raftlog", "--no-owner", "--no-privileges", "--no-blobs"),
+    *("--format=plain", "--encoding=UTF8", "--exclude-schema=raftlog", "--no-owner", "--no-privileges", "--no-blobs"),
     "--compress=1",  # text shrinks to a third for little time
     # The change feed is this node's.
     *("--exclude-table-data=raftlog_change", "--exclude-table-data=raftlog_changefeed"),
@@ -58,7 +58,6 @@ _TABLES: Final = (
     "AND c.relpersistence = 'p' AND n.nspname NOT IN ('raftlog', 'information_schema') AND n.nspname NOT LIKE 'pg\\_%' "
     "AND c.relname NOT IN ('raftlog_change', 'raftlog_changefeed') ORDER BY 1, 2"
 )
-_RESTORE: Final = ("--no-owner", "--no-privileges", "--file=-")
 _SCHEMAS: Final = (
     "SELECT nspname FROM pg_namespace WHERE nspname NOT IN ('raftlog', 'information_schema') "
     "AND nspname NOT LIKE 'pg\\_%' ORDER BY 1"
@@ -67,8 +66,17 @@ _EXTENSIONS: Final = (
     "SELECT e.extname, n.nspname, e.extrelocatable FROM pg_extension e JOIN pg_namespace n ON n.oid = e.extnamespace "
     "WHERE n.nspname NOT LIKE 'pg\\_%' ORDER BY e.oid"  # each one after those that it requires
 )
-# A line for psql that protects it from a hostile dump. This module reads the statements itself.
-_RESTRICT: Final = re.compile(rb"^\\restrict (\w+)$", re.MULTILINE)
+# What a dump needs of the schema `raftlog`. The backend replaces these placeholders when it first applies an entry.
+_PLACEHOLDERS: Final = """DO $$ DECLARE name text; BEGIN
+    IF to_regnamespace('raftlog') IS NULL THEN CREATE SCHEMA raftlog; END IF;
+    CREATE SEQUENCE IF NOT EXISTS raftlog.newest MINVALUE 0;
+    FOREACH name IN ARRAY ARRAY['raftlog.capture()', 'raftlog.capture_truncate()', 'raftlog.watch()'] LOOP
+        IF to_regprocedure(name) IS NULL THEN
+            EXECUTE format('CREATE FUNCTION %s RETURNS trigger LANGUAGE plpgsql AS %L', name,
+                           'BEGIN RAISE ''this database was restored by raftlog: start its node first''; END');
+        END IF;
+    END LOOP;
+END $$"""
 
 
 def make(alias: str, path: Path, started: Callable[[Position], None], on_progress: Progress) -> Contents:
@@ -80,11 +88,8 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
         connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
         started(_read_position(connection, alias))
         snapshot, size = _value(connection, "pg_export_snapshot()"), _value(connection, _SIZE)
-        with _running(connection, "pg_dump", *_DUMP, f"--snapshot={snapshot}", *_from_to(alias, path)) as process:
-            while process.poll() is None:
-                with contextlib.suppress(subprocess.TimeoutExpired):
-                    process.wait(POLL)
-                on_progress(min(path.stat().st_size, size), size)
+        arguments = (*_DUMP, f"--snapshot={snapshot}", *_from_to(alias, path))
+        _pg_dump(connection, *arguments, meanwhile=lambda: on_progress(min(path.stat().st_size, size), size))
         rows = {}
         for schema, name in connection.execute(_TABLES).fetchall():
             count = _value(connection, f"count(*) FROM ONLY {quoted(schema)}.{quoted(name)}")
@@ -95,34 +100,41 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
 def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress) -> Position:
     """Replace the content of the database. Returns where it stands then. Raises SnapshotError, OSError."""
     port = port_of(connections[alias])
-    with port.applying():  # sees to the schema `raftlog`, with the functions that the triggers of the snapshot call
+    connections[alias].close()
+    what = _failure(path, header, f"could not be installed into DATABASES[{alias!r}]")
+    with _session(alias, what) as connection, port.unblocking(connection):
+        position, renamed = _restore(connection, alias, path, header, on_progress)
+        for name in renamed:
+            connection.execute(f"DROP SCHEMA {name} CASCADE".encode())
+        connection.execute("SELECT setval('raftlog.newest', %s)", (position.index,))
+        connection.execute("COMMIT")
+    with port.applying():  # completes the schema `raftlog`, and grants what the new tables need
         pass
     connections[alias].close()
-    with _session(alias, f"the snapshot {path} could not be installed into DATABASES[{alias!r}]") as connection:
-        with port.unblocking(connection):
-            connection.execute("BEGIN READ WRITE; SET LOCAL client_min_messages = warning")
-            kept, renamed = _put_aside(connection)
-            with tempfile.NamedTemporaryFile("w", suffix=".list") as listed:
-                listed.write("\n".join(_wanted(connection, path, kept)))
-                listed.flush()
-                restore = (*_RESTORE, f"--use-list={listed.name}", str(path))
-                _run_statements(connection, "--section=pre-data", *restore)
-                _copy_data(connection, restore, lambda done: on_progress(done, header.database_bytes))
-                _run_statements(connection, "--section=post-data", *restore)
-            connection.execute("RESET search_path")
-            position = _read_position(connection, alias)
-            if (position.index, position.term) != (header.index, header.term):
-                raise SnapshotError(
-                    f"{path} holds entry {position.index}, its header says {header.index}: take another snapshot"
-                )
-            # A bare ANALYZE would lock the catalogs that all databases of the server share, until the commit.
-            connection.execute(f"ANALYZE {_value(connection, _OWN_RELATIONS)}".encode())
-            if connection.execute("SELECT to_regclass('raftlog.newest')").fetchone() != (None,):
-                connection.execute("SELECT setval('raftlog.newest', %s)", (position.index,))
-            for name in renamed:
-                connection.execute(f"DROP SCHEMA {name} CASCADE".encode())
-            connection.execute("COMMIT")
-        on_progress(header.database_bytes, header.database_bytes)
+    on_progress(header.database_bytes, header.database_bytes)
+    return position
+
+
+def replace(
+    alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, set_aside: Callable[[], None]
+) -> Position:
+    """Like install(), after `set_aside` has made a copy of the old database."""
+    set_aside()
+    return install(alias, path, header, on_progress)
+
+
+def rehearse(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, is_live: bool) -> Position:
+    """Restore in a transaction that is rolled back. Raises SnapshotError, OSError.
+
+    Beside a live database this happens in a scratch database, where it holds no locks that the site needs.
+    """
+    with contextlib.ExitStack() as stack:
+        where = {"dbname": stack.enter_context(_scratch_database(alias))} if is_live else {}
+        what = _failure(path, header, "cannot be restored on this host")
+        connection = stack.enter_context(_session(alias, what, **where))
+        stack.enter_context(port_of(connections[alias]).unblocking(connection))
+        position, _ = _restore(connection, alias, path, header, on_progress)
+        connection.execute("ROLLBACK")
         return position
 
 
@@ -141,11 +153,11 @@ def make_durable(alias: str) -> int:
 def dump(alias: str, target: Path) -> None:
     """Write the whole database to a file for pg_restore. It is no snapshot. Raises SnapshotError."""
     with _session(alias, f"DATABASES[{alias!r}] could not be dumped") as connection:
-        _output(connection, "pg_dump", "--format=custom", *_from_to(alias, target))
+        _pg_dump(connection, "--format=custom", *_from_to(alias, target))
 
 
 def estimated_bytes(alias: str) -> int:
-    """The size of the database. The archive is smaller: it has no indexes, and it is compressed."""
+    """The size of the database. The dump is smaller: it has no indexes, and it is compressed."""
     with _session(alias, f"DATABASES[{alias!r}] does not say how large it is") as connection:
         return int(_value(connection, _SIZE))
 
@@ -153,8 +165,8 @@ def estimated_bytes(alias: str) -> int:
 # The old content
 
 
-def _put_aside(connection: psycopg.Connection[Any]) -> tuple[set[str], list[str]]:
-    """Give the project's schemas other names. Returns the schemas that are there again already, and the other names."""
+def _put_aside(connection: psycopg.Connection[Any]) -> list[str]:
+    """Rename the project's schemas, but leave extensions under the old names. Returns the new names."""
     names = [name for (name,) in connection.execute(_SCHEMAS).fetchall()]
     extensions = [row for row in connection.execute(_EXTENSIONS).fetchall() if row[1] in names]
     renamed = [f"{OLD}{number}" for number in range(len(names))]
@@ -170,69 +182,72 @@ def _put_aside(connection: psycopg.Connection[Any]) -> tuple[set[str], list[str]
         connection.execute(f"CREATE EXTENSION IF NOT EXISTS {name} {where}".encode())
         if is_relocatable:
             connection.execute(f"ALTER EXTENSION {name} SET {where}".encode())
-    return kept, renamed
+    return renamed
 
 
-def _wanted(connection: psycopg.Connection[Any], path: Path, kept: set[str]) -> list[str]:
-    """The lines of the archive's list of contents, without what is here already."""
-    here = {name for (name,) in connection.execute("SELECT extname FROM pg_extension").fetchall()}
-    listed = _output(connection, "pg_restore", "--list", str(path)).decode()
-    unwanted = {f"EXTENSION - {name}" for name in here} | {f"SCHEMA - {name}" for name in kept}
-    unwanted |= {f"COMMENT - EXTENSION {name}" for name in here} | {f"COMMENT - SCHEMA {name}" for name in kept}
-    return [line for line in listed.splitlines() if not _names(line) & unwanted]
+# The new content
 
 
-def _names(line: str) -> set[str]:
-    """`12; 1259 16385 TABLE public name owner` -> what stands after the numbers, without and with the owner."""
-    words = line.split(" ", 3)[-1].strip()
-    return {words, words.rpartition(" ")[0]}
+def _restore(
+    connection: psycopg.Connection[Any], alias: str, path: Path, header: SnapshotHeader, on_progress: Progress
+) -> tuple[Position, list[str]]:
+    """Begin a transaction, and load the snapshot in it. Returns its position, and the schemas with the old content."""
+    connection.execute("BEGIN READ WRITE; SET LOCAL client_min_messages = warning")
+    connection.execute(_PLACEHOLDERS)
+    renamed = _put_aside(connection)
+    # A bare ANALYZE would lock the catalogs that all databases of the server share, until the commit.
+    with load(connection, path, header.database_bytes, on_progress):
+        connection.execute(f"ANALYZE {_value(connection, _OWN_RELATIONS)}".encode())
+    position = _read_position(connection, alias)
+    if (position.index, position.term) != (header.index, header.term):
+        raise SnapshotError(
+            f"{path} holds entry {position.index}, its header says {header.index}: take another snapshot"
+        )
+    return position, renamed
 
 
-def _run_statements(connection: psycopg.Connection[Any], *restore: str) -> None:
-    """Run the statements that pg_restore prints, in the open transaction."""
-    statements = _output(connection, "pg_restore", *restore)
-    if key := _RESTRICT.search(statements):
-        statements = re.sub(rb"^\\(un)?restrict " + key[1] + rb"$", b"", statements, flags=re.MULTILINE)
-    connection.execute(statements)
+def _failure(path: Path, header: SnapshotHeader, what: str) -> str:
+    return f"the snapshot {path}, made by {header.server}, {what}"
 
 
-def _copy_data(connection: psycopg.Connection[Any], restore: Sequence[str], on_bytes: Callable[[int], None]) -> None:
-    """Copy the rows that pg_restore prints, in the open transaction. `on_bytes` gets the number of bytes copied."""
-    done, statements = 0, list[bytes]()
-    with _running(connection, "pg_restore", "--section=data", *restore) as process, connection.cursor() as cursor:
-        assert process.stdout is not None
-        for line in process.stdout:
-            if line.startswith(b"COPY ") and line.endswith(b" FROM stdin;\n"):
-                cursor.execute(b"".join(statements))
-                statements.clear()
-                with cursor.copy(line.rstrip(b";\n")) as copy:
-                    for block in _rows(process.stdout):
-                        copy.write(block)
-                        done += len(block)
-                        on_bytes(done)
-            elif not line.startswith((b"\\restrict ", b"\\unrestrict ")):
-                statements.append(line)
-        cursor.execute(b"".join(statements))
+@contextlib.contextmanager
+def _scratch_database(alias: str) -> Iterator[str]:
+    """Create an empty database on the same server, and drop it afterwards. Yields its name."""
+    with _session(alias, f"no scratch database could be made beside DATABASES[{alias!r}]") as connection:
+        # The name is fixed, so that the next run drops what a killed one has left. The lock keeps two runs apart.
+        name = f"raftlog_scratch_{_value(connection, 'oid FROM pg_database WHERE datname = current_database()')}"
+        connection.execute("SELECT pg_advisory_lock(hashtext(%s))", (name,))
+        drop = f"DROP DATABASE IF EXISTS {name} WITH (FORCE)".encode()
+        connection.execute(drop)
+        try:
+            connection.execute(f"CREATE DATABASE {name} {_scratch_options(connection, alias)}".encode())
+        except psycopg.errors.InsufficientPrivilege as error:
+            raise SnapshotError(
+                f"a backup is verified by restoring it into a scratch database: {error}. As a superuser, run "
+                f"ALTER ROLE {quoted(connection.info.user)} CREATEDB"
+            ) from error
+        try:
+            yield name
+        finally:
+            connection.execute(drop)
 
 
-def _rows(output: IO[bytes]) -> Iterator[bytearray]:
-    """The rows of one COPY in blocks, up to the line that ends it."""
-    block = bytearray()
-    for line in takewhile(lambda line: line != b"\\.\n", output):
-        block += line
-        if len(block) >= COPY_BYTES:
-            yield block
-            block = bytearray()
-    yield block
+def _scratch_options(connection: psycopg.Connection[Any], alias: str) -> str:
+    """The template of Django's test databases, which may have extensions that only a superuser can create."""
+    if template := connections[alias].settings_dict.get("TEST", {}).get("TEMPLATE"):
+        return f"TEMPLATE {quoted(template)}"
+    options = "format('ENCODING %s LC_COLLATE %L LC_CTYPE %L', encoding, datcollate, datctype) FROM pg_database"
+    own, default = (_value(connection, f"{options} WHERE datname = {n}") for n in ("current_database()", "'template1'"))
+    return "" if own == default else f"TEMPLATE template0 {own}"
 
 
 # Connections and programs
 
 
 @contextlib.contextmanager
-def connected(alias: str) -> Iterator[psycopg.Connection[Any]]:
+def connected(alias: str, **overrides: str) -> Iterator[psycopg.Connection[Any]]:
     """A connection of its own, in autocommit, past Django and raftlog."""
-    parameters = _parameters(alias)
+    parameters = _parameters(alias) | overrides
     with psycopg.Connection.connect(**parameters, autocommit=True, row_factory=tuple_row) as connection:
         connection.execute("SET statement_timeout = 0; SET lock_timeout = 0")
         yield connection
@@ -258,24 +273,23 @@ def _parameters(alias: str) -> dict[str, Any]:
     return {name: value for name, value in parameters.items() if name not in ("isolation", "pool")}
 
 
-def _output(connection: psycopg.Connection[Any], name: str, *arguments: str) -> bytes:
-    with _running(connection, name, *arguments) as process:
-        return process.communicate()[0]
-
-
-@contextlib.contextmanager
-def _running(connection: psycopg.Connection[Any], name: str, *arguments: str) -> Iterator[subprocess.Popen[bytes]]:
-    """A program that must succeed. It ends with the block."""
-    if shutil.which(name) is None:
+def _pg_dump(
+    connection: psycopg.Connection[Any], *arguments: str, meanwhile: Callable[[], None] = lambda: None
+) -> None:
+    """Run pg_dump to its end, and call `meanwhile` regularly. Raises SnapshotError."""
+    if shutil.which("pg_dump") is None:
         raise SnapshotError(
-            f"the program {name} is not installed. Snapshots of PostgreSQL need it: install the client package of "
+            "the program pg_dump is not installed. Snapshots of PostgreSQL need it: install the client package of "
             "PostgreSQL (Debian: postgresql-client), in the server's version or newer"
         )
     environment = {**os.environ, "PGPASSWORD": connection.info.password or os.environ.get("PGPASSWORD", "")}
     with tempfile.TemporaryFile() as errors:
-        with subprocess.Popen([name, *arguments], stdout=subprocess.PIPE, stderr=errors, env=environment) as process:
+        with subprocess.Popen(["pg_dump", *arguments], stderr=errors, env=environment) as process:
             try:
-                yield process
+                while process.poll() is None:
+                    with contextlib.suppress(subprocess.TimeoutExpired):
+                        process.wait(POLL)
+                    meanwhile()
             except BaseException:
                 process.kill()
                 raise
@@ -283,16 +297,16 @@ def _running(connection: psycopg.Connection[Any], name: str, *arguments: str) ->
             errors.seek(0)
             words = errors.read().decode("utf-8", "replace").strip()
             raise SnapshotError(
-                f"{name} failed ({process.returncode}): {words}. "
+                f"pg_dump failed ({process.returncode}): {words}. "
                 "Check that the program is as new as the server, and that the role owns the database"
             )
 
 
 @contextlib.contextmanager
-def _session(alias: str, what: str) -> Iterator[psycopg.Connection[Any]]:
+def _session(alias: str, what: str, **overrides: str) -> Iterator[psycopg.Connection[Any]]:
     """As connected(). The driver's errors become a SnapshotError that begins with `what`."""
     try:
-        with connected(alias) as connection:
+        with connected(alias, **overrides) as connection:
             yield connection
     except psycopg.errors.InsufficientPrivilege as error:
         hint = "the role must own the database and what is in it (ALTER DATABASE … OWNER TO …)"

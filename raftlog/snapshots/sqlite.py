@@ -5,6 +5,9 @@ Making: one read transaction on a connection of its own. In WAL mode it blocks n
 Installing: one transaction writes the pages into the existing file, under the host's write lock. Open transactions go
 on reading the old content, and the next ones see the new content. After a crash the file holds one of the two.
 
+A snapshot that needs changes is prepared in a file beside the database first: its pages may have another size, and its
+indexes may hold values that another release of SQLite has computed.
+
 The API copies pages, not rows. So the rowids of tables without a primary key stay the same. Nodes know the rows of such
 tables by them. VACUUM INTO may change them.
 
@@ -14,6 +17,7 @@ The functions keep no state. They run on the caller's thread, with connections o
 from __future__ import annotations
 
 import contextlib
+import os
 import sqlite3
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -22,10 +26,20 @@ from typing import Final
 from django.db import connections
 
 from raftlog.exceptions import SnapshotError
-from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader, make_durable_file, read_position
+from raftlog.snapshots.file import (
+    Contents,
+    Position,
+    Progress,
+    SnapshotHeader,
+    make_durable_file,
+    read_position,
+    rename_durably,
+)
 from raftlog.state_machine.apply import MAKE_ANEW
+from raftlog.state_machine.computed import has_computed_keys
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.shapes import Schema, TableShape, quoted
+from raftlog.state_machine.sqlite_connection import connect, file_uri
 from raftlog.storage.access import make_database
 
 STEP_PAGES: Final = 1_024  # copied by one call of the backup API, after which progress is reported
@@ -49,15 +63,14 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
             target.execute("PRAGMA synchronous = OFF")
             _copy(source, target, on_progress)
         source.execute("ROLLBACK")
-        target = stack.enter_context(_connect(path, "rw"))
+        target = stack.enter_context(contextlib.closing(connect(alias, path, "rw")))
         # The copy has inherited the source's WAL mode. A snapshot must be readable without a second file.
         target.execute("PRAGMA synchronous = OFF")
         target.execute("PRAGMA journal_mode = DELETE").fetchall()
         for (table,) in target.execute(_NODE_LOCAL).fetchall():
             target.execute(f"DELETE FROM {table}")
-        damage = [words for (words,) in target.execute("PRAGMA quick_check(3)")]
-        if damage != ["ok"]:
-            raise SnapshotError(f"{name} is damaged, so no snapshot of it is made: {'; '.join(damage)}. {MAKE_ANEW}")
+        if damage := _damage(target, "quick_check"):
+            raise SnapshotError(f"{name} is damaged, so no snapshot of it is made: {damage}. {MAKE_ANEW}")
         derived = Schema(target).derived
         names = [table for (table,) in target.execute(_TABLES).fetchall() if table not in derived]
         rows = {table: target.execute(f"SELECT count(*) FROM {quoted(table)}").fetchone()[0] for table in names}
@@ -72,17 +85,51 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
         make_database(name)
     with _errors(f"the snapshot {path} could not be installed into {name}"), contextlib.ExitStack() as stack:
         source = stack.enter_context(_connect(path, "ro"))
+        if _computing_tables(source):
+            path = stack.enter_context(_staged(alias, path, _beside(name, path, "staged"), on_progress))
+            source = stack.enter_context(_connect(path, "ro"))
         stack.enter_context(port_of(connections[alias]).host_write_lock())
         target = stack.enter_context(_connect(name, "rw"))
         target.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
         target.execute("PRAGMA synchronous = FULL")
-        _copy(_with_pages_of(target, source, path, stack), target, on_progress)
+        _copy(_with_pages_of(alias, target, source, path, stack), target, on_progress)
         if is_file:
             target.execute("PRAGMA journal_mode = WAL").fetchall()
             # The WAL is as large as the snapshot now. This frees its space, unless a reader still needs the old state.
             target.execute("PRAGMA busy_timeout = 0")
             target.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
         return read_position(target, name, sqlite3.OperationalError)
+
+
+def replace(
+    alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, set_aside: Callable[[], None]
+) -> Position:
+    """Like install(), but into a new file, because the old one may be damaged. `set_aside` moves the old one away."""
+    name = _name(alias)
+    with (
+        _errors(f"the snapshot {path} could not be restored to {name}"),
+        _staged(alias, path, _beside(name, path, "staged"), on_progress) as staged,
+    ):
+        with _connect(staged, "rw") as new:
+            position = read_position(new, str(path), sqlite3.OperationalError)
+            new.execute("PRAGMA journal_mode = WAL").fetchall()
+        make_durable_file(staged)
+        set_aside()
+        rename_durably(staged, Path(name))
+    return position
+
+
+def rehearse(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, is_live: bool) -> Position:
+    """Restore into a scratch file, check its tables and indexes, and remove it. Raises SnapshotError, OSError."""
+    scratch = _beside(_name(alias), path, f"scratch-{os.getpid()}")
+    with (
+        _errors(f"the snapshot {path} cannot be restored on this host"),
+        _staged(alias, path, scratch, on_progress),
+        contextlib.closing(connect(alias, scratch, "rw")) as restored,
+    ):
+        if damage := _damage(restored, "integrity_check"):
+            raise SnapshotError(f"the database in {path} is damaged: {damage}. Make a snapshot on another host")
+        return read_position(restored, str(path), sqlite3.OperationalError)
 
 
 def make_durable(alias: str) -> int:
@@ -128,8 +175,56 @@ def _copy(source: sqlite3.Connection, target: sqlite3.Connection, on_progress: P
     source.backup(target, pages=STEP_PAGES, progress=report)
 
 
+def _damage(connection: sqlite3.Connection, check: str) -> str:
+    """What the PRAGMA `check` finds, if anything. A row that fails a CHECK on this release must not prevent backups."""
+    connection.execute("PRAGMA ignore_check_constraints = ON")
+    return "; ".join(text for (text,) in connection.execute(f"PRAGMA {check}(3)") if text != "ok")
+
+
+def _beside(name: str, snapshot: Path, suffix: str) -> Path:
+    """A path on the disk of the database `name`. The snapshot's own directory may be read-only."""
+    return Path(f"{snapshot if name.startswith('file:') else name}-{suffix}")
+
+
+def _computing_tables(connection: sqlite3.Connection) -> list[str]:
+    schema = Schema(connection)
+    return [table for table in schema.table_names() if has_computed_keys(connection, table)]
+
+
+@contextlib.contextmanager
+def _staged(alias: str, path: Path, staged: Path, on_progress: Progress) -> Iterator[Path]:
+    """Copy the snapshot's database to `staged`, with the indexes that this host computes. Removes the copy at the end.
+
+    SQLite finds a row's index entry by computing it again, so it takes an entry from another release for corruption.
+    """
+
+    def remove() -> None:
+        for suffix in ("", "-wal", "-shm", "-journal"):
+            Path(f"{staged}{suffix}").unlink(missing_ok=True)
+
+    remove()
+    try:
+        make_database(str(staged))
+        with _connect(path, "ro") as source, _connect(staged, "rw") as target:
+            target.execute("PRAGMA synchronous = OFF")
+            _copy(source, target, on_progress)
+        with contextlib.closing(connect(alias, staged, "rw")) as target:
+            target.execute("PRAGMA journal_mode = DELETE").fetchall()
+            for table in _computing_tables(target):
+                try:
+                    target.execute(f"REINDEX main.{quoted(table)}")
+                except sqlite3.IntegrityError as error:
+                    raise SnapshotError(
+                        f"SQLite {sqlite3.sqlite_version} cannot rebuild the indexes of {table} in {path}: {error}. "
+                        "Install the release that made the snapshot, which `raft backup --show` names"
+                    ) from error
+        yield staged
+    finally:
+        remove()
+
+
 def _with_pages_of(
-    target: sqlite3.Connection, source: sqlite3.Connection, path: Path, stack: contextlib.ExitStack
+    alias: str, target: sqlite3.Connection, source: sqlite3.Connection, path: Path, stack: contextlib.ExitStack
 ) -> sqlite3.Connection:
     """A connection to the content of `source` in pages of the target's size, which a file in WAL mode never changes.
 
@@ -143,9 +238,10 @@ def _with_pages_of(
     converted = path.with_name(f"{path.name}.pages")
     stack.callback(converted.unlink, missing_ok=True)
     converted.unlink(missing_ok=True)
-    source.execute(f"PRAGMA page_size = {wanted}")
-    source.execute("VACUUM INTO ?", (str(converted.absolute()),))
-    made = stack.enter_context(_connect(converted, "rw"))
+    with contextlib.closing(connect(alias, path, "ro")) as snapshot:
+        snapshot.execute(f"PRAGMA page_size = {wanted}")
+        snapshot.execute("VACUUM INTO ?", (str(converted.absolute()),))
+    made = stack.enter_context(contextlib.closing(connect(alias, converted, "ro")))
     made.execute("ATTACH ? AS snapshot", (f"{path.absolute().as_uri()}?mode=ro",))
     schema = Schema(made)
     for table in schema.supported_tables():
@@ -177,8 +273,8 @@ def _name(alias: str) -> str:
 
 
 def _connect(name: str | Path, mode: str) -> contextlib.closing[sqlite3.Connection]:
-    uri = str(name) if str(name).startswith("file:") else f"{Path(name).absolute().as_uri()}?mode={mode}"
-    return contextlib.closing(sqlite3.connect(uri, uri=True, isolation_level=None))
+    """A bare connection, for copying pages and reading raftlog's own tables. Anything else needs connect()."""
+    return contextlib.closing(sqlite3.connect(file_uri(name, mode), uri=True, isolation_level=None))
 
 
 @contextlib.contextmanager
@@ -187,5 +283,6 @@ def _errors(what: str) -> Iterator[None]:
         yield
     except sqlite3.Error as error:
         raise SnapshotError(
-            f"{what}: {error}. Check the file, its permissions and the room on its disk, and try again"
+            f"{what}: {error}. Check the file, its permissions and the free space on its disk, and that the project's "
+            "connections have the functions and collations that the schema uses"
         ) from error

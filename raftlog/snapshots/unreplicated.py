@@ -3,7 +3,7 @@
 An empty database gets raftlog's tables from the node. Others get them with a snapshot, or by `raft init --adopt`. So a
 database with tables of the project, to which no entry was ever applied, is somebody's data.
 
-The database is read without Django and raftlog. So reading changes nothing, not even SQLite's journal mode.
+The database is read on a connection of its own, which changes nothing, not even SQLite's journal mode.
 
 Rule: rows set aside.
 
@@ -13,7 +13,6 @@ It runs on the caller's thread, and keeps no state.
 from __future__ import annotations
 
 import contextlib
-import sqlite3
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -24,6 +23,7 @@ from raftlog.conf import Settings
 from raftlog.exceptions import DatabaseNotAdopted, StorageError
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.shapes import OWN_TABLES_SQL, quoted
+from raftlog.state_machine.sqlite_connection import connect
 from raftlog.storage import open_for_reading
 
 Query = Callable[[str], list[Any]]
@@ -122,5 +122,5 @@ def querying(alias: str) -> Iterator[Query]:
         if not path.exists():  # or a database in memory
             yield lambda sql: []
             return
-        with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True)) as file:
+        with contextlib.closing(connect(alias, path, "ro")) as file:
             yield lambda sql: file.execute(sql).fetchall()

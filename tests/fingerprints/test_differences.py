@@ -42,7 +42,7 @@ class Database:
         self.raw.executescript(SCHEMA)
         self.applier = TransactionApplier(self.raw)
         self.applier.make_tables()
-        self.reader = TableReader(path)
+        self.reader = TableReader("default", path)
         self.index = 0
 
     def apply(self, table, rows, *, updates=False):

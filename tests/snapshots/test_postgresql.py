@@ -1,4 +1,4 @@
-"""A snapshot of PostgreSQL is an archive of pg_dump. It is restored in one transaction, under open connections."""
+"""A snapshot of PostgreSQL is the SQL of pg_dump. It is restored in one transaction, under open connections."""
 
 import shutil
 import threading
@@ -182,7 +182,7 @@ def test_a_failed_install_leaves_the_database_as_it_was(database, tmp_path, monk
     def fails(*arguments):
         raise OSError("killed here")
 
-    monkeypatch.setattr(module, "_run_statements", fails)
+    monkeypatch.setattr(module, "load", fails)
     with pytest.raises(OSError, match="killed here"):
         snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
     assert names(database) == ["newer"]

@@ -28,6 +28,7 @@ from raftlog.backends.sqlite3.reading import TableReader
 from raftlog.backends.sqlite3.write_lock import WriteLock
 from raftlog.backends.transaction import State
 from raftlog.client.node_log import log_for
+from raftlog.state_machine.sqlite_connection import SideConnection
 from raftlog.storage.access import make_database
 
 DEFAULT_TURN_LIMIT: Final = 30.0  # seconds
@@ -58,6 +59,8 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         self.connection.control.has_own_settings = False
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> Connection:
+        if conn_params["factory"] is SideConnection:
+            return super().get_new_connection(conn_params)  # type: ignore[no-any-return]
         self._opened_with = (log_for(self.alias), self.settings_dict["NAME"], dict(self.settings_dict["OPTIONS"]))
         while not self._makes_file and (control := kept.take(self._opened_with)) is not None:
             if not control.has_lost_its_file():
@@ -153,7 +156,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return str(Path(str(self.settings_dict["NAME"])).absolute())
 
     def table_reader(self) -> TableReader:
-        return TableReader(Path(self._path))
+        return TableReader(self.alias, Path(self._path))
 
     def fetch_open_results(self) -> None:
         if self.connection is not None:

@@ -15,15 +15,14 @@ from raftlog.backends.reading import BaseSnapshot
 from raftlog.state_machine.answers import answers, is_whole, keeps_content
 from raftlog.state_machine.marks import Marks
 from raftlog.state_machine.shapes import Schema, TableShape, quoted
+from raftlog.state_machine.sqlite_connection import connect
 
 
 class TableReader:
     """Implements fingerprints.differences.TableReader. Raises sqlite3.Error where the file cannot be read."""
 
-    def __init__(self, path: Path) -> None:
-        self._connection = sqlite3.connect(
-            f"{path.absolute().as_uri()}?mode=ro", uri=True, isolation_level=None, check_same_thread=False
-        )
+    def __init__(self, alias: str, path: Path) -> None:
+        self._connection = connect(alias, path, "ro")
 
     def close(self) -> None:
         self._connection.close()

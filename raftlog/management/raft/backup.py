@@ -4,8 +4,11 @@ The backup is made on this host, of its database, whether its node leads or not.
 --storage it goes to one of Django's STORAGES (object stores, through django-storages), in a folder of this cluster.
 
 A backup is a snapshot: the database at one entry of the log, with a digest of its content. New members fetch the
-same kind of file from a peer. A snapshot of SQLite is a database, and one of PostgreSQL is an archive. So
-`sqlite3 -readonly FILE` or `pg_restore --list FILE` reads it.
+same kind of file from a peer. A snapshot of SQLite is a database, and one of PostgreSQL is compressed SQL. So
+`sqlite3 -readonly FILE` or `zcat < FILE` reads it.
+
+--verify checks the signature and every checksum, and then restores the backup into a scratch database, which it removes
+again. That takes as much disk space as the database, and on PostgreSQL a role with the CREATEDB privilege.
 
 ARCHIVE_INTERVAL lets you go back to any moment between two backups: the leader then archives committed entries beside
 the backups. BACKUP_INTERVAL and BACKUP_KEEP make backups regularly. `raft restore` makes a new cluster of it all.
@@ -14,8 +17,8 @@ examples:
   manage.py raft backup /backup/shop.raftlog
   manage.py raft backup --storage backups --keep 7          for cron: add --if-leader, and run it on every host
   manage.py raft backup --storage backups --list            what there is
-  manage.py raft backup --storage backups --verify          reads the newest backup and the archive after it
-  manage.py raft backup --verify /backup/shop.raftlog       checks the signature and every checksum
+  manage.py raft backup --storage backups --verify          tests the newest backup, and reads the archive
+  manage.py raft backup --verify /backup/shop.raftlog       tests that this host can restore it
   manage.py raft backup --show /backup/shop.raftlog         its entry, its members, its tables and their rows
 
 exit codes:
@@ -53,7 +56,7 @@ def add_arguments(parser: CommandParser) -> None:
     what = parser.add_mutually_exclusive_group()
     what.add_argument("--list", action="store_true", help="list the backups in --storage")
     what.add_argument("--show", action="store_true", help="say what is in FILE; reads its end only")
-    what.add_argument("--verify", action="store_true", help="check every checksum of the newest backup, or of FILE")
+    what.add_argument("--verify", action="store_true", help="restore the newest backup, or FILE, as a test")
 
 
 def run(options: dict[str, Any], output: Output) -> int:

@@ -25,7 +25,6 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.backup.empty import set_aside
 from raftlog.backup.losses import rows_that_no_log_holds
 from raftlog.backup.restore import (
     Entries,
@@ -79,7 +78,7 @@ def run(options: dict[str, Any], output: Output) -> None:
             refuse_unusable(settings, path, entries, on_progress)
         make_room(settings, options, output)
         with output.progress("restore") as on_progress:
-            made = restore(settings, path, entries, on_progress)
+            made = restore(settings, path, entries, on_progress, output.line, replace=options["replace"])
     show_result(settings, made, output)
 
 
@@ -132,7 +131,6 @@ def make_room(settings: Settings, options: dict[str, Any], output: Output) -> No
         return
     question = f"Set the folder and the database of {settings.node_id} aside, and make them anew out of the backup?"
     confirm_loss(output, question, rows_that_no_log_holds(settings), options)
-    set_aside(settings, output.line)
 
 
 def show_result(settings: Settings, made: Restored, output: Output) -> None:

@@ -23,7 +23,6 @@ import os
 import sqlite3
 from contextlib import closing
 from dataclasses import asdict, dataclass, field
-from pathlib import Path
 from typing import Any, Final
 
 from django.core.management.base import CommandParser
@@ -32,6 +31,7 @@ from django.db import DatabaseError, connections
 from raftlog.conf import load_settings
 from raftlog.management.output import Output
 from raftlog.runtime import clock
+from raftlog.state_machine.sqlite_connection import connect
 from raftlog.storage.filesystem import FileSystem, RealFileSystem
 from raftlog.storage.folder import METADATA
 from raftlog.storage.verify import Finding, check_directory, still_found, total_bytes
@@ -120,7 +120,7 @@ def check_database(alias: str, output: Output) -> tuple[str, list[str]]:
     output.line(f"checking database {alias} ({connection.vendor}) …")
     try:
         if connection.vendor == "sqlite":
-            return _check_sqlite(os.fspath(connection.settings_dict["NAME"]))
+            return _check_sqlite(alias, os.fspath(connection.settings_dict["NAME"]))
         if connection.vendor == "postgresql":
             return _check_postgresql(alias)
     except (sqlite3.Error, DatabaseError) as error:
@@ -128,9 +128,9 @@ def check_database(alias: str, output: Output) -> tuple[str, list[str]]:
     return "", [f"there is no check for {connection.vendor}"]
 
 
-def _check_sqlite(path: str) -> tuple[str, list[str]]:
+def _check_sqlite(alias: str, path: str) -> tuple[str, list[str]]:
     """Check by a connection of its own that only reads, so that writers go on."""
-    with closing(sqlite3.connect(f"{Path(path).absolute().as_uri()}?mode=ro", uri=True)) as connection:
+    with closing(connect(alias, path, "ro")) as connection:
         rows = connection.execute(f"PRAGMA integrity_check({MAX_PROBLEMS})").fetchall()
         problems = [f"integrity_check: {text}" for (text,) in rows if text != "ok"]
         for table, row_id, parent, _ in connection.execute("PRAGMA foreign_key_check").fetchmany(MAX_PROBLEMS):

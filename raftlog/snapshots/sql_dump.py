@@ -1,0 +1,112 @@
+"""Loads the SQL of pg_dump through an open transaction, so that the caller decides whether it commits.
+
+The dump is adapted in three ways. Settings that only a newer server knows are skipped. Schemas and extensions that
+exist already are kept. And functions find the project's schemas: pg_dump empties `search_path`, which breaks each
+CHECK, index or generated column whose function calls another one without naming its schema.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gzip
+import io
+import re
+from collections.abc import Iterable, Iterator
+from itertools import takewhile
+from pathlib import Path
+from typing import Any, Final
+
+import psycopg
+
+from raftlog.snapshots.file import Progress
+from raftlog.snapshots.hooks import PartReader
+from raftlog.state_machine.computed import SEARCH_EVERY_SCHEMA
+from raftlog.state_machine.tokens import Kind, postgresql_tokens
+
+COPY_BYTES: Final = 256 << 10
+
+# The comment that pg_dump prints before each object.
+_HEADING: Final = re.compile(rb"-- (?:Data for )?Name: (?P<name>.*); Type: (?P<type>[A-Z ]+); Schema: .*; Owner: ")
+_COPY_END: Final = b" FROM stdin;\n"
+_SETTING: Final = re.compile(rb"SET (\w+) = .*;\n")
+_OWN_FUNCTIONS: Final = """
+SELECT format('%I.%I(%s)', n.nspname, p.proname, pg_get_function_identity_arguments(p.oid))
+FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
+WHERE n.nspname !~ '^(pg_|information_schema$|raftlog$|raftlog_replaced_)' AND p.prokind = 'f'
+    AND NOT EXISTS (SELECT 1 FROM unnest(p.proconfig) AS setting WHERE setting LIKE 'search\\_path=%')
+    AND NOT EXISTS (SELECT 1 FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e')"""
+
+
+@contextlib.contextmanager
+def load(connection: psycopg.Connection[Any], path: Path, size: int, on_progress: Progress) -> Iterator[None]:
+    """Run the dump in the first `size` bytes of `path`. In the block, functions still find those schemas."""
+    with path.open("rb") as file, gzip.open(io.BufferedReader(PartReader(file, 0, size))) as dump:
+        functions: list[str] | None = None
+        for kind, name, sql in _objects(dump):
+            if kind == b"":
+                _run_preamble(connection, sql)
+            elif kind == b"SCHEMA":
+                connection.execute(sql.replace(b"CREATE SCHEMA", b"CREATE SCHEMA IF NOT EXISTS", 1))
+                connection.execute(SEARCH_EVERY_SCHEMA)
+            elif kind == b"TABLE DATA" and sql.endswith(_COPY_END):
+                if functions is None:  # from PostgreSQL 17 on, CREATE INDEX and ANALYZE ignore the session's path
+                    functions = [function for (function,) in connection.execute(_OWN_FUNCTIONS)]
+                    _alter(connection, functions, "SET search_path FROM CURRENT")
+                with connection.cursor() as cursor, cursor.copy(sql) as copy:
+                    for block in _rows(dump):
+                        copy.write(block)
+                        on_progress(file.tell(), size)
+            elif kind == b"COMMENT" and name.startswith(b"EXTENSION "):  # only the extension's owner may set it
+                connection.execute(re.sub(rb"COMMENT ON EXTENSION [^']*'(?:[^']|'')*';", b"", sql, count=1))
+            else:
+                connection.execute(sql)
+    yield
+    _alter(connection, functions or [], "RESET search_path")
+    connection.execute("RESET search_path")
+
+
+def _objects(dump: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, bytes]]:
+    """Type, name and statements of each object. The preamble has no type. After a COPY, the caller reads the rows."""
+    kind = name = unrestrict = b""
+    lines: list[bytes] = []
+    for line in dump:
+        heading = _HEADING.match(line)
+        if heading and not _is_in_quotes(sql := b"".join(lines)):  # a function's body may quote such a comment
+            yield kind, name, sql
+            kind, name, lines = heading["type"], heading["name"], []
+        elif not kind and line.startswith(b"\\restrict "):  # a command for psql, as is its counterpart
+            unrestrict = line.replace(b"\\", b"\\un", 1)
+        elif kind == b"TABLE DATA" and line.endswith(_COPY_END):
+            yield kind, name, b"".join([*lines, line])
+            lines = []
+        elif line != unrestrict:
+            lines.append(line)
+    yield kind, name, b"".join(lines)
+
+
+def _is_in_quotes(sql: bytes) -> bool:
+    """Whether the text ends inside a string or a function's body: its opening quote is then a token by itself."""
+    text = re.sub(r"\$\d+", "", sql.decode())  # parameters in a body that is not quoted (BEGIN ATOMIC)
+    return any(token.kind == Kind.OTHER and token.text in "'$\"" for token in postgresql_tokens(text))
+
+
+def _run_preamble(connection: psycopg.Connection[Any], sql: bytes) -> None:
+    known = {name.encode() for (name,) in connection.execute("SELECT lower(name) FROM pg_settings")}
+    connection.execute(_SETTING.sub(lambda setting: setting[0] if setting[1].lower() in known else b"", sql))
+    connection.execute(SEARCH_EVERY_SCHEMA)
+
+
+def _alter(connection: psycopg.Connection[Any], functions: list[str], action: str) -> None:
+    for function in functions:
+        connection.execute(f"ALTER FUNCTION {function} {action}".encode())
+
+
+def _rows(dump: Iterable[bytes]) -> Iterator[bytearray]:
+    """The rows of one COPY in blocks, up to the line that ends it."""
+    block = bytearray()
+    for line in takewhile(lambda line: line != b"\\.\n", dump):
+        block += line
+        if len(block) >= COPY_BYTES:
+            yield block
+            block = bytearray()
+    yield block

@@ -1,0 +1,80 @@
+"""Finds the values that each host computes for itself: generated columns, index expressions and index conditions.
+
+Entries carry only the other columns, and two releases of a database may compute different values from them. For
+example, SQLite 3.40 rounds 2.675 to 2.68, and later releases round it to 2.67. Rule: computed values.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Any, Final
+
+from raftlog.state_machine.shapes import quoted
+from raftlog.state_machine.tokens import Kind, sqlite_tokens
+
+# Lets function bodies resolve unqualified names: first as the project's sessions do, then in its other schemas.
+SEARCH_EVERY_SCHEMA: Final = """
+SELECT set_config('search_path', concat_ws(', ',
+    'pg_catalog', (SELECT nullif(reset_val, '') FROM pg_settings WHERE name = 'search_path'),
+    (SELECT string_agg(quote_ident(nspname), ', ' ORDER BY nspname) FROM pg_namespace
+     WHERE nspname !~ '^(pg_|information_schema$|raftlog$|raftlog_replaced_)')), true)"""
+
+_POSTGRESQL: Final = """
+SELECT attname::text, quote_ident(attname) FROM pg_attribute
+WHERE attrelid = %(table)s::regclass AND attgenerated <> '' AND NOT attisdropped
+UNION ALL
+SELECT format('index %%s, part %%s', c.relname, part), format(
+    'CASE WHEN %%s THEN %%s END', coalesce(pg_get_expr(indpred, indrelid), 'true'),
+    CASE part WHEN 0 THEN 'true' ELSE pg_get_indexdef(indexrelid, part, false) END)
+FROM pg_index JOIN pg_class c ON c.oid = indexrelid, generate_series(0, indnkeyatts) AS part
+WHERE indrelid = %(table)s::regclass AND CASE part WHEN 0 THEN indpred IS NOT NULL ELSE indkey[part - 1] = 0 END"""
+_VIRTUAL, _STORED = 2, 3  # generated columns in PRAGMA table_xinfo
+_EXPRESSION: Final = -2  # in place of a column's number in PRAGMA index_xinfo
+
+
+def computed_by_postgresql(cursor: Any, table: str) -> dict[str, str]:
+    """A label and the SQL of each value that is computed from a row. `table` is quoted, and has its schema."""
+    return dict(sorted(cursor.execute(_POSTGRESQL, {"table": table}).fetchall()))
+
+
+def computed_by_sqlite(connection: sqlite3.Connection, table: str) -> dict[str, str]:
+    """A label and the SQL of each value that is computed from a row. Part 0 of an index is its condition."""
+    columns = connection.execute("SELECT name, hidden FROM pragma_table_xinfo(?, 'main')", (table,)).fetchall()
+    found = {name: quoted(name) for name, hidden in columns if hidden in (_VIRTUAL, _STORED)}
+    indexes = "SELECT name, sql FROM main.sqlite_master WHERE type = 'index' AND tbl_name = ? AND sql NOT NULL"
+    for index, sql in connection.execute(indexes, (table,)).fetchall():
+        parts, condition = _parts_of_index(sql)
+        if condition:
+            found[f"index {index}, part 0"] = f"CASE WHEN {condition} THEN 1 END"
+        numbers = "SELECT seqno FROM pragma_index_xinfo(?, 'main') WHERE cid = ?"
+        for (number,) in connection.execute(numbers, (index, _EXPRESSION)).fetchall():
+            found[f"index {index}, part {number + 1}"] = f"CASE WHEN {condition or 1} THEN {parts[number]} END"
+    return dict(sorted(found.items()))
+
+
+def has_computed_keys(connection: sqlite3.Connection, table: str) -> bool:
+    """Whether the content or the order of an index of this SQLite table depends on the host that built it."""
+    sql = """
+        SELECT 1 FROM pragma_index_list(:table, 'main') AS list, pragma_index_xinfo(list.name, 'main') AS part
+        WHERE list.partial OR part.cid = :expression OR upper(part.coll) NOT IN ('BINARY', 'NOCASE', 'RTRIM')
+            OR part.cid IN (SELECT cid FROM pragma_table_xinfo(:table, 'main') WHERE hidden = :virtual)"""
+    return bool(connection.execute(sql, {"table": table, "expression": _EXPRESSION, "virtual": _VIRTUAL}).fetchall())
+
+
+def _parts_of_index(sql: str) -> tuple[list[str], str]:
+    """The indexed expressions and the condition of a CREATE INDEX statement. No PRAGMA returns them."""
+    tokens = sqlite_tokens(sql)
+    parts: list[str] = []
+    depth = first = 0
+    for place, token in enumerate(tokens):
+        mark = token.text if token.kind == Kind.OTHER else ""
+        if depth == 1 and mark in (",", ")"):
+            has_order = tokens[place - 1][:2] in ((Kind.WORD, "ASC"), (Kind.WORD, "DESC"))
+            parts.append(sql[tokens[first].start : tokens[place - 1 - has_order].stop])
+            if mark == ")":
+                rest = tokens[place + 2 :]  # after WHERE
+                return parts, sql[rest[0].start : rest[-1].stop] if rest else ""
+        depth += (mark == "(") - (mark == ")")
+        if depth == 1 and mark in ("(", ","):
+            first = place + 1
+    return parts, ""
