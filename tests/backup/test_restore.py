@@ -18,7 +18,7 @@ from raftlog.backup.store import BackupError, BackupStore
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.state import Role
-from raftlog.exceptions import IdentityMismatch
+from raftlog.exceptions import IdentityMismatch, SnapshotError
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.position import check_position
 from raftlog.storage import open_storage
@@ -107,6 +107,24 @@ def test_a_backup_that_somebody_else_has_signed_is_refused_before_anything_is_se
         connection.close()
         call_command(*arguments, "--unsigned", "--set-aside", "3", stdout=io.StringIO())
     assert settings.data_dir.exists()
+
+
+def test_a_backup_that_cannot_be_loaded_fails_verification_and_replaces_nothing(backup, settings, monkeypatch):
+    path, _ = backup
+    (settings.data_dir / "old").mkdir(parents=True)
+
+    def fails(*arguments):
+        raise SnapshotError("this host cannot load it")
+
+    monkeypatch.setattr("raftlog.snapshots.sqlite._copy", fails)
+    monkeypatch.setattr("raftlog.snapshots.sql_dump._rows", fails)
+    with override_settings(RAFTLOG={"CLUSTER": "raftlog", "NODE_ID": "a", "DATA_DIR": settings.data_dir}):
+        for arguments in (["backup", "--verify"], ["restore", "--replace", "--noinput", "--set-aside", "3"]):
+            with pytest.raises(CommandError, match="this host cannot load it"):
+                call_command("raft", *arguments, str(path), stdout=io.StringIO())
+    assert Item.objects.count() == 3
+    assert (settings.data_dir / "old").exists()
+    connection.close()
 
 
 def test_an_interrupted_restore_keeps_the_node_from_starting(backup, settings, monkeypatch):

@@ -10,6 +10,7 @@ from django.db import connections
 
 from raftlog import conf
 from raftlog.backup import elsewhere
+from raftlog.backup.store import BackupError
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable
@@ -68,6 +69,7 @@ def peers(monkeypatch):
         return answers[target]
 
     monkeypatch.setattr(module, "fetch_status", fetch_status)
+    monkeypatch.setattr(module, "fetch_replacement", lambda *arguments: None)
     return answers
 
 
@@ -89,6 +91,17 @@ def test_the_database_is_kept_with_its_write_ahead_log_and_comes_from_a_whole_lo
     copy = sqlite3.connect(kept)
     assert copy.execute("SELECT v FROM t").fetchall() == [(77,)]
     copy.close()
+
+
+def test_the_database_and_the_log_stay_if_no_snapshot_can_be_had(settings, database, monkeypatch):
+    """The peers look healthy, but nothing listens at their addresses."""
+    monkeypatch.setattr(module, "fetch_status", lambda settings, target: HEALTHY)
+    monkeypatch.setattr(module, "applied_index", lambda alias: 20)
+    with pytest.raises(BackupError, match=r"no peer has a snapshot that this host can restore \(b: .*; c: "):
+        repair(settings, from_peers=True)
+    assert database.exists()
+    with closing(reopened(settings)) as storage:
+        assert storage.log.base.index == 0
 
 
 def test_from_peers_removes_applied_entries_from_the_log(settings, database, peers, monkeypatch):

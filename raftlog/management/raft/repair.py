@@ -13,6 +13,7 @@ The database differs if `raft status` or `raft digest` says so. Stop the applica
 starts, it makes its database anew. The rows come from its own log, which is checked before, or from a snapshot of a
 healthy peer. The old database is kept: an SQLite file under another name beside the new one, PostgreSQL's tables in a
 file of pg_dump. A command may be the cause, and would do the same when the log is applied again: then use --from-peers.
+A snapshot is fetched and restored as a test first. If that fails, the old database stays.
 
 examples:
   manage.py raft repair                     is the log damaged, and what would be done
@@ -39,6 +40,7 @@ from django.db import DatabaseError, connections
 
 from raftlog.backup.empty import empty_database, now_stamp
 from raftlog.backup.losses import rows_that_no_log_holds
+from raftlog.backup.replacement import fetch_replacement
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.survivors import other_members, read_folder
 from raftlog.conf import Settings, load_settings
@@ -195,6 +197,11 @@ def repair_database(settings: Settings, output: Output, options: dict[str, Any])
         if loss.count:
             question += " (To keep its rows, and begin the cluster anew with them: manage.py raft init --adopt.)"
         confirm_loss(output, question, loss, options)
+        if needed := max(applied, storage.log.base.index):
+            healthy, _ = healthy_peers(settings)
+            peers = {peer: address for peer, address in other_members(settings).items() if peer in healthy}
+            with output.progress("snapshot") as on_progress:
+                fetch_replacement(settings, peers, needed, on_progress)
         if applied > storage.log.base.index:
             storage.log.compact_to(load_raft_log(storage.log).base_at(applied))
         kept = "; ".join(empty_database(settings, now_stamp()))
