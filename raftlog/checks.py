@@ -57,7 +57,6 @@ OWN_WRITES: Final = "raftlog.middleware.ReadYourWrites"
 WRITERS: Final = ("django.contrib.sessions.middleware.SessionMiddleware", "raftlog.middleware.Idempotency")
 # The backend needs RETURNING, DROP COLUMN, and generated columns in table_xinfo.
 OLDEST_SQLITE: Final = (3, 35, 0)
-POSTGRESQL_PROGRAMS: Final = ("pg_dump", "pg_restore")  # for snapshots
 # OPTIONS["init_command"] must not set these: the backend sets them, or they would hold on one host alone.
 REFUSED_PRAGMAS: Final = (
     *("journal_mode", "locking_mode", "recursive_triggers", "foreign_keys", "writable_schema", "user_version"),
@@ -283,16 +282,11 @@ def check_snapshots(settings: Settings) -> Iterator[CheckMessage]:
     except SnapshotError as problem:
         yield error("E020", f"{problem}.", "Name an object or a class with pack(stream) and unpack(stream).")
     alias = settings.database
-    if alias in connections.settings and connections[alias].vendor == "postgresql":
-        missing = [name for name in POSTGRESQL_PROGRAMS if shutil.which(name) is None]
-        if missing:
-            message = (
-                f"{' and '.join(missing)} cannot be found, so no snapshots of DATABASES[{alias!r}] can be made or used."
-            )
-            hint = (
-                "Install the client package of PostgreSQL (Debian: postgresql-client) in the server's version or newer."
-            )
-            yield warning("W008", message, hint)
+    is_postgresql = alias in connections.settings and connections[alias].vendor == "postgresql"
+    if is_postgresql and shutil.which("pg_dump") is None:
+        message = f"pg_dump cannot be found, so no snapshots of DATABASES[{alias!r}] can be made."
+        hint = "Install the client package of PostgreSQL (Debian: postgresql-client) in the server's version or newer."
+        yield warning("W008", message, hint)
 
 
 @check(tag=checks.Tags.database, ours=True)

@@ -245,7 +245,7 @@ def _scratch_options(connection: psycopg.Connection[Any], alias: str) -> str:
 
 
 @contextlib.contextmanager
-def connected(alias: str, **overrides: str) -> Iterator[psycopg.Connection[Any]]:
+def connected(alias: str, **overrides: Any) -> Iterator[psycopg.Connection[Any]]:
     """A connection of its own, in autocommit, past Django and raftlog."""
     parameters = _parameters(alias) | overrides
     with psycopg.Connection.connect(**parameters, autocommit=True, row_factory=tuple_row) as connection:
@@ -303,7 +303,7 @@ def _pg_dump(
 
 
 @contextlib.contextmanager
-def _session(alias: str, what: str, **overrides: str) -> Iterator[psycopg.Connection[Any]]:
+def _session(alias: str, what: str, **overrides: Any) -> Iterator[psycopg.Connection[Any]]:
     """As connected(). The driver's errors become a SnapshotError that begins with `what`."""
     try:
         with connected(alias, **overrides) as connection:

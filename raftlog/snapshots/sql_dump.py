@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import contextlib
 import gzip
-import io
 import re
 from collections.abc import Iterable, Iterator
 from itertools import takewhile
 from pathlib import Path
-from typing import Any, Final
+from typing import IO, Any, Final, cast
 
 import psycopg
 
@@ -40,7 +39,7 @@ WHERE n.nspname !~ '^(pg_|information_schema$|raftlog$|raftlog_replaced_)' AND p
 @contextlib.contextmanager
 def load(connection: psycopg.Connection[Any], path: Path, size: int, on_progress: Progress) -> Iterator[None]:
     """Run the dump in the first `size` bytes of `path`. In the block, functions still find those schemas."""
-    with path.open("rb") as file, gzip.open(io.BufferedReader(PartReader(file, 0, size))) as dump:
+    with path.open("rb") as file, gzip.open(cast(IO[bytes], PartReader(file, 0, size))) as dump:
         functions: list[str] | None = None
         for kind, name, sql in _objects(dump):
             if kind == b"":

@@ -184,7 +184,7 @@ def test_a_snapshot_hook_that_cannot_be_used_is_an_error(options):
 
 def test_a_missing_program_for_snapshots_of_postgresql_gives_a_warning(options, monkeypatch):
     monkeypatch.setattr(connections["default"], "vendor", "postgresql")
-    monkeypatch.setattr(checks.shutil, "which", lambda name: None if name == "pg_restore" else name)
+    monkeypatch.setattr(checks.shutil, "which", lambda name: None if name == "pg_dump" else name)
     [message] = checks.check_snapshots(None)
     assert message.id == "raftlog.W008"
-    assert message.msg.startswith("pg_restore cannot be found")
+    assert message.msg.startswith("pg_dump cannot be found")
