@@ -2,16 +2,19 @@
 
 A reader has a read-only connection of its own, so it holds up neither the state machine nor the application.
 
+A table whose name ends in COMPUTED stands for the table with the values that this host computes from each row appended
+(state_machine/computed.py). So two hosts compare those values as they compare rows.
+
 Thread-safety: one thread at a time.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
-from raftlog.fingerprints.differences import Row
+from raftlog.fingerprints.differences import COMPUTED, Row
 from raftlog.state_machine.marks import Marks
 from raftlog.state_machine.shapes import UnsupportedTable
 from raftlog.state_machine.slots import slots_of
@@ -25,12 +28,12 @@ class BaseSnapshot(ABC):
         self._marks = marks
 
     def columns(self, table: str) -> list[str]:
-        return list(self._schema.table(table).columns)
+        return [*self.shape(table).columns, *self._computed_for(table)]
 
     def shape(self, table: str) -> Any:
         """None: there is no such table, or it has no rows that are replicated."""
         try:
-            return self._schema.table(table)
+            return self._schema.table(table.removesuffix(COMPUTED))
         except (KeyError, UnsupportedTable):
             return None
 
@@ -39,14 +42,17 @@ class BaseSnapshot(ABC):
         if shape is None:
             return []
         bounds = [(operator, key) for operator, key in ((">", after), ("<=", upto)) if key is not None]
-        images = self._images(shape, bounds, limit)
+        images = self._images(shape, bounds, limit, list(self._computed_for(table).values()))
         return [Row([image[position] for position in shape.key], list(image)) for image in images]
 
     def image(self, table: str, key: list[Any]) -> list[Any] | None:
         shape = self.shape(table)
+        if shape is not None and (computed := self._computed_for(table)):
+            return next((list(row) for row in self._images(shape, [("=", key)], 1, list(computed.values()))), None)
         return None if shape is None else self._image(shape, key)
 
     def last_written(self, table: str, key: list[Any]) -> int:
+        table = table.removesuffix(COMPUTED)
         marks = self._marks.table(table)
         slots = sorted(slots_of(table, [tuple(key)]))
         return max(marks.all_rows, marks.schema_changed, self._marks.newest_slot(slots))
@@ -55,9 +61,28 @@ class BaseSnapshot(ABC):
         """Each derived table, what it holds, and whether its module finds it whole."""
         return iter(())
 
+    def computing_tables(self) -> list[str]:
+        return [table for table in self.tables() if (shape := self.shape(table)) and self._computed(shape)]
+
+    def stale_indexes(self, pause: Callable[[], None]) -> dict[str, str]:
+        return {}
+
+    def _computed_for(self, table: str) -> dict[str, str]:
+        return self._computed(self.shape(table)) if table.endswith(COMPUTED) else {}
+
     @abstractmethod
-    def _images(self, shape: Any, bounds: Sequence[tuple[str, list[Any]]], limit: int) -> Iterable[Sequence[Any]]:
-        """The first `limit` rows in the order of their keys. Each bound is an operator and a key."""
+    def tables(self) -> list[str]:
+        """The tables that are replicated."""
+
+    @abstractmethod
+    def _computed(self, shape: Any) -> dict[str, str]:
+        """A label and the SQL of each value that this host computes from a row."""
+
+    @abstractmethod
+    def _images(
+        self, shape: Any, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
+    ) -> Iterable[Sequence[Any]]:
+        """The first `limit` rows by key, each with the values of `computed`. A bound is an operator and a key."""
 
     @abstractmethod
     def _image(self, shape: Any, key: list[Any]) -> list[Any] | None:

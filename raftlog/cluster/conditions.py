@@ -209,6 +209,12 @@ CONDITIONS: Final[dict[str, Condition]] = {
         (f"{{member}}$ {_RAFT} time --set-back",),
         is_up=True,
     ),
+    "mixed_releases": Condition(
+        "The hosts have different database releases: {detail}.",
+        "They may compute different values for generated columns and indexes. Install one release on all hosts, and "
+        "then check with `manage.py raft digest`.",
+        is_up=True,
+    ),
     "election": Condition("An election is going on.", "It takes a second or two.", is_up=True),
     "readable": Condition(
         "Anybody who sees the network can read every row that is written: {detail}.",

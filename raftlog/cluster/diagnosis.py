@@ -148,6 +148,9 @@ def when_all_diverged(found: list[Found], report: dict[str, Any]) -> list[Found]
 def _of_cluster(report: dict[str, Any]) -> Iterator[Found]:
     if ahead := report["log_time_ahead"]:
         yield describe_condition("time_ahead", member=report["leader_id"], detail=duration_in_words(ahead))
+    releases = {row["node_id"]: row["database"] for row in report["members"] if row["database"]}
+    if len(set(releases.values())) > 1:
+        yield describe_condition("mixed_releases", detail=", ".join(map(" has ".join, sorted(releases.items()))))
     if report["leader_id"] is not None or not report["voters"]:
         return
     voters = [row for row in report["members"] if row["kind"] in ("voter", "leaving", "")]

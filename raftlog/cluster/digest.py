@@ -6,6 +6,8 @@ apply entries. Only the log has changed their rows. Their running hashes at the 
 
 The reference is the node that is like most voters. Other nodes are compared with the reference row by row.
 A row counts as different only if no entry after the lower of the two indices has written it.
+
+Nodes with the same rows then compare the values that each computes from them, in the same way (rule: computed values).
 """
 
 from __future__ import annotations
@@ -139,6 +141,8 @@ class ClusterDigest:
 
 ALIKE, DIFFERENT, INCOMPLETE = 0, 1, 2
 
+BY_HOST: Final = "computed by each host"  # a cause of differences
+
 Data = dict[str, Any]
 
 
@@ -156,6 +160,10 @@ def report(digest: ClusterDigest) -> Data:
             if results := other_results(reference, member, differences):
                 differences += results
                 alike.discard(member.node_id)
+            if member.node_id in alike:
+                differences += compare(reference, member, [], failures, "computed")
+    differences += [each for member in done for each in stale_indexes(member)]
+    alike -= {each["node"] for each in differences if each["cause"] == BY_HOST} | failures.keys()
     different = {each["node"] for each in differences}
     incomplete = [m.node_id for m in digest.members if m.node_id not in alike | different]
     voters_alike = len(alike & set(digest.voters))
@@ -198,9 +206,10 @@ def find_reference(done: list[MemberDigest], voters: list[str], leader_id: str) 
     def alike(member: MemberDigest) -> set[str]:
         return {other.node_id for other in done if are_alike(member, other)}
 
-    def weight(member: MemberDigest) -> tuple[int, int, bool]:
+    def weight(member: MemberDigest) -> tuple[int, int, int, bool]:
         names = alike(member)
-        return len(names & set(voters)), -len(list(edited_tables(member))), leader_id in names
+        computing_alike = sum(other.status.get("computed") == member.status.get("computed") for other in done)
+        return len(names & set(voters)), -len(list(edited_tables(member))), computing_alike, leader_id in names
 
     best = max(done, key=weight)
     return best, alike(best)
@@ -230,18 +239,32 @@ def edited_tables(member: MemberDigest) -> Iterator[Data]:
             yield {"node": member.node_id, "table": name, "rows": []} | _cause("not by the log", member.status["index"])
 
 
+def stale_indexes(member: MemberDigest) -> Iterator[Data]:
+    for name, text in sorted(member.status.get("stale", {}).items()):
+        yield {"node": member.node_id, "table": name, "rows": [{"stale": text}]} | _cause(
+            BY_HOST, member.status["index"]
+        )
+
+
 def _cause(cause: str, index: int, is_exact: bool = False) -> Data:
     return {"cause": cause, "since": {"index": index, "exact": is_exact}}
 
 
-def compare(reference: MemberDigest, member: MemberDigest, known: list[Data], failures: dict[str, str]) -> list[Data]:
+def compare(
+    reference: MemberDigest, member: MemberDigest, known: list[Data], failures: dict[str, str], part: str = "tables"
+) -> list[Data]:
     """The tables whose rows differ from the reference's. For a table that is in `known`, the rows are added there."""
     found = []
-    ours, theirs = reference.status["tables"], member.status["tables"]
+    ours, theirs = reference.status.get(part, {}), member.status.get(part, {})
     at_one_index = reference.status["index"] == member.status["index"]
-    since: Data | None = None
+    since = _cause(BY_HOST, member.status["index"]) if part == "computed" else None
     for table in sorted(ours.keys() | theirs.keys()):
-        if at_one_index and table in ours and table in theirs and ours[table]["sum"] == theirs[table]["sum"]:
+        if (
+            (at_one_index or part == "computed")
+            and table in ours
+            and table in theirs
+            and ours[table]["sum"] == theirs[table]["sum"]
+        ):
             continue
         rows: list[Data]
         differs = at_one_index  # by its sum. At two indices only a row proves a difference
@@ -304,6 +327,9 @@ def difference_lines(difference: dict[str, Any], reference: str | None) -> list[
     where = f"table {difference['table']}" if difference["table"] else "what an entry returned"
     lines = [f"{difference['node']}, {where}: differs {when}, {'cause unknown' if cause == 'unknown' else cause}"]
     for row in difference["rows"]:
+        if "stale" in row:
+            lines.append(f"  an index is not what this host computes now: {row['stale']}")
+            continue
         if "error" in row:
             lines.append(f"  its rows cannot be compared: {row['error']}")
             continue
@@ -326,6 +352,12 @@ def sentence(found: dict[str, Any]) -> str:
         return "No node could hash its rows: mend what the table names, and compare again."
     if found["differences"]:
         nodes = ", ".join(sorted({each["node"] for each in found["differences"]}))
+        if all(each["cause"] == BY_HOST for each in found["differences"]):
+            return (
+                f"The rows are the same, but the values computed from them differ on {nodes}. Install one database "
+                "release on all hosts (see `manage.py raft status`). Then refresh a materialized view that is named, "
+                "or run `manage.py raft repair --database --from-peers` on each host that still differs."
+            )
         if not found["majority"]:
             return f"They differ ({nodes}), and no majority is alike: decide which is right before anything is healed."
         return f"{nodes} differ from the majority. On each of their hosts: manage.py raft repair --database"

@@ -23,7 +23,7 @@ PATIENCE: Final = 0.5  # seconds for this host's node to name the members, befor
 _SHOWN = (
     *("role", "current_term", "leader_id", "commit_index", "last_applied", "last_index", "first_index", "healthy"),
     *("problems", "warnings", "divergence", "disk", "snapshots", "waiting_proposals", "uptime", "version"),
-    *("cluster_id", "incarnation"),
+    *("cluster_id", "incarnation", "database"),
 )
 
 Status = dict[str, Any]

@@ -91,6 +91,8 @@ class Comparison(Part):
         # (history, index, peer): from that entry on, this database differs from the majority's. Changes: _diverged().
         self._overruled: tuple[History, int, str] | None = None
         self._saved: History | None = None  # of the database whose lost writes are saved. Changes: find_edits()
+        # Table -> how an index of it is out of date, as the last routine scan has found. Changes: the scan thread.
+        self._stale: dict[str, str] = {}
         self._has_found = False  # whether a scan has found an edit, even if its rows could not be named
         self._failed_index = 0  # the last entry that _note_failure() has reported
         self._service = service
@@ -114,6 +116,11 @@ class Comparison(Part):
         warnings = [f"{peer}: {text}" for peer, text in sorted(self.differing.items())]
         if self.undecided:
             warnings.append(self.undecided)
+        for table, text in sorted(self._stale.items()):
+            warnings.append(
+                f"an index of {table} is not what this host computes now ({text}), so queries may miss rows. "
+                f"That happens when SQLite or a function changes. {WAY_OUT}"
+            )
         problems = []
         if self.divergence is not None and not self._watch.diverged:
             problems.append(f"the database has diverged {self.divergence}")
@@ -332,6 +339,9 @@ class Comparison(Part):
                 with closing(reader):
                     for table, index in differing_tables(reader, pausing(self.stopping, rest, MAX_REST)):
                         self._found(table, changed_at or index)
+                    if rest == REST_ROUTINE:
+                        with reader.snapshot() as snapshot:
+                            self._stale = snapshot.stale_indexes(pausing(self.stopping, rest, MAX_REST))
         except ScanEnded:
             return False
         except self._driver_error as error:

@@ -33,6 +33,7 @@ from raftlog.state_machine.write_set import row_hash
 CHUNK: Final = 2_048  # rows that are hashed and compared at a time
 MAX_ROWS: Final = 10  # differing rows that are named
 SHOWN: Final = 200  # characters or bytes of a value that are shown
+COMPUTED: Final = " (computed)"  # after a table's name: its rows with the values that a host computes from them
 
 
 class Row(NamedTuple):
@@ -67,6 +68,12 @@ class Snapshot(Protocol):
 
     def answers(self) -> Iterator[tuple[str, Iterator[Sequence[Any]], bool]]:
         """Each table that hosts keep by themselves, what it holds, and whether it is whole."""
+
+    def computing_tables(self) -> list[str]:
+        """Tables with values that each host computes for itself. Append COMPUTED to a name to read them."""
+
+    def stale_indexes(self, pause: Callable[[], None]) -> dict[str, str]:
+        """Table -> how one of its indexes differs from what this host computes now, for example after an upgrade."""
 
     def last_written(self, table: str, key: list[Any]) -> int:
         """An index after which no entry has written this row. 0: no entry ever has."""

@@ -17,7 +17,16 @@ from itertools import islice
 from typing import Any, Final
 
 from raftlog.exceptions import RaftlogError
-from raftlog.fingerprints.differences import ANSWERS, CHUNK, ScanEnded, Snapshot, TableReader, pausing, sum_rows
+from raftlog.fingerprints.differences import (
+    ANSWERS,
+    CHUNK,
+    COMPUTED,
+    ScanEnded,
+    Snapshot,
+    TableReader,
+    pausing,
+    sum_rows,
+)
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.runtime.part import Part, Request, request
@@ -84,6 +93,8 @@ class Digest(threading.Thread):
         self.index = 0  # the entry of the snapshot; 0: the snapshot is not open yet
         self.rows = 0  # hashed so far
         self.found: dict[str, dict[str, Any]] = {}  # table -> its rows, their sum, and the sum that apply has kept
+        self.computed: dict[str, dict[str, Any]] = {}  # the sums with what this host computes (rule: computed values)
+        self.stale: dict[str, str] = {}  # see Snapshot.stale_indexes()
 
     def status(self) -> dict[str, Any]:
         self._asked_at = clock.monotonic()
@@ -94,6 +105,8 @@ class Digest(threading.Thread):
             "standing": self.standing,
             "rows": self.rows,
             "tables": dict(self.found) if self.state == DONE else {},
+            "computed": dict(self.computed) if self.state == DONE else {},
+            "stale": self.stale,
         }
 
     def ask(self, name: str, arguments: dict[str, Any]) -> Any:
@@ -132,7 +145,12 @@ class Digest(threading.Thread):
                 if not self._tables or table in self._tables:
                     total = sum_of(self._with_rests(answers))
                     self.found[table] = {"rows": 0, "sum": total, "kept": total if is_whole else DAMAGED}
-        if unknown := sorted({*self._tables} - self.found.keys()):
+            self.stale = {t: text for t, text in snapshot.stale_indexes(self._pause).items() if t in self.found}
+            computing = [table for table in snapshot.computing_tables() if not self._tables or table in self._tables]
+        for table in computing:
+            _, total = sum_rows(self._reader.snapshot, table + COMPUTED, on_chunk=lambda rows: self._count(0))
+            self.computed[table + COMPUTED] = {"sum": total}
+        if unknown := sorted({*self._tables} - {*self.found, *computing}):
             raise RaftlogError(f"there is no replicated table {', '.join(unknown)}: correct --tables")
 
     def _with_rests(self, answers: Iterator[Sequence[Any]]) -> Iterator[Sequence[Any]]:

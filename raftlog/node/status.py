@@ -71,6 +71,7 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[
         problems.append(f"apply: {words}")
     status["problems"] = problems
     status["warnings"] = []
+    status["database"] = getattr(machine, "release", "")
     status["threads"] = {
         thread.name: {
             "doing": thread.doing,

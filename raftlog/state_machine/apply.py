@@ -131,6 +131,11 @@ class DatabaseStateMachine:
         return database.transactions.waits_for() if database is not None else ""
 
     @property
+    def release(self) -> str:
+        """The database system and its version; "" while it is not open. Thread-safe."""
+        return getattr(self._database, "release", "")
+
+    @property
     def fingerprint_since(self) -> int:
         """The running hash covers the entries after this index."""
         return self._applied.fingerprint_since

@@ -57,6 +57,9 @@ class ApplyConnection:
         self.is_open = False  # False: open() must come before the next transaction. Changes: open(), close(), _begin()
         self.port = port_of(self.connection)
         self.transactions = TransactionPort()  # open() puts the backend's own in its place
+        self.release = (
+            ""  # such as "SQLite 3.40.1". Set by open(), because a server may be upgraded. Any thread reads it
+        )
         # Whether the newest transaction is a short one. Changes: transaction().
         self._is_short = False
         # The first infrastructure failure or RAISE(ROLLBACK) of the current entry, even if its command caught it.
@@ -75,6 +78,8 @@ class ApplyConnection:
         for owner, name in ((self.connection, "close"), *((raw, end) for end in ends)):
             if hasattr(owner, "__dict__"):  # a driver's class in C takes no attributes
                 setattr(owner, name, partial(_unless_in_command, getattr(type(owner), name), owner))
+        vars(self.connection).pop("pg_version", None)  # Django caches it across connections
+        self.release = f"{self.connection.display_name} {'.'.join(map(str, self.connection.get_database_version()))}"
         if self.connection.vendor == "sqlite":
             # Take the write lock at BEGIN. A wait for it later, under a read lock, can fail at once.
             self.connection.transaction_mode = "IMMEDIATE"  # type: ignore[attr-defined]

@@ -288,6 +288,19 @@ def test_a_narrow_terminal_does_not_break_a_command():
     assert f"    python manage.py raft add d {address}" in output.stream.getvalue().splitlines()
 
 
+def test_status_shows_each_database_release_and_warns_if_they_differ():
+    old, new = {"database": "SQLite 3.40.1"}, {"database": "SQLite 3.53.4"}
+    answers = {"a": status("a", **old), "b": status("b", role="leader", **old), "c": status("c")}
+    assert "mixed_releases" not in [each["name"] for each in report_of(settings(), **answers)["conditions"]]
+    report = report_of(settings(), **answers | {"c": status("c", **new)})
+    (condition,) = report["conditions"]
+    assert condition["text"].endswith("a has SQLite 3.40.1, b has SQLite 3.40.1, c has SQLite 3.53.4.")
+    assert report["voters_up"] == 3
+    output = Output(io.StringIO())
+    show(report, output)
+    assert "SQLite 3.40.1 on a, b\nSQLite 3.53.4 on c\n" in output.stream.getvalue()
+
+
 def test_the_reference_lists_the_conditions_with_which_a_voter_is_up():
     page = (Path(__file__).parents[2] / "docs/reference/management.md").read_text()
     section = page.partition("## What `raft status` says is wrong")[2].partition("\n## ")[0]

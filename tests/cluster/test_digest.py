@@ -248,7 +248,11 @@ def test_a_member_that_has_failed_is_still_told_to_let_its_snapshot_go(monkeypat
 
 
 def test_a_table_that_is_not_there_does_not_pass_for_an_empty_one():
-    snapshot = Mock(**{"tables.return_value": ["t"], "rows.return_value": [], "answers.return_value": []})
+    snapshot = Mock(
+        stale_indexes=lambda pause: {},
+        computing_tables=list,
+        **{"tables.return_value": ["t"], "rows.return_value": [], "answers.return_value": []},
+    )
     snapshot.kept.return_value = {}
     digest = Digest(PinnedReader(FakeReader(snapshot)), ["t", "typo"], "")
     digest._asked_at = float("-inf")  # so that it ends at once

@@ -1,5 +1,6 @@
 """A snapshot of PostgreSQL is the SQL of pg_dump. It is restored in one transaction, under open connections."""
 
+import os
 import shutil
 import threading
 
@@ -19,6 +20,7 @@ from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.tables import ensure_tables
 from tests import services
 from tests.backends import postgresql
+from tests.snapshots.test_project_functions import Member, compared
 from tests.state_machine.log import apply_all, opened
 
 ALIAS = "replicated"
@@ -39,8 +41,8 @@ def stand_at(database, index, cluster_id=CLUSTER):
 
 @pytest.fixture
 def database(django_db_blocker):
-    if shutil.which("pg_dump") is None or shutil.which("pg_restore") is None:
-        services.missing("pg_dump and pg_restore are not installed")
+    if shutil.which("pg_dump") is None:
+        services.missing("pg_dump is not installed")
     with django_db_blocker.unblock():
         made = postgresql.Database()
         try:
@@ -209,3 +211,93 @@ def test_an_installation_leaves_the_other_databases_of_the_server_alone(database
         other.execute("BEGIN; ANALYZE pg_shdescription")
         snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
         assert other.execute("SELECT 1").fetchone() == (1,)
+
+
+def with_functions(database):
+    """A table whose CHECK, indexes and generated column call functions that call others without naming a schema."""
+    stand_at(database, 7)
+    log_for(ALIAS).observers.clear()
+    with postgresql.connect(database.connection.settings_dict) as raw:
+        raw.execute(
+            """CREATE EXTENSION unaccent;
+            CREATE FUNCTION flat(text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
+            BEGIN
+--
+-- Name: quoted; Type: SCHEMA; Schema: -; Owner: -
+--
+                RETURN unaccent($1);
+            END $$;
+            CREATE FUNCTION fits(text) RETURNS boolean LANGUAGE sql IMMUTABLE AS 'SELECT length(flat($1)) % 99 < 9';
+            CREATE TABLE place (
+                id integer PRIMARY KEY, name text CHECK (fits(name)), bare text GENERATED ALWAYS AS (flat(name)) STORED
+            );
+            CREATE INDEX by_flat ON place (flat(name)) WHERE id % 2 = 1;
+            INSERT INTO place VALUES (1, 'Orléans'), (2, 'Nîmes');
+            CREATE MATERIALIZED VIEW mark AS SELECT 1 AS id, current_setting('application_name') AS name;
+            CREATE UNIQUE INDEX ON mark (id)"""
+        )
+
+
+def test_functions_that_call_others_without_a_schema_are_restored_unchanged(database, tmp_path):
+    with_functions(database)
+    snapshot_of(tmp_path / "snapshot")
+    snapshots.rehearse_snapshot(ALIAS, tmp_path / "snapshot", is_live=True)
+    snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+    assert database.run("SELECT bare FROM place WHERE flat(name) = 'Orleans'") == [("Orleans",)]
+    assert database.run("SELECT proconfig, prosrc ~ 'Name: quoted' FROM pg_proc WHERE proname = 'flat'") == [
+        (None, True)
+    ]
+
+
+def test_the_digest_names_computed_values_and_materialized_views_that_differ(database, request):
+    with_functions(database)
+    a, b = (Member(name, database.connection, request) for name in "ab")
+    assert compared(a, b)["differences"] == []
+    first = a.ask_about_rows("fingerprint_row", {"table": "place (computed)", "key": ["1"]})["row"]
+    assert (first["index by_flat, part 0"], first["index by_flat, part 1"]) == ("t", "Orleans")
+    with postgresql.connect(database.connection.settings_dict) as raw:
+        raw.execute(
+            """CREATE OR REPLACE FUNCTION flat(text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT $1';
+            SET session_replication_role = replica; UPDATE place SET name = name WHERE id = 2;
+            SET application_name = 'later'; REFRESH MATERIALIZED VIEW CONCURRENTLY mark"""
+        )
+    found = compared(a, b, Member("c", database.connection, request))
+    rows = {each["table"]: [row["node"] for row in each["rows"]] for each in found["differences"]}
+    assert {"id": "1", "name": "later"} in rows["mark (computed)"]
+    assert [row["bare"] for row in rows["place (computed)"]] == ["Nîmes"]
+
+
+def pg_dump_that_edits(script, tmp_path, monkeypatch):
+    """Put a pg_dump on the PATH whose SQL goes through sed."""
+    program = tmp_path / "bin" / "pg_dump"
+    program.parent.mkdir()
+    program.write_text(
+        f'''#!/bin/sh
+        {shutil.which("pg_dump")} "$@" || exit
+        for last; do file=${{last#--file=}}; done
+        zcat < "$file" | sed '{script}' | gzip > "$0.out" && cat "$0.out" > "$file"'''
+    )
+    program.chmod(0o700)
+    monkeypatch.setenv("PATH", f"{program.parent}{os.pathsep}{os.environ['PATH']}")
+
+
+def test_settings_that_only_a_newer_pg_dump_knows_are_skipped(database, tmp_path, monkeypatch):
+    pg_dump_that_edits("s/^SET lock_timeout/SET future_timeout/", tmp_path, monkeypatch)
+    snapshot_of(tmp_path / "snapshot")
+    database.run("DELETE FROM parent")
+    snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+    assert names(database) == ["first"]
+
+
+@pytest.mark.parametrize("is_live", [True, False])
+def test_a_rehearsal_finds_what_the_server_cannot_load_and_changes_nothing(database, tmp_path, monkeypatch, is_live):
+    snapshot_of(tmp_path / "good")
+    pg_dump_that_edits("s/USING btree/USING future/", tmp_path, monkeypatch)
+    snapshot_of(tmp_path / "bad")
+    database.run("UPDATE parent SET name = 'newer'")
+    snapshots.rehearse_snapshot(ALIAS, tmp_path / "good", is_live=is_live)
+    with pytest.raises(SnapshotError, match=r'made by PostgreSQL .* access method "future" does not exist'):
+        snapshots.rehearse_snapshot(ALIAS, tmp_path / "bad", is_live=is_live)
+    assert names(database) == ["newer"]
+    scratch = "SELECT 'raftlog_scratch_' || oid FROM pg_database WHERE datname = current_database()"
+    assert database.run(f"SELECT datname FROM pg_database WHERE datname = ({scratch})") == []

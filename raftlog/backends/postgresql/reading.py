@@ -7,16 +7,23 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import Any, Final
 
 import psycopg
 from psycopg.rows import tuple_row
 
 from raftlog.backends.postgresql.marks import Marks
-from raftlog.backends.postgresql.row_text import Image
+from raftlog.backends.postgresql.row_text import Image, fields
 from raftlog.backends.postgresql.setup import CANONICAL, own_schema
 from raftlog.backends.postgresql.shapes import Schema, Table
 from raftlog.backends.reading import BaseSnapshot
+from raftlog.state_machine.computed import SEARCH_EVERY_SCHEMA, computed_by_postgresql
+from raftlog.state_machine.shapes import quoted
+
+_FILLED_VIEWS: Final = (
+    "SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace "
+    "WHERE c.relkind = 'm' AND c.relispopulated"
+)
 
 
 class TableReader:
@@ -70,7 +77,22 @@ class Snapshot(BaseSnapshot):
         names: list[str] = self._schema.table_names()
         return names
 
-    def _images(self, shape: Table, bounds: Sequence[tuple[str, list[Any]]], limit: int) -> Iterator[Image]:
+    def computing_tables(self) -> list[str]:
+        """Materialized views are among them, because a host that installs a snapshot runs their queries again."""
+        views = [self._schema.name(*view) for view in self._cursor.execute(_FILLED_VIEWS).fetchall()]
+        return sorted([*super().computing_tables(), *views])
+
+    def last_written(self, table: str, key: list[Any]) -> int:
+        shape = self.shape(table)
+        is_view = shape is not None and shape.is_view  # it has no marks, but REFRESH is a schema entry
+        return self._marks.positions().last_schema if is_view else super().last_written(table, key)
+
+    def _computed(self, shape: Table) -> dict[str, str]:
+        return {} if shape.is_view else computed_by_postgresql(self._cursor, shape.sql_name)
+
+    def _images(
+        self, shape: Table, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
+    ) -> Iterator[Image]:
         """`limit` does not hold for a table without a key, since its equal rows cannot be told apart."""
         key = shape.image_text if shape.hidden_key else f"({', '.join(shape.names(shape.key, 'raftlog_row.'))})"
         parameters: list[Any] = []
@@ -80,8 +102,18 @@ class Snapshot(BaseSnapshot):
         where = f"WHERE {' AND '.join(conditions)}" if conditions else ""
         last = "" if shape.hidden_key else f"LIMIT {limit}"
         order = key if shape.hidden_key else key[1:-1]
-        sql = f"SELECT raftlog_row::text FROM ONLY {shape.sql_name} AS raftlog_row {where} ORDER BY {order} {last}"
-        return (shape.image(literal) for (literal,) in self._cursor.execute(sql.encode(), parameters or None))
+        rows = f"FROM ONLY {shape.sql_name} AS raftlog_row {where} ORDER BY {order} {last}"
+        if not computed:
+            found = self._cursor.execute(f"SELECT raftlog_row::text {rows}".encode(), parameters or None)
+            return (shape.image(literal) for (literal,) in found)
+        # An index may pass the whole row to a function, under the table's name.
+        (name,) = self._cursor.execute("SELECT relname FROM pg_class WHERE oid = %s::regclass", (shape.sql_name,))
+        values = f"SELECT ROW({', '.join(computed)})::text FROM (SELECT raftlog_row.*) AS {quoted(name[0])}"
+        sql = f"SELECT raftlog_row::text, ({values.replace('%', '%%') if parameters else values}) {rows}"
+        self._cursor.execute(SEARCH_EVERY_SCHEMA)
+        both = self._cursor.execute(sql.encode(), parameters or None).fetchall()
+        self._cursor.execute(f"SET LOCAL search_path = {CANONICAL['search_path']}".encode())
+        return (shape.image(literal) + fields(more) for literal, more in both)
 
     def _bound(self, shape: Table) -> str:
         if shape.hidden_key:

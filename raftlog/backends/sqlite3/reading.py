@@ -7,15 +7,18 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from raftlog.backends.reading import BaseSnapshot
 from raftlog.state_machine.answers import answers, is_whole, keeps_content
+from raftlog.state_machine.computed import computed_by_sqlite, has_computed_keys
 from raftlog.state_machine.marks import Marks
 from raftlog.state_machine.shapes import Schema, TableShape, quoted
 from raftlog.state_machine.sqlite_connection import connect
+
+PAUSE_STEPS: Final = 100_000  # of SQLite's virtual machine, between two pauses of a long statement
 
 
 class TableReader:
@@ -66,11 +69,33 @@ class Snapshot(BaseSnapshot):
             if keeps_content(derived, name):
                 yield name, answers(run, derived, name), is_whole(run, derived, name)
 
-    def _images(self, shape: TableShape, bounds: Sequence[tuple[str, list[Any]]], limit: int) -> list[Any]:
+    def stale_indexes(self, pause: Callable[[], None]) -> dict[str, str]:
+        self._connection.execute("PRAGMA ignore_check_constraints = ON")
+        found = {
+            table: self._check(table, pause) for table in self.tables() if has_computed_keys(self._connection, table)
+        }
+        return {table: text for table, text in found.items() if text != "ok"}
+
+    def _check(self, table: str, pause: Callable[[], None]) -> str:
+        self._connection.set_progress_handler(pause, PAUSE_STEPS)
+        try:
+            return str(self._connection.execute(f"PRAGMA integrity_check({quoted(table)})").fetchall()[0][0])
+        except sqlite3.OperationalError as error:
+            pause()  # if it raised before, SQLite has replaced its exception with "interrupted"
+            return str(error)  # for example, a function is missing
+        finally:
+            self._connection.set_progress_handler(None, 0)
+
+    def _computed(self, shape: TableShape) -> dict[str, str]:
+        return computed_by_sqlite(self._connection, shape.name)
+
+    def _images(
+        self, shape: TableShape, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
+    ) -> list[Any]:
         key = ", ".join(quoted(shape.columns[position]) for position in shape.key)
         conditions = [f"({key}) {operator} ({', '.join('?' * len(bound))})" for operator, bound in bounds]
         where = f"WHERE {' AND '.join(conditions)}" if conditions else ""
-        selected = ", ".join(f"+{quoted(column)} AS c{number}" for number, column in enumerate(shape.columns))
+        selected = ", ".join(f"+{value}" for value in [*map(quoted, shape.columns), *computed])
         sql = f"SELECT {selected} FROM main.{quoted(shape.name)} {where} ORDER BY {key} LIMIT {limit}"
         return self._connection.execute(sql, [value for _, bound in bounds for value in bound]).fetchall()
 

@@ -2,7 +2,8 @@
 
 Each node takes a snapshot of its database where it stands, goes on with its work, and reads every row of the snapshot.
 Writes go on meanwhile. For each difference the verb names the table, the keys, both values, and the entry since which
-they differ.
+they differ. It also compares what each host computes for itself: generated columns, index expressions and
+materialized views.
 
 examples:
   manage.py raft digest

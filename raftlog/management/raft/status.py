@@ -1,4 +1,4 @@
-"""Show every member: role, term, indices, lag, and whether there is a leader.
+"""Show every member: role, term, indices, lag, database release, and whether there is a leader.
 
 This verb asks the node of this host and every member directly. So it works from any host, and without a leader. If
 this host's node is down, the log in DATA_DIR names the members.
@@ -101,7 +101,16 @@ def rendered(report: dict[str, Any]) -> RenderableType:
     ]
     said = " ".join(filter(None, [sentence(report), health(report), write_lock_sentence(report)]))
     shown = Foldable(columns, rows, at=columns.index("trip"))
-    return Group(Text(said, style="bold"), shown, *map(in_words, report["conditions"]))
+    return Group(Text(said, style="bold"), shown, *releases(report), *map(in_words, report["conditions"]))
+
+
+def releases(report: dict[str, Any]) -> list[Text]:
+    """A line for each database release, with the hosts that have it."""
+    hosts: dict[str, list[str]] = {}
+    for row in report["members"]:
+        if row["database"]:
+            hosts.setdefault(row["database"], []).append(row["node_id"])
+    return [Text(f"{release} on {', '.join(names)}") for release, names in hosts.items()]
 
 
 def role_of(row: dict[str, Any]) -> str:
