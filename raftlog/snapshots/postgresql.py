@@ -7,6 +7,8 @@ Making: one read transaction reads the position and exports its snapshot, which 
 Installing: one transaction renames the project's schemas, makes those of the dump under the old names, and drops the
 renamed ones at the end. Readers see the old content until the commit. They wait only while the old schemas are dropped.
 An extension that cannot change its schema, such as PostGIS, is dropped and made anew. Its readers wait from then on.
+If the role may not move an extension, as is usual without a superuser, the transaction drops the project's objects at
+its start instead, and all readers wait for it.
 The schema `raftlog` belongs to this host (functions, sequences). It stays, and is in no snapshot.
 
 Settings of the host are left out too: owners, privileges, tablespaces, publications.
@@ -66,6 +68,13 @@ _EXTENSIONS: Final = (
     "SELECT e.extname, n.nspname, e.extrelocatable FROM pg_extension e JOIN pg_namespace n ON n.oid = e.extnamespace "
     "WHERE n.nspname NOT LIKE 'pg\\_%' ORDER BY e.oid"  # each one after those that it requires
 )
+# Everything in the project's schemas, except extensions and parts of other objects.
+_OBJECTS: Final = f"""
+SELECT object.type, object.identity FROM pg_depend d, pg_identify_object(d.classid, d.objid, 0) AS object
+WHERE d.refclassid = 'pg_namespace'::regclass AND d.deptype = 'n' AND object.schema IN ({_SCHEMAS})
+    AND d.classid <> 'pg_extension'::regclass AND NOT EXISTS (
+        SELECT 1 FROM pg_depend part
+        WHERE (part.classid, part.objid, part.objsubid) = (d.classid, d.objid, 0) AND part.deptype IN ('e', 'i'))"""
 # What a dump needs of the schema `raftlog`. The backend replaces these placeholders when it first applies an entry.
 _PLACEHOLDERS: Final = """DO $$ DECLARE name text; BEGIN
     IF to_regnamespace('raftlog') IS NULL THEN CREATE SCHEMA raftlog; END IF;
@@ -194,7 +203,13 @@ def _restore(
     """Begin a transaction, and load the snapshot in it. Returns its position, and the schemas with the old content."""
     connection.execute("BEGIN READ WRITE; SET LOCAL client_min_messages = warning")
     connection.execute(_PLACEHOLDERS)
-    renamed = _put_aside(connection)
+    try:
+        with connection.transaction():
+            renamed = _put_aside(connection)
+    except psycopg.errors.InsufficientPrivilege:
+        renamed = []
+        for kind, name in connection.execute(_OBJECTS).fetchall():
+            connection.execute(f"DROP {kind.removesuffix(' object')} IF EXISTS {name} CASCADE".encode())
     # A bare ANALYZE would lock the catalogs that all databases of the server share, until the commit.
     with load(connection, path, header.database_bytes, on_progress):
         connection.execute(f"ANALYZE {_value(connection, _OWN_RELATIONS)}".encode())

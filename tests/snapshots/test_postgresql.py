@@ -249,6 +249,28 @@ def test_functions_that_call_others_without_a_schema_are_restored_unchanged(data
     ]
 
 
+def test_a_role_that_may_not_move_extensions_replaces_the_objects_around_them(database, tmp_path, monkeypatch):
+    with_functions(database)
+    with postgresql.connect(database.connection.settings_dict) as raw:
+        raw.execute(
+            """CREATE TYPE mood AS ENUM ('good'); CREATE DOMAIN short AS text;
+            CREATE TYPE span AS RANGE (subtype = text);
+            CREATE STATISTICS together ON id, name FROM place; CREATE TEXT SEARCH CONFIGURATION own (COPY = simple);
+            CREATE TABLE parts (n serial) PARTITION BY LIST (n); CREATE TABLE part PARTITION OF parts DEFAULT"""
+        )
+    snapshot_of(tmp_path / "snapshot")
+    database.run("DELETE FROM parent")
+    database.run("CREATE TABLE later (id integer)")
+
+    def refused(connection):
+        connection.execute("DO $$ BEGIN RAISE insufficient_privilege; END $$")
+
+    monkeypatch.setattr(module, "_put_aside", refused)
+    snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+    assert names(database) == ["first"]
+    assert database.run("SELECT to_regclass('later'), flat('é')") == [(None, "e")]
+
+
 def test_the_digest_names_computed_values_and_materialized_views_that_differ(database, request):
     with_functions(database)
     a, b = (Member(name, database.connection, request) for name in "ab")
