@@ -236,6 +236,8 @@ def with_functions(database):
             CREATE MATERIALIZED VIEW mark AS SELECT 1 AS id, current_setting('application_name') AS name;
             CREATE UNIQUE INDEX ON mark (id)"""
         )
+        if raw.info.server_version < 170000:  # later releases refuse this index
+            raw.execute("CREATE INDEX inlined ON place (fits(name))")  # any plan for the table reads the body of fits()
 
 
 def test_functions_that_call_others_without_a_schema_are_restored_unchanged(database, tmp_path):
@@ -247,6 +249,14 @@ def test_functions_that_call_others_without_a_schema_are_restored_unchanged(data
     assert database.run("SELECT proconfig, prosrc ~ 'Name: quoted' FROM pg_proc WHERE proname = 'flat'") == [
         (None, True)
     ]
+
+
+def test_a_table_with_such_functions_can_be_truncated(database):
+    with_functions(database)
+    with postgresql.connect(database.connection.settings_dict) as raw:
+        raw.execute("SELECT raftlog.install()")  # the triggers that capture
+    database.run("TRUNCATE place")
+    assert database.run("SELECT * FROM place") == []
 
 
 def test_a_role_that_may_not_move_extensions_replaces_the_objects_around_them(database, tmp_path, monkeypatch):

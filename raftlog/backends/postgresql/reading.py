@@ -42,6 +42,7 @@ class TableReader:
     def snapshot(self) -> Iterator[Snapshot]:
         self._cursor.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
         try:
+            self._cursor.execute(SEARCH_EVERY_SCHEMA)  # to plan any query, PostgreSQL reads the functions of indexes
             yield Snapshot(self._cursor)
         finally:
             if not self._connection.closed:
@@ -104,15 +105,13 @@ class Snapshot(BaseSnapshot):
         order = key if shape.hidden_key else key[1:-1]
         rows = f"FROM ONLY {shape.sql_name} AS raftlog_row {where} ORDER BY {order} {last}"
         if not computed:
-            found = self._cursor.execute(f"SELECT raftlog_row::text {rows}".encode(), parameters or None)
+            found = self._cursor.execute(f"SELECT {shape.as_text()} {rows}".encode(), parameters or None)
             return (shape.image(literal) for (literal,) in found)
         # An index may pass the whole row to a function, under the table's name.
         (name,) = self._cursor.execute("SELECT relname FROM pg_class WHERE oid = %s::regclass", (shape.sql_name,))
         values = f"SELECT ROW({', '.join(computed)})::text FROM (SELECT raftlog_row.*) AS {quoted(name[0])}"
-        sql = f"SELECT raftlog_row::text, ({values.replace('%', '%%') if parameters else values}) {rows}"
-        self._cursor.execute(SEARCH_EVERY_SCHEMA)
+        sql = f"SELECT {shape.as_text()}, ({values.replace('%', '%%') if parameters else values}) {rows}"
         both = self._cursor.execute(sql.encode(), parameters or None).fetchall()
-        self._cursor.execute(f"SET LOCAL search_path = {CANONICAL['search_path']}".encode())
         return (shape.image(literal) + fields(more) for literal, more in both)
 
     def _bound(self, shape: Table) -> str:

@@ -92,13 +92,15 @@ BEGIN
     RETURN NULL;
 END $$"""
 
+# It keeps the caller's search_path, because planning its query reads the functions in the table's indexes.
 _CAPTURE_TRUNCATE: Final = f"""
-CREATE OR REPLACE FUNCTION raftlog.capture_truncate() RETURNS trigger LANGUAGE plpgsql {_SETTINGS} AS $$
+CREATE OR REPLACE FUNCTION raftlog.capture_truncate() RETURNS trigger LANGUAGE plpgsql
+{_SETTINGS.replace("SET search_path = 'pg_catalog'", "")} AS $$
 DECLARE
     image text;
 BEGIN
     PERFORM raftlog.add('T', TG_RELID, NULL, NULL);
-    FOR image IN EXECUTE format('SELECT raftlog_row::text FROM ONLY %s AS raftlog_row', TG_RELID::regclass) LOOP
+    FOR image IN EXECUTE format('SELECT raftlog.row_text(t.*) FROM ONLY %s AS t', TG_RELID::regclass) LOOP
         PERFORM raftlog.add('D', TG_RELID, image, NULL);
     END LOOP;
     RETURN NULL;
