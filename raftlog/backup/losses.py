@@ -17,6 +17,7 @@ from django.db.migrations.recorder import MigrationRecorder
 
 from raftlog.backup.elsewhere import Member, changed_by_others, count_missing, find_member
 from raftlog.backup.store import BackupError
+from raftlog.cluster.read_log import FolderSource, LogSource
 from raftlog.cluster.survivors import SurvivorError, read_folder
 from raftlog.conf import Settings
 from raftlog.consensus.entries import COMMAND, WRITE_SET_KINDS
@@ -25,11 +26,9 @@ from raftlog.snapshots.unreplicated import Found, count_rows, look, rows_in_word
 from raftlog.state_machine.failures import is_damage
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.position import check_position
-from raftlog.storage import Storage, open_for_reading
-from raftlog.storage.interface import LogStore
+from raftlog.storage import Storage
 from raftlog.storage.raft_log import load_raft_log
 
-READ_BYTES: Final = 4 << 20
 SHOWN: Final = 5  # tables that are named
 
 
@@ -157,20 +156,22 @@ def entries_not_applied(settings: Settings) -> Loss:
     A log that cannot be read, or is missing, counts as empty. Raises DatabaseError.
     """
     try:
-        log = open_for_reading(settings.data_dir)
+        log = FolderSource(settings.data_dir)
     except (StorageError, OSError):
         return Loss()
     with contextlib.closing(log):
         applied = look(settings.database).applied_index
-        count = max(log.base.index - applied, 0) + _count_writes(log, max(log.base.index, applied) + 1)
+        count = count_writes_after(log, applied)
         words = f"{count:,} write{'s' * (count != 1)} of the log, after entry {applied}, not applied to the database"
         return Loss(count, words) if count else Loss()
 
 
-def _count_writes(log: LogStore, first_index: int) -> int:
-    count = 0
-    while first_index <= log.last_index:
-        batch = log.read(first_index, log.last_index, READ_BYTES)
+def count_writes_after(log: LogSource, index: int) -> int:
+    """The writes that follow entry `index`. An entry that was compacted away may have been one, so it counts."""
+    last_index = log.last_index
+    count = max(log.first_index - 1 - index, 0)
+    index += count
+    while index < last_index and (batch := log.read(index + 1, last_index)):
         count += sum(payload[0] == COMMAND or payload[0] in WRITE_SET_KINDS for payload in batch.payloads)
-        first_index = batch.last_index + 1
-    return count
+        index = batch.last_index
+    return count + max(last_index - index, 0)  # a running node may compact its log meanwhile

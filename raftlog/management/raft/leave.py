@@ -1,21 +1,28 @@
 """Take raftlog out of this host's database, which Django's own ENGINE then opens as any other.
 
 The project's tables stay as they are. This verb removes raftlog's own tables, and its functions and triggers in
-PostgreSQL. It sets the folder of the log aside. First stop the node, and everything else that uses the database. If
-the cluster goes on without this host, run `raft remove` before.
+PostgreSQL. It sets the folder of the log aside. If it is interrupted, run it again.
+
+First stop the site on every host, then the node of this host. Leave the other nodes running, because the command
+asks them whether this database has every acknowledged write. It refuses if they have later writes, or if too few of
+them answer. With --force it continues anyway, for example because they are gone for good, or because the cluster
+carries on without this host (run `raft remove` first in that case).
 
 examples:
   manage.py raft leave
   manage.py raft leave --noinput --json
+  manage.py raft leave --force
 """
 
 from __future__ import annotations
 
 from typing import Any
 
+from django.core.management.base import CommandError, CommandParser
 from django.db import connections
 
 from raftlog.backup.adopt import leave
+from raftlog.backup.behind import reasons_to_be_behind
 from raftlog.backup.empty import now_stamp
 from raftlog.backup.losses import entries_not_applied
 from raftlog.checks import ENGINES
@@ -23,13 +30,25 @@ from raftlog.conf import load_settings
 from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
 from raftlog.management.output import Output
 
-add_arguments = add_confirm_arguments
+
+def add_arguments(parser: CommandParser) -> None:
+    parser.add_argument("--force", action="store_true", help="leave even if the database may lack acknowledged writes")
+    add_confirm_arguments(parser)
 
 
 def run(options: dict[str, Any], output: Output) -> None:
     settings = load_settings()
     refuse_running_node(settings)
     name = connections[settings.database].settings_dict["NAME"]
+    if behind := reasons_to_be_behind(settings):
+        warning = f"{name} may be behind the cluster: {'; '.join(behind)}."
+        if not options["force"]:
+            raise CommandError(
+                f"{warning} Nothing was changed. Stop the site on every host, and run all nodes until `manage.py raft "
+                "status` shows that none is behind. Then stop only this node, and try again. To take the database as "
+                "it is, use --force."
+            )
+        output.line(warning, style="yellow")
     question = f"Take raftlog out of {name}? It is replicated no more."
     confirm_loss(output, question, entries_not_applied(settings), options)
     done = leave(settings, now_stamp())
@@ -39,7 +58,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     engine = next((stock for stock, name in ENGINES.items() if name == ours), ours)
     output.line(
         f"Now set the ENGINE of DATABASES[{settings.database!r}] to {engine!r}, and take raftlog out of "
-        "MIDDLEWARE, DATABASE_ROUTERS and INSTALLED_APPS.",
+        "MIDDLEWARE, DATABASE_ROUTERS and INSTALLED_APPS. Writes on other hosts no longer reach this database.",
         style="green",
     )
-    output.result({"node_id": settings.node_id, "done": done, "engine": engine})
+    output.result({"node_id": settings.node_id, "done": done, "engine": engine, "behind": behind})
