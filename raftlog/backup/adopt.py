@@ -4,6 +4,8 @@ To adopt a database, entry 1 of the log makes a cluster of one. It is applied to
 tables of raftlog are made beside those of the project. The rows of the project are the state at entry 1. The log begins
 after that entry, as if it had been compacted. So a node that joins gets a snapshot, which has the rows from before.
 
+Nothing is proposed during an adoption, and an adoption that was interrupted starts over with the same cluster id.
+
 To leave, raftlog's own tables are dropped, with the functions and triggers that it keeps in PostgreSQL.
 
 It runs on the main thread of a verb.
@@ -14,7 +16,9 @@ from __future__ import annotations
 import contextlib
 import sqlite3
 import uuid
+from typing import Any
 
+from django.core.management import call_command
 from django.db import connections
 
 from raftlog.backup.empty import move_folder
@@ -30,6 +34,8 @@ from raftlog.snapshots.unreplicated import look
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.shapes import OWN_TABLES
 from raftlog.storage import Storage, open_for_reading
+from raftlog.storage.filesystem import RealFileSystem
+from raftlog.storage.folder import load_metadata
 
 
 class AdoptError(RaftlogError):
@@ -50,6 +56,14 @@ def earlier_log(settings: Settings, applied_index: int) -> str:
     with contextlib.closing(log):
         is_fresh = log.last_index == log.base.index <= 1 and applied_index <= 1
         return "" if is_fresh else f"the log in {settings.data_dir}, up to entry {log.last_index},"
+
+
+def has_begun(settings: Settings) -> bool:
+    """Whether an adoption has begun here. Call it only if there is no earlier log, which has a cluster id too."""
+    try:
+        return bool(load_metadata(RealFileSystem(), str(settings.data_dir)).cluster_id)
+    except FileNotFoundError:
+        return False
 
 
 def adopt(settings: Settings) -> Configuration:
@@ -75,34 +89,48 @@ def adopt(settings: Settings) -> Configuration:
 
 
 def _apply_first_entry(alias: str, configuration: Configuration, log_time: int) -> None:
-    if not look(alias).applied_index:
-        _drop_own_tables(alias)  # marks of entries that were applied inline would lie in the new log's future
+    found = look(alias)
+    if found.cluster_id == configuration.cluster_id and found.applied_index > 1:
+        raise AdoptError(
+            f"DATABASES[{alias!r}] is replicated already (entry {found.applied_index} of cluster {found.cluster_id}): "
+            "`manage.py raft leave` takes raftlog out of it"
+        )
+    _drop_own_tables(alias)  # row versions from an earlier log would lie in the new log's future
+    _migrate_own_app(alias)
     machine = DatabaseStateMachine(alias)
     try:
-        cluster_id, index, term = machine.position()
-        if index == 0:
-            machine.apply(EntryBatch(1, [Run(1, 1, log_time)], [encode_configuration(configuration)]))
-        elif (cluster_id, index, term) != (configuration.cluster_id, 1, 1):
-            raise AdoptError(
-                f"DATABASES[{alias!r}] is replicated already (entry {index} of cluster {cluster_id or 'none'}): "
-                "`manage.py raft leave` takes raftlog out of it"
-            )
+        machine.apply(EntryBatch(1, [Run(1, 1, log_time)], [encode_configuration(configuration)]))
     finally:
         machine.close()
         connections[alias].close()
 
 
+def _migrate_own_app(alias: str) -> None:
+    """Run raftlog's migrations on Django's own backend, so that their tables are part of the first state."""
+    ours = connections[alias]
+    stock: Any = next(base for base in type(ours).__mro__ if base.__module__.startswith("django."))
+    options = {key: value for key, value in ours.settings_dict["OPTIONS"].items() if key not in ("isolation", "pool")}
+    connections[alias] = stock(ours.settings_dict | {"OPTIONS": options}, alias)
+    try:
+        # Django may commit a migration and its record separately. fake_initial covers a kill between the two.
+        call_command("migrate", "raftlog", database=alias, fake_initial=True, verbosity=0, skip_checks=True)
+    finally:
+        connections[alias].close()
+        connections[alias] = ours
+
+
 def _begin_log(storage: Storage, base: LogBase) -> None:
-    if storage.log.base.index == 0:
-        storage.log.reset_to(base)
     if storage.hard_state.load().current_term == 0:
         storage.hard_state.save(HardState(1, ""))
+    if storage.log.base.index == 0:
+        storage.log.reset_to(base)
 
 
 def leave(settings: Settings, stamp: str) -> list[str]:
     """Take raftlog out of this host's database, and set its folder aside. Returns what was done, in words.
 
-    The node does not run. Raises DirectoryInUse, OSError, and what the database raises.
+    The node does not run. The folder goes first, because a node must not use its log once the database has lost its
+    position. Raises DirectoryInUse, OSError, and what the database raises.
     """
     done = move_folder(settings, stamp)
     _drop_own_tables(settings.database)

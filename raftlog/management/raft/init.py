@@ -12,6 +12,8 @@ This host may have a log already, for example because its node was started with 
 the log is set aside, and the cluster begins anew with the rows that are here. The other hosts must join with
 nothing: the last lines of the output say how.
 
+If the command is interrupted, run it again.
+
 examples:
   manage.py raft init --adopt
   manage.py raft run                                       on each host
@@ -23,13 +25,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from django.core.management import call_command
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import connections
 
-from raftlog.backup.adopt import AdoptError, adopt, earlier_log, leave
+from raftlog.backup.adopt import AdoptError, adopt, earlier_log, has_begun
 from raftlog.backup.elsewhere import count_missing, find_member
-from raftlog.backup.empty import now_stamp
+from raftlog.backup.empty import move_folder, now_stamp
 from raftlog.backup.losses import Loss, entries_not_applied
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.conditions import STOP, describe_condition, raft_step
@@ -60,8 +61,6 @@ def run(options: dict[str, Any], output: Output) -> None:
         )
     tables = prepare(settings, options, output)
     configuration = adopt(settings)
-    # No node runs. So this process acts as the node until `migrate` ends, and applies the entry.
-    call_command("migrate", "raftlog", verbosity=0, skip_checks=True)
     output.line(f"{settings.node_id} is the cluster {configuration.cluster_id}, with {len(tables)} tables.", "green")
     steps = next_steps(settings)
     output.line("Then:")
@@ -83,14 +82,14 @@ def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list
     name = connections[alias].settings_dict["NAME"]
     rows = rows_in_words(len(found.tables), count_rows(alias, found.tables))
     earlier = earlier_log(settings, found.applied_index)
-    if not earlier:
+    if not earlier and not has_begun(settings):
         refuse_second_cluster(settings, found.tables)
     question = f"Make {name}, {rows}, the first state of the cluster {settings.cluster}?"
     if earlier:
         question = f"Set {earlier} aside, and make {name}, {rows}, the first state of a new cluster?"
     confirm_loss(output, question, entries_not_applied(settings) if earlier else Loss(), options)
     if earlier:
-        for line in leave(settings, now_stamp()):
+        for line in move_folder(settings, now_stamp()):
             output.line(line)
     return [table for _, table in found.tables]
 
