@@ -92,6 +92,16 @@ class Cluster:
             )
         return self.members[node_id]
 
+    def present_or_former_member(self, node_id: str) -> dict[str, Any]:
+        """As member(), but an earlier run of the same command may have removed it already."""
+        return self.status["former_members"].get(node_id) or self.member(node_id)
+
+    def settle(self, timeout: float) -> None:
+        """Wait until no change is under way. The leader completes a change even if its command was killed."""
+        deadline = clock.monotonic() + timeout
+        while self.configuration.goal_voters or not self.status["configuration_committed"]:
+            self._look_again(deadline, timeout)
+
     def request(self, name: str, arguments: Mapping[str, Any]) -> Any:
         """Ask the leader."""
         try:
@@ -134,20 +144,22 @@ class Cluster:
         While a new voter catches up, `on_progress` gets the entries that it has, the entries of the leader, and its id.
         """
         deadline = clock.monotonic() + timeout
-        while True:
-            self.refresh()
-            if self._is_done(target):
-                return
+        self.refresh()
+        while not self._is_done(target):
             joining = set(self.configuration.goal_voters) - set(self.configuration.voters)
             if joining:
                 lag, node_id = max((self.members[node_id]["lag"] or 0, node_id) for node_id in joining)
                 on_progress(self.status["last_index"] - lag, self.status["last_index"], node_id)
-            if clock.monotonic() >= deadline:
-                raise ChangeUnconfirmed(
-                    f"it is not done after {timeout:g} s and goes on: {describe(self.configuration)}. "
-                    "Follow it with `manage.py raft members`; `raft members --abandon` gives it up."
-                )
-            clock.sleep(POLL_INTERVAL)
+            self._look_again(deadline, timeout)
+
+    def _look_again(self, deadline: float, timeout: float) -> None:
+        if clock.monotonic() >= deadline:
+            raise ChangeUnconfirmed(
+                f"it is not done after {timeout:g} s and goes on: {describe(self.configuration)}. "
+                "Follow it with `manage.py raft members`; `raft members --abandon` gives it up."
+            )
+        clock.sleep(POLL_INTERVAL)
+        self.refresh()
 
     def _is_done(self, target: Configuration) -> bool:
         configuration = self.configuration

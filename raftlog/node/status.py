@@ -46,6 +46,13 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[
             "waiting_proposals": len(state.proposals),
             "write_lock": _write_lock(state, now),
             "members": members,
+            # Those that the log still remembers, as they last were. An interrupted `raft replace` needs them.
+            "former_members": {
+                node_id: {"voter": node_id in {*past.all_voters, *past.goal_voters}, "priority": server.priority}
+                for _, past in raft.log.configurations
+                for node_id, server in past.servers.items()
+                if node_id not in members
+            },
         }
         problems = [f"the disk is full: {state.disk_full}"] if state.disk_full else []
         if state.disk_stalled:

@@ -22,11 +22,11 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.cluster.members import Cluster, describe, tolerance
+from raftlog.cluster.members import describe, tolerance
 from raftlog.conf import load_settings
 from raftlog.consensus.configuration import Server
 from raftlog.management.output import Output
-from raftlog.management.raft.members import add_change_arguments, carry_out
+from raftlog.management.raft.members import add_change_arguments, carry_out, settled_cluster
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -43,7 +43,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> None:
     settings = load_settings()
-    cluster = Cluster(settings)
+    cluster = settled_cluster(options)
     before = target = cluster.configuration
     added = pairs(options["nodes"]) or {
         node_id: address for node_id, address in settings.members.items() if node_id not in before.servers
@@ -57,12 +57,12 @@ def run(options: dict[str, Any], output: Output) -> None:
             )
         server = Server(address, incarnation, options["priority"])
         target = target.with_server(node_id, server, voter=not options["learner"])
-    cluster.refuse_impossible(target)
     output.line(f"{tolerance(len(before.voters))}; then {tolerance(len(target.voters))}")
     carry_out(cluster, [target], options, output)
     output.result({"added": list(added), "voters": target.voters, "learners": target.learners})
     parts = ("learn" if options["learner"] else "vote") + "s" * (len(added) == 1)
-    output.line(f"{', '.join(added)}: added, and {parts}: {describe(target)}", style="green")
+    done = f"{', '.join(added)}: added, and {parts}" if added else "All of MEMBERS are members already"
+    output.line(f"{done}: {describe(target)}", style="green")
 
 
 def pairs(words: list[str]) -> dict[str, str]:

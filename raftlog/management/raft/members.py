@@ -40,12 +40,21 @@ def add_change_arguments(parser: CommandParser) -> None:
     add_noinput_argument(parser)
 
 
+def settled_cluster(options: dict[str, Any]) -> Cluster:
+    """The cluster, once the change that an interrupted command may have begun is over."""
+    cluster = Cluster(load_settings())
+    cluster.settle(options["timeout"])
+    return cluster
+
+
 def carry_out(cluster: Cluster, steps: list[Configuration], options: dict[str, Any], output: Output) -> None:
-    """Make each step in turn, and follow it until it is done."""
+    """Make each step in turn, and follow it until it is done. A step that is in force already is skipped."""
     with output.progress("entries", in_bytes=False) as on_progress:
         for step in steps:
-            cluster.change_to(step)
-            cluster.follow(step, options["timeout"], on_progress)
+            if step != cluster.configuration:
+                cluster.refuse_impossible(step)
+                cluster.change_to(step)
+                cluster.follow(step, options["timeout"], on_progress)
 
 
 def run(options: dict[str, Any], output: Output) -> None:

@@ -17,10 +17,10 @@ from typing import Any
 import msgspec
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.cluster.members import Cluster, describe, tolerance
-from raftlog.conf import load_settings, parse_address
+from raftlog.cluster.members import describe, tolerance
+from raftlog.conf import parse_address
 from raftlog.management.output import Output
-from raftlog.management.raft.members import add_change_arguments, carry_out
+from raftlog.management.raft.members import add_change_arguments, carry_out, settled_cluster
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -37,14 +37,13 @@ def run(options: dict[str, Any], output: Output) -> None:
             parse_address(options["address"])
         except ValueError as error:
             raise CommandError(f"--address {options['address']}: {error}. Write ws://host:port") from error
-    cluster = Cluster(load_settings())
+    cluster = settled_cluster(options)
     node_id = options["node_id"]
     member, before = cluster.member(node_id), cluster.configuration
     given = {name: options[name] for name in ("address", "priority") if options[name] is not None}
     # A new address or priority alone leaves a learner a learner.
     voter = not options["learner"] and (member["voter"] or not given)
     target = before.with_server(node_id, msgspec.structs.replace(before.servers[node_id], **given), voter=voter)
-    cluster.refuse_impossible(target)
     carry_out(cluster, [target], options, output)
     priority = target.priority_of(node_id)
     members = {"voters": target.voters, "learners": target.learners}

@@ -14,11 +14,10 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from raftlog.cluster.members import Cluster, describe, tolerance
-from raftlog.conf import load_settings
+from raftlog.cluster.members import describe, tolerance
 from raftlog.management.confirm import confirm
 from raftlog.management.output import Output
-from raftlog.management.raft.members import add_change_arguments, carry_out
+from raftlog.management.raft.members import add_change_arguments, carry_out, settled_cluster
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -27,16 +26,18 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    cluster = Cluster(load_settings())
+    cluster = settled_cluster(options)
     before = target = cluster.configuration
     node_ids = sorted(set(options["node_ids"]))
     for node_id in node_ids:
-        cluster.member(node_id)
-        target = target.without(node_id)
-    cluster.refuse_impossible(target)
+        cluster.present_or_former_member(node_id)  # refuses a mistyped name
+        if node_id in target.servers:
+            target = target.without(node_id)
     names = ", ".join(node_ids)
     change = f"{tolerance(len(before.voters))}; then {tolerance(len(target.voters))}"
-    confirm(output, f"Remove {names}? {change}.", options)
+    if target != before:
+        cluster.refuse_impossible(target)
+        confirm(output, f"Remove {names}? {change}.", options)
     carry_out(cluster, [target], options, output)
     output.result({"removed": node_ids, "voters": target.voters, "learners": target.learners})
     output.line(f"{names} left the cluster: {describe(target)}", style="green")

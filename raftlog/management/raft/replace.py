@@ -15,14 +15,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from django.core.management.base import CommandError, CommandParser
+from django.core.management.base import CommandParser
 
-from raftlog.cluster.members import Cluster, describe, tolerance
-from raftlog.conf import load_settings
+from raftlog.cluster.members import describe, tolerance
 from raftlog.consensus.configuration import Server
 from raftlog.management.confirm import confirm
 from raftlog.management.output import Output
-from raftlog.management.raft.members import add_change_arguments, carry_out
+from raftlog.management.raft.members import add_change_arguments, carry_out, settled_cluster
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -33,18 +32,18 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    cluster = Cluster(load_settings())
+    cluster = settled_cluster(options)
     old, new, address = options["node_id"], options["by"] or options["node_id"], options["address"]
-    was_voter = cluster.member(old)["voter"]
-    before = cluster.configuration
-    incarnation = cluster.incarnation_at(address, new)
-    if before.servers[old].incarnation == incarnation:
-        raise CommandError(f"{old} at {address} is the member itself: nothing is to be replaced. Name a new node")
-    without = before.without(old)
-    target = without.with_server(new, Server(address, incarnation, before.servers[old].priority), voter=was_voter)
-    steps = [without, target] if old == new and was_voter else [target]
-    cluster.refuse_impossible(steps[0])
-    confirm(output, f"Replace {old} by {new} at {address}? {tolerance(len(before.voters))} now.", options)
+    member, before = cluster.present_or_former_member(old), cluster.configuration
+    server = Server(address, cluster.incarnation_at(address, new), member["priority"])
+    # An interrupted run may have removed the old member, or added the new one as well.
+    is_there = old in before.servers and before.servers[old].incarnation != server.incarnation
+    without = before.without(old) if is_there else before
+    target = without.with_server(new, server, voter=member["voter"])
+    steps = [without, target] if is_there and old == new and member["voter"] else [target]
+    if target != before:
+        cluster.refuse_impossible(steps[0])
+        confirm(output, f"Replace {old} by {new} at {address}? {tolerance(len(before.voters))} now.", options)
     carry_out(cluster, steps, options, output)
     output.result({"replaced": old, "by": new, "voters": target.voters, "learners": target.learners})
     output.line(f"{new} is in the place of {old}: {describe(target)}", style="green")
