@@ -7,6 +7,7 @@ It runs on the main thread of a verb.
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -22,7 +23,6 @@ from raftlog.snapshots.unreplicated import look
 from raftlog.storage.filesystem import RealFileSystem
 from raftlog.storage.folder import LOCK
 
-SQLITE_SUFFIXES: Final = ("", "-wal", "-shm", "-journal")
 # Tables and views of extensions are left out.
 _TABLES_AND_VIEWS: Final = """
 SELECT CASE c.relkind WHEN 'v' THEN 'VIEW' WHEN 'm' THEN 'MATERIALIZED VIEW' ELSE 'TABLE' END,
@@ -49,8 +49,8 @@ def set_aside(settings: Settings, note: Callable[[str], None]) -> None:
 
 
 def now_stamp() -> str:
-    """The time, for the names of files that are set aside."""
-    return datetime.fromtimestamp(clock.wall_microseconds() / 1e6, UTC).strftime("%Y%m%d-%H%M%S")
+    """The time, for the names of files that are set aside. A rerun within a second must not overwrite them."""
+    return datetime.fromtimestamp(clock.wall_microseconds() / 1e6, UTC).strftime("%Y%m%d-%H%M%S-%f")
 
 
 def move_folder(settings: Settings, stamp: str) -> list[str]:
@@ -102,12 +102,19 @@ def _dump_path(settings: Settings, stamp: str) -> Path:
 
 
 def _move_file(path: Path, stamp: str) -> list[str]:
-    """Rename an SQLite file, and its write-ahead log with it, because SQLite finds the log by the file's name."""
-    kept = _kept(path, stamp)
-    found = [suffix for suffix in SQLITE_SUFFIXES if Path(f"{path}{suffix}").exists()]
-    for suffix in found:
-        _rename(f"{path}{suffix}", f"{kept}{suffix}")
-    return [f"{path} is now {kept}"] if found else []
+    """Rename an SQLite file together with its journal, which SQLite finds by the file's name.
+
+    The journal holds committed rows, so it has both names while the file is renamed. A kill cannot separate the two.
+    """
+    kept, exists = _kept(path, stamp), path.exists()
+    for suffix in ("-wal", "-journal"):
+        with contextlib.suppress(FileNotFoundError):
+            os.link(f"{path}{suffix}", f"{kept}{suffix}")
+    if exists:
+        _rename(path, kept)
+    for suffix in ("-wal", "-shm", "-journal"):
+        Path(f"{path}{suffix}").unlink(missing_ok=True)
+    return [f"{path} is now {kept}"] if exists else []
 
 
 def _drop_everything(alias: str, target: Path) -> list[str]:
@@ -118,7 +125,9 @@ def _drop_everything(alias: str, target: Path) -> list[str]:
         found = raw.execute(_TABLES_AND_VIEWS.encode()).fetchall()
         if not found:
             return []
-        postgresql.dump(alias, target)
+        part = target.with_suffix(".part")  # an interrupted dump must not look like a complete one
+        postgresql.dump(alias, part)
+        _rename(part, target)
         with raw.transaction():
             for kind, name in found:
                 raw.execute(f"DROP {kind} IF EXISTS {name} CASCADE".encode())
@@ -126,11 +135,12 @@ def _drop_everything(alias: str, target: Path) -> list[str]:
     return [f"{len(found)} tables and views of DATABASES[{alias!r}] are now in {target} (pg_restore puts them back)"]
 
 
-def _rename(path: Path | str, kept: Path | str) -> None:
+def _rename(path: Path, kept: Path) -> None:
     try:
         os.rename(path, kept)
     except OSError as error:
         raise OSError(f"{error}. Move it away by hand, or its files if it is a mount point. Then try again") from error
+    RealFileSystem().sync_directory(str(kept.parent))
 
 
 def _kept(path: Path, stamp: str) -> Path:

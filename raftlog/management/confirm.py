@@ -53,7 +53,8 @@ def confirm_loss(output: Output, question: str, loss: Loss, options: dict[str, A
     Raises CommandError if the answer is another one, or if nobody can be asked.
     """
     if not loss.count:
-        confirm(output, question, options)
+        # --set-aside is an answer too, and an interrupted run may have set the rows aside already.
+        confirm(output, question, options | {"noinput": options["noinput"] or options["set_aside"] is not None})
         return
     question = f"{question} That sets aside {loss.words}."
     if options["set_aside"] is not None or options["noinput"] or output.as_json:

@@ -122,5 +122,6 @@ def querying(alias: str) -> Iterator[Query]:
         if not path.exists():  # or a database in memory
             yield lambda sql: []
             return
-        with contextlib.closing(connect(alias, path, "ro")) as file:
+        # Only a writable connection can roll back the journal that a killed process has left.
+        with contextlib.closing(connect(alias, path, "rw" if Path(f"{path}-journal").exists() else "ro")) as file:
             yield lambda sql: file.execute(sql).fetchall()

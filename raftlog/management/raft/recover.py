@@ -65,7 +65,14 @@ def run(options: dict[str, Any], output: Output) -> None:
     if options["report"]:
         output.stream.write(encode_report(local) + "\n")
         return
-    plan = make_plan(local, [read(path) for path in options["survivor"]])
+    others = [read(path) for path in options["survivor"]]
+    if options["execute"] and local.configuration.recovered_from and local.configuration_index == local.last_index:
+        # An earlier run has written its last step, and may have been killed before it could say so.
+        output.line(f"Already done: the new cluster's id is {local.cluster_id}. Then:", style="green")
+        output.show(steps_in_words(steps := next_steps(local, others)))
+        output.result({"done": True, "cluster_id": local.cluster_id, "steps": steps})
+        return
+    plan = make_plan(local, others)
     refuse_if_alive(plan, settings, options["timeout"])
     show(plan, output)
     answer = as_data(plan) | {"done": False}
@@ -77,7 +84,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         answer |= {"done": True, "cluster_id": configuration.cluster_id}
         output.line(f"Done: the new cluster's id is {configuration.cluster_id}.", style="green")
     output.line("Then:")
-    output.show(steps_in_words(steps := next_steps(plan)))
+    output.show(steps_in_words(steps := next_steps(local, others)))
     output.line(
         f"{', '.join(plan.lost)}, should they come back, are refused: `raft recover --rejoin` there, too, before "
         "their nodes are started. Together they could still serve whoever reaches only them."
@@ -150,11 +157,12 @@ def part(plan: Plan, survivor: Survivor) -> str:
     return "the only voter at first" if survivor is plan.survivor else "joins with an empty folder"
 
 
-def next_steps(plan: Plan) -> list[dict[str, str]]:
-    here = plan.survivor.node_id
+def next_steps(local: Survivor, others: list[Survivor]) -> list[dict[str, str]]:
+    here = local.node_id
     steps = [raft_step(here, "run")]
-    for survivor in plan.others:
-        address = plan.configuration.servers[survivor.node_id].address
+    for survivor in others:
+        server = (survivor.configuration.servers | local.configuration.servers).get(survivor.node_id)
+        address = server.address if server else "ADDRESS"
         steps += [raft_step(survivor.node_id, "recover --rejoin"), raft_step(survivor.node_id, "run")]
         steps.append(raft_step(here, f"add {survivor.node_id} {address}"))
     return steps

@@ -32,7 +32,6 @@ from __future__ import annotations
 
 import os
 import secrets
-from datetime import UTC, datetime
 from typing import Any, Final
 
 from django.core.management.base import CommandError, CommandParser
@@ -44,11 +43,11 @@ from raftlog.backup.replacement import fetch_replacement
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.survivors import other_members, read_folder
 from raftlog.conf import Settings, load_settings
-from raftlog.exceptions import ApplyStopped, DirectoryInUse, RaftlogError, StorageError
+from raftlog.exceptions import DirectoryInUse, RaftlogError, StorageError
 from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_loss
 from raftlog.management.output import Output
 from raftlog.management.raft.verify import check_folder, finding_as_data
-from raftlog.state_machine.books import read_applied
+from raftlog.snapshots.unreplicated import look
 from raftlog.storage import Storage, open_storage
 from raftlog.storage.filesystem import RealFileSystem
 from raftlog.storage.folder import LOCK
@@ -119,7 +118,7 @@ def repair_log(
         output.line("Nothing was changed. Do it with: manage.py raft repair --execute")
         return DAMAGED
     confirm(output, f"Repair {plan.directory} as shown?", options)
-    aside = f"damaged-{datetime.now(UTC):%Y%m%d-%H%M%S}"
+    aside = f"damaged-{now_stamp()}"
     carry_out(filesystem, plan, recovery_id=secrets.randbits(62) + 1, aside=aside)
     output.result({**report, "done": True, "aside": f"{plan.directory}/{aside}"})
     output.line(f"Repaired. The damaged files are kept in {plan.directory}/{aside}.", style="green")
@@ -187,6 +186,8 @@ def repair_database(settings: Settings, output: Output, options: dict[str, Any])
         raise CommandError(f"the log must be repaired first: {error}. Run `manage.py raft repair`") from error
     try:
         applied = applied_index(settings.database) if from_peers else 0
+        if from_peers and not applied and not storage.log.base.index:  # else an earlier run has done its part
+            raise CommandError("the database has applied no entry: repair without --from-peers")
         if applied > storage.log.last_index:
             raise CommandError(f"the database has entry {applied}, which the log lacks: repair without --from-peers")
         source = find_source(settings, storage, output, from_peers=from_peers)
@@ -207,21 +208,18 @@ def repair_database(settings: Settings, output: Output, options: dict[str, Any])
         kept = "; ".join(empty_database(settings, now_stamp()))
     finally:
         storage.close()
-    output.line(f"{kept}.")
+    output.line(f"{kept or 'There is no database to set aside'}.")
     output.line("Start the node (manage.py raft run); `raft status` shows how far it is.", style="green")
     return {"kept": kept, "source": source}
 
 
 def applied_index(alias: str) -> int:
     """The last entry that the database has applied. That entry is committed."""
-    connection = connections[alias]
     try:
-        return read_applied(connection).index
-    except (DatabaseError, ApplyStopped) as error:
+        return look(alias).applied_index
+    except DatabaseError as error:
         text = f"what this database has applied cannot be read: {error}; repair without --from-peers"
         raise CommandError(text) from error
-    finally:
-        connection.close()
 
 
 def find_source(settings: Settings, storage: Storage, output: Output, *, from_peers: bool) -> str:
