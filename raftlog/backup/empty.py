@@ -86,14 +86,17 @@ def keep_database(settings: Settings, stamp: str) -> list[str]:
         return empty_database(settings, stamp)
     if not look(settings.database).tables:
         return []
+    _dump(settings.database, target := _dump_path(settings, stamp))
+    return [f"a copy of DATABASES[{settings.database!r}] is now in {target} (pg_restore puts it back)"]
+
+
+def _dump(alias: str, target: Path) -> None:
     from raftlog.snapshots import postgresql
 
-    target = _dump_path(settings, stamp)
     target.parent.mkdir(parents=True, exist_ok=True)
     part = target.with_suffix(".part")  # an interrupted dump must not look like a complete one
-    postgresql.dump(settings.database, part)
+    postgresql.dump(alias, part)
     rename_durably(part, target)
-    return [f"a copy of DATABASES[{settings.database!r}] is now in {target} (pg_restore puts it back)"]
 
 
 def _dump_path(settings: Settings, stamp: str) -> Path:
@@ -125,9 +128,7 @@ def _drop_everything(alias: str, target: Path) -> list[str]:
         found = raw.execute(_TABLES_AND_VIEWS.encode()).fetchall()
         if not found:
             return []
-        part = target.with_suffix(".part")  # an interrupted dump must not look like a complete one
-        postgresql.dump(alias, part)
-        _rename(part, target)
+        _dump(alias, target)
         with raw.transaction():
             for kind, name in found:
                 raw.execute(f"DROP {kind} IF EXISTS {name} CASCADE".encode())

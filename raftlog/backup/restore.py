@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
@@ -28,7 +29,8 @@ from raftlog.consensus.entries import EntryBatch
 from raftlog.snapshots.file import Progress, SnapshotHeader, verify_snapshot
 from raftlog.snapshots.make import check_installable, install_snapshot
 from raftlog.snapshots.unreplicated import look
-from raftlog.storage.folder import METADATA
+from raftlog.storage.filesystem import RealFileSystem
+from raftlog.storage.folder import LOCK, METADATA
 
 Keys = Sequence[bytes] | None  # one of these keys must have signed the files; None: any may have
 Entries = Callable[[SnapshotHeader], Iterator[EntryBatch]]  # reads the entries after a snapshot
@@ -199,7 +201,10 @@ def restore(
         for text in keep_database(settings, stamp):
             note(text)
 
-    header = install_snapshot(settings.database, path, on_progress, set_aside)
+    with ExitStack() as stack:
+        if settings.data_dir.exists():  # no process may become the node while its database is replaced
+            stack.callback(RealFileSystem().lock(str(settings.data_dir / LOCK)).release)
+        header = install_snapshot(settings.database, path, on_progress, set_aside)
     if replace:
         for text in move_folder(settings, stamp):
             note(text)

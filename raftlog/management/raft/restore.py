@@ -9,6 +9,8 @@ its leader gave it. Without these options the whole archive is applied. A time w
 
 Backup and archive must be signed with a secret of this cluster (SECRET_KEYS), so that nobody else can add rows.
 
+If the command is interrupted, run it again with the same arguments.
+
 examples:
   manage.py raft restore /backup/shop.raftlog
   manage.py raft restore --storage backups
@@ -25,7 +27,8 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.backup.losses import rows_that_no_log_holds
+from raftlog.backup.empty import move_folder, now_stamp
+from raftlog.backup.losses import Loss, rows_that_no_log_holds
 from raftlog.backup.restore import (
     Entries,
     Goal,
@@ -39,12 +42,14 @@ from raftlog.backup.restore import (
     restore,
 )
 from raftlog.backup.store import BackupError, BackupStore, open_storage_named, stores_of
+from raftlog.backup.unfinished import has_restored_log, is_installed
 from raftlog.conf import Settings, load_settings
 from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
 from raftlog.management.output import Output, utc
 from raftlog.management.raft.log import moment
-from raftlog.snapshots.file import check_signature
+from raftlog.snapshots.file import SnapshotHeader, check_signature, read_header
 from raftlog.snapshots.signing import signing_keys
+from raftlog.storage.folder import METADATA
 
 INCOMING = "restore-incoming"
 
@@ -76,7 +81,7 @@ def run(options: dict[str, Any], output: Output) -> None:
             check_signature(path, keys)
         with output.progress("verify") as on_progress:
             refuse_unusable(settings, path, entries, on_progress)
-        make_room(settings, options, output)
+        make_room(settings, read_header(path), options, output)
         with output.progress("restore") as on_progress:
             made = restore(settings, path, entries, on_progress, output.line, replace=options["replace"])
     show_result(settings, made, output)
@@ -125,12 +130,18 @@ def choose_store(settings: Settings, options: dict[str, Any]) -> BackupStore:
     return found[cluster_id]
 
 
-def make_room(settings: Settings, options: dict[str, Any], output: Output) -> None:
+def make_room(settings: Settings, header: SnapshotHeader, options: dict[str, Any], output: Output) -> None:
+    is_repeated = is_installed(settings, header)
+    if is_repeated and has_restored_log(settings, header):
+        for text in move_folder(settings, now_stamp()):
+            output.line(text)
+    if is_repeated and not (settings.data_dir / METADATA).exists():
+        return
     if not options["replace"]:
         refuse_data(settings)
         return
     question = f"Set the folder and the database of {settings.node_id} aside, and make them anew out of the backup?"
-    confirm_loss(output, question, rows_that_no_log_holds(settings), options)
+    confirm_loss(output, question, Loss() if is_repeated else rows_that_no_log_holds(settings), options)
 
 
 def show_result(settings: Settings, made: Restored, output: Output) -> None:

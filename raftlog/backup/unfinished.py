@@ -1,0 +1,42 @@
+"""Recognizes what an interrupted `raft restore` has left, so that the same command can be run again.
+
+A restore installs the database, sets the old directory aside, and then makes the new one.
+"""
+
+from __future__ import annotations
+
+from django.db import DatabaseError, connections
+
+from raftlog.backup.elsewhere import changed_by_others
+from raftlog.conf import Settings
+from raftlog.exceptions import StorageError
+from raftlog.snapshots.file import SnapshotHeader
+from raftlog.snapshots.unreplicated import look
+from raftlog.state_machine.port import port_of
+from raftlog.storage.filesystem import RealFileSystem
+from raftlog.storage.folder import load_metadata
+
+
+def is_installed(settings: Settings, header: SnapshotHeader) -> bool:
+    """Whether the database is this very snapshot, unchanged, so that replacing it loses no row."""
+    alias = settings.database
+    try:
+        found = look(alias)
+        if found.position() != (header.cluster_id, header.index, header.term):
+            return False
+        return port_of(connections[alias]).captures and not changed_by_others(alias, found.tables)
+    except DatabaseError:
+        return False
+
+
+def has_restored_log(settings: Settings, header: SnapshotHeader) -> bool:
+    """Whether a restore made DATA_DIR, which then has a cluster id and an incarnation that the snapshot does not know.
+
+    If is_installed() too, no node has run with it, because the database would have moved on.
+    """
+    try:
+        metadata = load_metadata(RealFileSystem(), str(settings.data_dir))
+    except (StorageError, OSError):
+        return False
+    incarnations = {server.incarnation for server in header.base.configuration.servers.values()}
+    return metadata.cluster_id not in ("", header.cluster_id) and metadata.incarnation not in incarnations
