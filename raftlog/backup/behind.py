@@ -53,7 +53,7 @@ def reasons_to_be_behind(settings: Settings) -> list[str]:
             if status["configuration_index"] > newest_index:
                 newest, newest_index = configuration_from_data(status["configuration"]), status["configuration_index"]
     # The only member has nobody to ask, even if its log is lost.
-    if set(newest.servers) - {settings.node_id} and can_elect(newest, set(newest.servers) - heard):
+    if not reasons and set(newest.servers) - {settings.node_id} and can_elect(newest, set(newest.servers) - heard):
         unheard = ", ".join(sorted(newest.all_voters - heard))
         reasons += [f"{unheard} may have acknowledged writes that it lacks", *silent]
     return reasons

@@ -47,7 +47,7 @@ def make_plan(local: Survivor, others: Sequence[Survivor]) -> Plan:
     if local.is_recovering:
         raise SurvivorError(
             f"the disk of {local.node_id} has lost some of its log, which is not there again: use another survivor. "
-            "Where there is none, its database is what is left: `raft leave`, then `raft init --adopt`"
+            "Where there is none, its database is what is left: `raft leave --force`, then `raft init --adopt`"
         )
     best = max(everybody, key=lambda survivor: (not survivor.is_recovering, survivor.rank, survivor is local))
     configuration = best.configuration

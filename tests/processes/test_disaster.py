@@ -77,8 +77,7 @@ def test_a_lost_majority_and_a_mistaken_delete(cluster):
     cluster.wait_all_applied(TIMEOUT)
     two_of_three_hosts_are_gone_for_good(cluster, a, c)
     restored_to_the_second_before_a_delete(cluster, a, c)
-    c.kill()
-    out_of_the_cluster_and_into_another(cluster, a)
+    out_of_the_cluster_and_into_another(cluster, a, c)
 
 
 def two_of_three_hosts_are_gone_for_good(cluster, a, c):
@@ -143,11 +142,11 @@ def restored_to_the_second_before_a_delete(cluster, a, c):
     assert rows(a) == rows(c) == ["five", "four", "one", "seven", "six", "three", "two"]
 
 
-def out_of_the_cluster_and_into_another(cluster, a):
+def out_of_the_cluster_and_into_another(cluster, a, c):
     """The node's database becomes a stock one, and then the first state of a new cluster."""
     known, former = rows(a), status(a)["cluster_id"]
-    a.stop()
-    (told,) = follow("leave", cluster)
+    *_, told = follow("leave", cluster)
+    c.kill()
     assert "django.db.backends.sqlite3" in told
     assert rows(a) == known
     a.environment["RAFTLOG_BENCH_DATABASE"] = '{"ENGINE": "django.db.backends.sqlite3"}'

@@ -142,6 +142,13 @@ def test_the_wrong_way_leads_to_three_hosts_that_have_every_row(hosts):
     with closing(sqlite3.connect(kept)) as raw:
         assert raw.execute("SELECT count(*) FROM auth_group WHERE name = 'order'").fetchone() == (1,)
 
+    # The way out, on a host that has missed a write.
+    a.stop()
+    b.manage("shell", "-c", ORDER)
+    refused = a.run("raft", "leave", "--noinput")
+    assert refused.returncode == 1
+    assert "it lacks 1 write that b has" in refused.stderr
+
 
 def test_a_laptop_needs_one_command(hosts):
     """One voter without a node process refuses the first write. The error names the command that is needed."""
