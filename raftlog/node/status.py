@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from raftlog.consensus.configuration import configuration_as_data
+from raftlog.consensus.configuration import Configuration, configuration_as_data
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
 from raftlog.runtime.consensus_state import ConsensusState
@@ -46,13 +46,7 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[
             "waiting_proposals": len(state.proposals),
             "write_lock": _write_lock(state, now),
             "members": members,
-            # Those that the log still remembers, as they last were. An interrupted `raft replace` needs them.
-            "former_members": {
-                node_id: {"voter": node_id in {*past.all_voters, *past.goal_voters}, "priority": server.priority}
-                for _, past in raft.log.configurations
-                for node_id, server in past.servers.items()
-                if node_id not in members
-            },
+            "former_members": former_members([configuration for _, configuration in raft.log.configurations]),
         }
         problems = [f"the disk is full: {state.disk_full}"] if state.disk_full else []
         if state.disk_stalled:
@@ -88,6 +82,16 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[
         for thread in threads
     }
     return status
+
+
+def former_members(history: list[Configuration]) -> dict[str, dict[str, Any]]:
+    """The members that have left since the log's base, as they last were. An interrupted `raft replace` needs them."""
+    return {
+        node_id: {"voter": node_id in {*past.all_voters, *past.goal_voters}, "priority": server.priority}
+        for past in history
+        for node_id, server in past.servers.items()
+        if node_id not in history[-1].servers
+    }
 
 
 def recovery_in_words(raft: Raft) -> str:

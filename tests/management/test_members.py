@@ -34,8 +34,7 @@ def test_abandon_asks_the_leader_and_then_reads_the_members_again(cluster):
     assert cluster.mock_calls == [mock.call.request("abandon_change", {}), mock.call.refresh()]
 
 
-def test_promote_writes_no_impossible_address_into_the_log(cluster, monkeypatch):
-    monkeypatch.setattr("raftlog.management.raft.promote.Cluster", lambda settings: cluster)
+def test_promote_writes_no_impossible_address_into_the_log(cluster):
     cluster.member = cluster.members.get
     with pytest.raises(CommandError, match=r"--address 10\.0\.0\.7:8000: it must begin with ws://"):
         call_command("raft", "promote", "b", "--address", "10.0.0.7:8000", stdout=io.StringIO())

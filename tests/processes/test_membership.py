@@ -47,6 +47,7 @@ def test_a_cluster_grows_from_one_to_five_and_shrinks_to_three_under_load(tmp_pa
             step("transfer", "a")
         assert "leads in term" in step("transfer", "b")
         assert "left the cluster" in step("remove", "b", "e", "--noinput")  # the leader is one of them
+        step("remove", "b", "e", "--noinput")  # as after a kill: the new leader remembers that they were members
         assert configuration(a)["voters"] == ["a", "c", "d"]
         removed = [cluster.nodes.pop(name) for name in ("b", "e")]
         step("transfer", "d")

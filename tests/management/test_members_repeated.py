@@ -1,0 +1,98 @@
+"""A membership subcommand is killed at each of its requests and run again. The leader carries on by itself."""
+
+import contextlib
+import io
+import itertools
+
+import pytest
+from django.core.management import CommandError, call_command
+
+from raftlog.cluster import members
+from raftlog.consensus.configuration import Configuration, Server, configuration_as_data, configuration_from_data
+from raftlog.consensus.membership import _joint
+from raftlog.node.status import former_members
+
+SERVERS = {name: Server(f"ws://{name}:1", name * 32, priority) for priority, name in enumerate("abc")}
+THREE = Configuration("c" * 32, SERVERS, tuple("abc"))
+NEW = "e" * 32  # the incarnation of each node that waits to be added
+
+
+class Killed(BaseException):
+    pass
+
+
+class Leader:
+    """Answers for all nodes. A change stays in its joint configuration for two requests."""
+
+    def __init__(self, kills_at):
+        self.history, self.coming = [THREE], []
+        self.requests, self.kills_at = itertools.count(1), kills_at
+
+    def fetch_status(self, settings, address, timeout=0):
+        if next(self.requests) == self.kills_at:
+            raise Killed
+        if address:
+            return {"node_id": address[5], "cluster_id": "", "incarnation": NEW}
+        if self.coming:
+            self.history.append(self.coming.pop(0))
+        now = self.history[-1]
+        return {
+            "role": "leader",
+            "node_id": "a",
+            "configuration": configuration_as_data(now),
+            "configuration_index": len(self.history),
+            "configuration_committed": True,
+            "last_index": 9,
+            "members": {name: {"voter": now.is_voter(name), "priority": s.priority} for name, s in now.servers.items()},
+            "former_members": former_members(self.history),
+        }
+
+    def ask(self, settings, name, arguments, **options):
+        assert not self.coming, "another change is under way"
+        target = configuration_from_data(arguments["target"])
+        self.coming = [_joint(self.history[-1], target)] * 2 + [target]
+
+
+@pytest.fixture
+def leader_that_kills_at(monkeypatch, settings):
+    def make(number):
+        leader = Leader(number)
+        monkeypatch.setattr(members, "fetch_status", leader.fetch_status)
+        monkeypatch.setattr(members, "ask", leader.ask)
+        return leader
+
+    monkeypatch.setattr(members, "POLL_INTERVAL", 0)
+    settings.RAFTLOG = {"NODE_ID": "a", "MEMBERS": {name: f"ws://{name}:1" for name in "abcd"}}
+    return make
+
+
+def raft(command):
+    call_command("raft", *command.split(), "--noinput", stdout=io.StringIO())
+
+
+@pytest.mark.parametrize(
+    ("command", "wanted"),
+    [
+        ("add", THREE.with_server("d", Server("ws://d:1", NEW), voter=True)),
+        ("add d ws://d:1", THREE.with_server("d", Server("ws://d:1", NEW), voter=True)),
+        ("remove c", THREE.without("c")),
+        ("promote c --learner", THREE.with_server("c", SERVERS["c"], voter=False)),
+        ("replace c ws://c:2", THREE.with_server("c", Server("ws://c:2", NEW, 2), voter=True)),
+        ("replace c ws://d:1 --by d", THREE.without("c").with_server("d", Server("ws://d:1", NEW, 2), voter=True)),
+    ],
+)
+def test_a_second_run_completes_the_change(leader_that_kills_at, command, wanted):
+    for number in range(1, 11):  # the last ones let the first run finish
+        leader = leader_that_kills_at(number)
+        with contextlib.suppress(Killed):
+            raft(command)
+        leader.kills_at = 0
+        raft(command)
+        assert (leader.history[-1], leader.coming) == (wanted, []), number
+
+
+@pytest.mark.parametrize("command", ["remove x", "replace x ws://x:1"])
+def test_a_name_that_was_never_a_member_is_refused(leader_that_kills_at, command):
+    leader_that_kills_at(0)
+    with pytest.raises(CommandError, match="x is no member"):
+        raft(command)
