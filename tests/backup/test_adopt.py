@@ -86,7 +86,7 @@ def test_an_adopted_database_is_the_state_at_entry_one(databases, settings):
     assert not settings.data_dir.exists()
     with default_database(stock):
         tables = connection.introspection.table_names()
-        assert not [name for name in tables if name.startswith("raftlog")]
+        assert [name for name in tables if name.startswith("raftlog")] == ["raftlog_idempotencykey"]  # a migration's
         Item.objects.create(name="five")
         Item.objects.filter(name="one").update(stock=7)
         assert sorted(Item.objects.values_list("name", flat=True)) == ["five", "four", "one", "two"]

@@ -1,6 +1,8 @@
 """`raft restore` makes the first node of a new cluster, from a backup and the entries archived after it."""
 
 import io
+import sqlite3
+from contextlib import closing
 
 import pytest
 from django.core.files.base import ContentFile
@@ -23,6 +25,7 @@ from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.position import check_position
 from raftlog.storage import open_storage
 from raftlog.storage.raft_log import load_raft_log
+from tests.backends import postgresql
 from tests.backup.test_schedule import Service
 from tests.state_machine.log import CLUSTER, START, apply_all, batch, opened
 from tests.state_machine.warehouse import commands
@@ -141,6 +144,23 @@ def test_an_interrupted_restore_keeps_the_node_from_starting(backup, settings, m
     with pytest.raises(IdentityMismatch, match="was interrupted here"):
         start(settings)
     connection.close()
+
+
+def test_a_restored_database_that_was_edited_is_no_leftover(backup, settings):
+    arguments = ["raft", "restore", str(backup[0]), "--noinput"]
+    empty_database(settings, "before")
+    with override_settings(RAFTLOG={"NODE_ID": "a", "DATA_DIR": settings.data_dir}):
+        call_command(*arguments, stdout=io.StringIO())
+        if connection.vendor == "sqlite":
+            with closing(sqlite3.connect(connection.settings_dict["NAME"])) as raw:
+                raw.executescript("UPDATE warehouse_item SET stock = 77")
+        else:
+            with postgresql.connect(connection.settings_dict) as raw:
+                raw.execute("SET session_replication_role = replica; UPDATE warehouse_item SET stock = 77")
+        with pytest.raises(CommandError, match="with --replace"):
+            call_command(*arguments)
+        with pytest.raises(CommandError, match="say --set-aside 1"):
+            call_command(*arguments, "--replace")
 
 
 def test_a_host_that_has_data_is_refused(backup, settings):
