@@ -17,6 +17,7 @@ class Package:
     settings: Mapping[str, Any] = field(default_factory=dict)
     beside: Sequence[str] = ()  # further requirements for pip
     not_sqlite: str = ""  # the reason if SQLite is left out
+    unsupported: str = ""  # a part that is known not to work, and that the run does not reach
 
     @property
     def name(self) -> str:
@@ -73,7 +74,12 @@ PACKAGES = [
     Package("djangorestframework==3.18.3", ["rest_framework", "rest_framework.authtoken"]),
     Package("djangorestframework-simplejwt==5.5.1", ["rest_framework", "rest_framework_simplejwt.token_blacklist"]),
     Package("easy-thumbnails==2.10.1", ["easy_thumbnails"]),
-    Package("procrastinate[django]==3.10.0", ["procrastinate.contrib.django"], not_sqlite="is for PostgreSQL only"),
+    Package(
+        "procrastinate[django]==3.10.0",
+        ["procrastinate.contrib.django"],
+        not_sqlite="is for PostgreSQL only",
+        unsupported="its workers cannot start",
+    ),
     Package("social-auth-app-django==8.3.0", ["social_django"]),
     Package(
         "wagtail==8.1.1",

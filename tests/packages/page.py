@@ -17,7 +17,10 @@ RUNS = "runs"
 def row(package: Package, reports: Mapping[str, Mapping[str, Any]]) -> str:
     """A package's row of the table. `reports` has a report of compare_all() for each engine."""
     sqlite = package.not_sqlite or outcome(reports.get("sqlite3"))
-    return f"| {package.name} | {package.version} | {sqlite} | {outcome(reports.get('postgresql'))} |"
+    postgresql = outcome(reports.get("postgresql"))
+    if package.unsupported:
+        postgresql = postgresql.replace(RUNS, f"**unsupported**: {package.unsupported}", 1)
+    return f"| {package.name} | {package.version} | {sqlite} | {postgresql} |"
 
 
 def version(row: str) -> str:

@@ -18,7 +18,9 @@ def test_the_page_has_the_packages_of_the_list_at_their_versions():
     assert list(rows) == [package.name for package in PACKAGES]
     for package in PACKAGES:
         assert page.version(rows[package.name]) == package.version
-        assert page.RUNS in rows[package.name]
+        assert (package.unsupported or page.RUNS) in rows[package.name]
+        if package.unsupported:  # a new run must not bring "runs" back
+            assert page.row(package, {"postgresql": FINE}) == rows[package.name]
 
 
 FINE = {"equal": True, "unequal": [], "differences": [], "expected_differences": [], "failing_alike": {}}

@@ -98,7 +98,8 @@ def test_the_example_of_the_readme_works_on_three_hosts_by_either_door(door, hos
             a.manage(*arguments, answers="yes\n")
     if door == "new":
         a.manage("shell", "-c", STOCK)
-    assert "ordered 2" in b.manage("shell", "-c", example("use") + "\nprint('ordered', order.quantity)")
+    printed = b.manage("shell", "-c", example("use") + "\nprint('ordered', order.quantity)")
+    assert "only 8 left\nordered 2" in printed
     look = "from shop.models import Item\nprint('left', Item.objects.get(pk=3).stock)"
     for host in hosts.values():
         wait_until(lambda host=host: "left 8" in host.manage("shell", "-c", look), "every host has applied it")
