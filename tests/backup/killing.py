@@ -17,6 +17,7 @@ import re
 import shutil
 import signal
 import sqlite3
+import ssl
 import subprocess
 import sys
 import traceback
@@ -44,6 +45,7 @@ django_settings.configure(
     SECRET_KEY="tests only",
     INSTALLED_APPS=["django.contrib.sessions", "raftlog"],
     DATABASES={"default": DATABASE | ({"NAME": str(HOST / "db")} if IS_SQLITE else {})},
+    MEDIA_ROOT=HOST / "backups",
     RAFTLOG={"NODE_ID": "a", "DATA_DIR": HOST / "raft", "SEGMENT_BYTES": 1 << 16},
 )
 django.setup()
@@ -105,7 +107,7 @@ def kill_at(number):
             step()
         return result
 
-    for name in ("rename", "link", "mkdir", "unlink", "pwrite"):
+    for name in ("rename", "replace", "link", "mkdir", "unlink", "pwrite"):
         setattr(os, name, functools.partial(stepping, getattr(os, name)))
 
     def traced(*arguments, connect=sqlite3.connect, **options):
@@ -261,6 +263,11 @@ def fetches_the_rest():
     assert b"backed up" in next(HOST.glob("raft/*.segment")).read_bytes()
 
 
+def has_a_certificate():
+    directory = load_settings().certificates_folder
+    ssl.create_default_context().load_cert_chain(directory / "certificate.pem", directory / "key.pem")
+
+
 class Scenario(NamedTuple):
     host: str
     command: str
@@ -281,6 +288,8 @@ SCENARIOS = {
         "member", "repair --database --from-peers --noinput", [kept_a_copy, waits_for_a_snapshot]
     ),
     "leave": Scenario("alone", "leave --noinput", [is_stock]),
+    "backup": Scenario("alone", "backup --storage default", [lambda: raft("backup --storage default --verify")]),
+    "certificates": Scenario("empty", "certificates", [has_a_certificate]),
 }
 
 

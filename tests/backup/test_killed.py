@@ -14,13 +14,14 @@ from tests.backends import postgresql
 from tests.state_machine.conftest import default_database
 
 SCENARIOS = ["adopt", "adopt-again", "restore", "restore-replace", "recover", "rejoin", "repair-database", "leave"]
+ONLY_FILES = ["repair-log", "backup", "certificates"]  # they write to no database, so one engine is enough
 
 
 @pytest.mark.processes
 @pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
 def test_subcommands_are_killed_at_each_step_and_run_again(engine, tmp_path):
     database = {"ENGINE": "raftlog.backends.sqlite3"} if engine == "sqlite" else postgresql.settings(0)
-    scenarios = [*SCENARIOS, "repair-log"] if engine == "sqlite" else SCENARIOS  # that one never opens the database
+    scenarios = SCENARIOS + (ONLY_FILES if engine == "sqlite" else [])
     command = [sys.executable, "-m", "tests.backup.killing", str(tmp_path), json.dumps(database), *scenarios]
     done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"killed at {done.stdout.splitlines()[-1:]}\n{done.stderr}"
