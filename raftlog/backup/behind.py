@@ -62,7 +62,7 @@ def reasons_to_be_behind(settings: Settings) -> list[str]:
 def _own_log(settings: Settings, found: Found) -> Survivor | None:
     """The log that belongs to the database. An interrupted `raft leave` may have set it aside already."""
     folder = settings.data_dir.resolve()
-    for path in (folder, *sorted(glob.glob(f"{glob.escape(str(folder))}.before-*"))[-1:]):
+    for path in (str(folder), *sorted(glob.glob(f"{glob.escape(str(folder))}.before-*"))[-1:]):
         with contextlib.suppress(SurvivorError):
             log = read_folder(path)
             cluster_ids = (log.cluster_id, log.configuration.recovered_from)

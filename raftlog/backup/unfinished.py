@@ -1,6 +1,6 @@
 """Recognizes what an interrupted `raft restore` has left, so that the same command can be run again.
 
-A restore installs the database, sets the old directory aside, and then makes the new one.
+A restore installs the database, sets the old directory aside, and makes a new one (rule: repeatable subcommands).
 """
 
 from __future__ import annotations
