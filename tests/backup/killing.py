@@ -13,6 +13,7 @@ import io
 import itertools
 import json
 import os
+import pkgutil
 import re
 import shutil
 import signal
@@ -41,6 +42,7 @@ IS_SQLITE = "sqlite" in DATABASE["ENGINE"]
 BACKUP = str(HOST.with_name("backup"))
 ROWS = ["adopted", "backed up", "latest"]
 
+os.fsync = os.fdatasync = lambda descriptor: None  # what a killed process has written survives without them
 django_settings.configure(
     SECRET_KEY="tests only",
     INSTALLED_APPS=["django.contrib.sessions", "raftlog"],
@@ -52,6 +54,7 @@ django.setup()
 
 from django.contrib.sessions.models import Session  # noqa: E402
 
+import raftlog.backends  # noqa: E402
 from raftlog.client.this_process import set_current_node  # noqa: E402
 from raftlog.cluster.survivors import read_folder  # noqa: E402
 from raftlog.conf import load_settings  # noqa: E402
@@ -296,8 +299,12 @@ SCENARIOS = {
 def main():
     find_verbs()  # import everything before the forks
     load_command_class("django.core", "migrate")
+    for module in pkgutil.walk_packages(raftlog.backends.__path__, "raftlog.backends."):
+        if "spatialite" not in module.name:
+            import_module(module.name)
     for name in ("raftlog.node.one_voter", "raftlog.snapshots.postgresql", "raftlog.snapshots.sqlite"):
         import_module(name)
+    import_module("django.contrib.sessions.migrations.0001_initial")
     gc.disable()
     repair.healthy_peers = lambda settings: (["b"], [])
     hosts = make_hosts()
