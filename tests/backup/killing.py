@@ -307,6 +307,7 @@ def main():
     import_module("django.contrib.sessions.migrations.0001_initial")
     gc.disable()
     repair.healthy_peers = lambda settings: (["b"], [])
+    repair.fetch_replacement = lambda *arguments: None
     hosts = make_hosts()
     for name in sys.argv[3:]:
         scenario = SCENARIOS[name]
