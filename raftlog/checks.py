@@ -25,6 +25,7 @@ from django.core.management import get_commands
 from django.db import connections, models, router
 
 from raftlog import conf
+from raftlog.backends.sqlite3 import pragmas
 from raftlog.cluster.ask import made_certificates
 from raftlog.cluster.conditions import HOW_TO_ENCRYPT, HOW_TO_SILENCE, READABLE, readable_on_the_wire
 from raftlog.conf import Settings
@@ -57,11 +58,9 @@ OWN_WRITES: Final = "raftlog.middleware.ReadYourWrites"
 WRITERS: Final = ("django.contrib.sessions.middleware.SessionMiddleware", "raftlog.middleware.Idempotency")
 # The backend needs RETURNING, DROP COLUMN, and generated columns in table_xinfo.
 OLDEST_SQLITE: Final = (3, 35, 0)
-# OPTIONS["init_command"] must not set these: the backend sets them, or they would hold on one host alone.
-REFUSED_PRAGMAS: Final = (
-    *("journal_mode", "locking_mode", "recursive_triggers", "foreign_keys", "writable_schema", "user_version"),
-    *("application_id", "ignore_check_constraints", "legacy_alter_table"),
-)
+PRAGMA_SETTING: Final = re.compile(r"""\bPRAGMA\s+(?:\w+\.)?(\w+)\s*[=(]\s*['"]?([\w-]+)""", re.IGNORECASE)
+# A single migration may switch these, but init_command would also switch them for the node's connection.
+CONNECTION_DEFAULTS: Final = {"foreign_keys": pragmas.ON, "legacy_alter_table": pragmas.OFF}
 
 # A function that finds mistakes. It gets the settings of raftlog, which have no mistakes themselves.
 Finder = Callable[[Settings], Iterator[CheckMessage]]
@@ -237,10 +236,10 @@ def check_options(settings: Settings) -> Iterator[CheckMessage]:
     if isolation not in ("serializable", "snapshot"):
         message = f"DATABASES[{alias!r}]['OPTIONS']['isolation'] is {isolation!r}."
         yield error("E016", message, "Use 'serializable' (the default) or 'snapshot'.")
-    for name in REFUSED_PRAGMAS:
-        if re.search(rf"\bPRAGMA\s+(\w+\.)?{name}\s*[=(]", str(options.get("init_command", "")), re.IGNORECASE):
-            message = f"DATABASES[{alias!r}]['OPTIONS']['init_command'] sets PRAGMA {name}."
-            yield error("E016", message, "Take it out: the backend sets what it needs (WAL, foreign keys) by itself.")
+    for name, value in PRAGMA_SETTING.findall(str(options.get("init_command", "")).lower()):
+        if pragmas.refusal(name, value) or value not in CONNECTION_DEFAULTS.get(name, [value]):
+            message = f"DATABASES[{alias!r}]['OPTIONS']['init_command'] sets PRAGMA {name} to {value}."
+            yield error("E016", message, "Remove that statement, because replication depends on this setting.")
     if options.get("transaction_mode"):
         message = f"DATABASES[{alias!r}]['OPTIONS']['transaction_mode'] has no effect."
         hint = "Take it out: transactions begin deferred, and take a write lock at their first write."

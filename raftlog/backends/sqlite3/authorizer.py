@@ -10,6 +10,7 @@ from __future__ import annotations
 import sqlite3
 from typing import Final
 
+from raftlog.backends.sqlite3 import pragmas
 from raftlog.backends.sqlite3.connection_lock import ConnectionLock
 from raftlog.backends.sqlite3.statements import StatementInfo
 from raftlog.backends.statements import Kind
@@ -30,12 +31,6 @@ _REFUSED_TRIGGER: Final = (
     "their work in the application"
 )
 _ROW_ACTIONS: Final = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
-# Pragmas that may be read, and not set.
-_FIXED_PRAGMAS: Final = {
-    *("application_id", "schema_version", "user_version"),
-    *("auto_vacuum", "encoding", "incremental_vacuum", "journal_mode", "locking_mode", "page_size"),
-    *("ignore_check_constraints", "recursive_triggers", "writable_schema"),
-}
 
 
 class Authorizer:
@@ -96,7 +91,8 @@ class Authorizer:
         if inner and first and info is not None and action in _ROW_ACTIONS:
             self._note_read_by(inner, first, info)
         if not words:
-            return sqlite3.SQLITE_OK
+            is_skipped = action == sqlite3.SQLITE_PRAGMA and pragmas.is_skipped(first or "", second)
+            return sqlite3.SQLITE_IGNORE if is_skipped else sqlite3.SQLITE_OK
         self.refusal = words
         return sqlite3.SQLITE_DENY
 
@@ -114,9 +110,7 @@ class Authorizer:
         if action in _REFUSED_ACTIONS:
             return _REFUSED_ACTIONS[action]
         if action == sqlite3.SQLITE_PRAGMA:
-            if second is not None and first.lower() in _FIXED_PRAGMAS:
-                return f"PRAGMA {first} cannot be set here, since it would hold on this host alone; leave it out"
-            return ""
+            return pragmas.refusal(first, second)
         if action == sqlite3.SQLITE_TRANSACTION and first != "ROLLBACK":
             return f"{first} goes through Django's connection (atomic, commit())"
         if action == sqlite3.SQLITE_SAVEPOINT and not self.may_write:

@@ -316,11 +316,11 @@ class Capture:
         has_moved = self._version != self.schema.version
         if has_moved or self._has_replaced:
             if self.installed:
-                self._drop_all()
+                self.drop_all()
             self._version = self.schema.version
             self.sees_replaced = self._has_replaced = False
 
-    def _drop_all(self) -> None:
+    def drop_all(self) -> None:
         """As drop(), also for tables that another connection has dropped or renamed. Outside a transaction.
 
         DROP TRIGGER does not find the triggers of such a table, and ALTER TABLE fails on them. They would fire again

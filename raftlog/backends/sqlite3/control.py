@@ -58,10 +58,7 @@ class Control(Transaction):
             if self.held and kind not in (Kind.COMMIT, Kind.ROLLBACK):
                 self.run_held()
             if kind is Kind.OTHER:  # perhaps a PRAGMA
-                self._enforced = None
-                self.has_own_settings = True
-                # A SELECT lets SQLite notice a schema that the node has changed. A PRAGMA does not.
-                self.execute_internally("SELECT 1 FROM main.sqlite_master LIMIT 0")
+                sql = self._before_pragma(sql, info)
             if self.replays_next or kind is Kind.SCHEMA:
                 self._schema(cursor, sql, parameters, info)
             elif kind is Kind.READ or kind is Kind.OTHER:
@@ -77,6 +74,20 @@ class Control(Transaction):
                 self._begin_or_end(kind)
             else:
                 self._savepoint(kind, savepoint_name(sql))
+
+    def _before_pragma(self, sql: str, info: StatementInfo) -> str:
+        """Prepare the connection for a PRAGMA, and return the statement to run."""
+        self._enforced = None
+        self.has_own_settings = True
+        # A SELECT lets SQLite notice a schema that the node has changed. A PRAGMA does not.
+        self.execute_internally("SELECT 1 FROM main.sqlite_master LIMIT 0")
+        if info.sets_temp_store:
+            # A change of temp_store silently drops the TEMP triggers, and later writes would not be captured.
+            if self.state is not State.IDLE:
+                return ""  # the open transaction needs its triggers, and the setting only affects speed
+            with self.internal():
+                self.capture.drop_all()
+        return sql
 
     def executemany(self, cursor: GuardedCursor, sql: str, rows: list[Any]) -> None:
         info = self._statements.get(sql) or self._describe(sql)

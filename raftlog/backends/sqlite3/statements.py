@@ -68,6 +68,7 @@ class StatementInfo:
     trigger_reads: set[str] = field(default_factory=set)
     prepared: bool = False  # SQLite has asked the authorizer
     sets_sequence: bool = False  # it names sqlite_sequence
+    sets_temp_store: bool = False  # PRAGMA temp_store or temp_store_directory, with a value
     replaces: bool = False  # REPLACE, OR REPLACE
     target: str = ""  # the table that it writes to, in lower case
     makes_trigger: bool = False  # Changes: the authorizer
@@ -119,6 +120,7 @@ def describe(sql: str) -> StatementInfo:
         adds_rows_only=word == "INSERT" and not has_second_table and not has_conflict_clause,
         by_column=None if has_second_table else _by_column(word, without_comments(sql, tokens), tokens),
         sets_sequence=any(token.text.lower() == "sqlite_sequence" for token in tokens),
+        sets_temp_store=word == "PRAGMA" and bool(re.search(r"(?is)temp_store.*[=(]", without_comments(sql, tokens))),
     )
 
 

@@ -271,7 +271,7 @@ def test_a_failed_schema_change_leaves_nothing(database):
         ("ATTACH ':memory:' AS other", "ATTACH"),
         ("CREATE TEMP TABLE t (a)", "temporary"),
         ("PRAGMA writable_schema = ON", "writable_schema"),
-        ("PRAGMA recursive_triggers = OFF", "recursive_triggers"),
+        ("PRAGMA recursive_triggers = ON", "recursive_triggers"),
         ("INSERT OR FAIL INTO plain VALUES (1, 2)", "OR FAIL"),
         ("INSERT OR ROLLBACK INTO plain VALUES (1, 2)", "OR ROLLBACK"),
         ("UPDATE raftlog_appliedindex SET applied_index = 7", "belongs to raftlog"),
