@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING
 
 from django.apps import AppConfig
@@ -30,6 +31,11 @@ class RaftlogConfig(AppConfig):
 
 
 def _local_proposer() -> Proposer:
+    test_state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    if hasattr(test_state, "saved_data"):  # between setup_test_environment() and its teardown
+        from raftlog.backends.creation import refuse_node
+
+        refuse_node()
     # Imported at the first proposal: most management commands make none, and need no sockets.
     from raftlog.node.one_voter import local_proposer
 

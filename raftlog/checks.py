@@ -25,6 +25,7 @@ from django.core.management import get_commands
 from django.db import connections, models, router
 
 from raftlog import conf
+from raftlog.backends.creation import is_test_database
 from raftlog.backends.sqlite3 import pragmas
 from raftlog.cluster.ask import made_certificates
 from raftlog.cluster.conditions import HOW_TO_ENCRYPT, HOW_TO_SILENCE, READABLE, readable_on_the_wire
@@ -172,7 +173,7 @@ def check_database(settings: Settings) -> Iterator[CheckMessage]:
     if vendor not in ("sqlite", "postgresql"):
         message = f"DATABASES[{alias!r}] is {vendor}, which cannot be replicated."
         yield error("E013", message, "Use SQLite or PostgreSQL for it, or set RAFTLOG['DATABASE'] to such an alias.")
-    if vendor == "sqlite" and _is_no_path(str(options["NAME"])):
+    if vendor == "sqlite" and _is_no_path(str(options["NAME"])) and not is_test_database(alias):
         message = f"DATABASES[{alias!r}] is in memory or a file: URI, so the node cannot sync it to disk."
         yield error("E012", message, f"Give DATABASES[{alias!r}]['NAME'] the path of a file.")
     if not options["AUTOCOMMIT"]:
@@ -314,6 +315,8 @@ def check_schema(settings: Settings) -> Iterator[CheckMessage]:
 @check(tag=checks.Tags.database, ours=True)
 def check_adopted(settings: Settings) -> Iterator[CheckMessage]:
     """E021: rows that no log holds, so that nothing can be written."""
+    if is_test_database(settings.database):
+        return
     try:
         refuse_unreplicated(settings)
     except DatabaseNotAdopted as refused:

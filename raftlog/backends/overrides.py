@@ -8,26 +8,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from django.db.backends.base.creation import BaseDatabaseCreation
 from django.db.backends.base.introspection import BaseDatabaseIntrospection
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.models.sql.compiler import SQLInsertCompiler
 
-from raftlog.client.node_log import use_default_log, use_log
-from raftlog.client.transaction_log import InlineLog
 from raftlog.state_machine.shapes import OWN_TABLES
-
-
-class InlineTestDatabases(BaseDatabaseCreation):
-    """Test databases apply their own entries: a project's tests run unmodified, and need no node."""
-
-    def create_test_db(self, *args: Any, **kwargs: Any) -> str:
-        use_default_log(self.connection.alias, InlineLog())
-        return super().create_test_db(*args, **kwargs)
-
-    def setup_worker_connection(self, _worker_id: int) -> None:
-        use_log(self.connection.alias, InlineLog())
-        super().setup_worker_connection(_worker_id)
 
 
 class OwnTablesHidden(BaseDatabaseIntrospection):

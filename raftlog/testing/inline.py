@@ -230,6 +230,18 @@ class Inline:
         connection.needs_rollback = False  # see _refuse_rows()
 
 
+class DefaultInline(Inline):
+    """Applies the commands of tests that ask for no fixture. Any thread may propose, and log time follows the clock."""
+
+    def propose(self, payloads: list[bytes], timeout: float, done: Callable[[list[Outcome]], None]) -> None:
+        # A test's open transaction may hold the write lock for which another thread's command is waiting.
+        with nullcontext() if connections[self.alias].in_atomic_block else self._lock:
+            self._log_time = max(self._log_time, clock.wall_microseconds())
+            outcomes = [self._outcome(payload) for payload in payloads]
+            self.entries.clear()
+        done(outcomes)
+
+
 def _refuse_rows(execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
     """A node refuses the rows of a hook at their commit. A test has no commit, so this refuses the statement."""
     context["connection"].needs_rollback = False  # an earlier refusal must not break the test's transaction

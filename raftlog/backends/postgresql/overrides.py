@@ -11,7 +11,8 @@ from django.db.backends.postgresql.compiler import (
     SQLUpdateCompiler,
 )
 
-from raftlog.backends.overrides import FencedSchemaEditor, InlineTestDatabases, OwnTablesHidden
+from raftlog.backends.creation import InlineTestDatabases
+from raftlog.backends.overrides import FencedSchemaEditor, OwnTablesHidden
 from raftlog.backends.untried import UntriedInserts
 
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]

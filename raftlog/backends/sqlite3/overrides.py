@@ -9,6 +9,7 @@ import re
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing, nullcontext
+from pathlib import Path
 from typing import Any, Final
 
 from django.db import IntegrityError
@@ -18,7 +19,8 @@ from django.db.models.sql import compiler
 from django.db.models.sql.compiler import SQLAggregateCompiler, SQLDeleteCompiler, SQLUpdateCompiler
 from django.utils.functional import cached_property
 
-from raftlog.backends.overrides import FencedSchemaEditor, InlineTestDatabases, OwnTablesHidden
+from raftlog.backends.creation import InlineTestDatabases
+from raftlog.backends.overrides import FencedSchemaEditor, OwnTablesHidden
 from raftlog.backends.untried import UntriedInserts
 
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
@@ -28,7 +30,27 @@ MAX_ATTEMPTS: Final = 3  # of an INSERT that met a row with one of its automatic
 
 
 class DatabaseCreation(InlineTestDatabases, creation.DatabaseCreation):
-    """See InlineTestDatabases."""
+    """Django copies and removes only the database file, but raftlog's test databases also have files beside it."""
+
+    connection: Any
+
+    def _clone_test_db(self, suffix: str, verbosity: int, keepdb: bool = False) -> None:
+        if not self.connection.is_in_memory_db():
+            with self.connection.cursor() as cursor:
+                cursor.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+            if not keepdb:
+                _remove_files_beside(self.get_test_db_clone_settings(suffix)["NAME"])
+        super()._clone_test_db(suffix, verbosity, keepdb)  # type: ignore[misc]
+
+    def _destroy_test_db(self, test_database_name: str, verbosity: int) -> None:
+        super()._destroy_test_db(test_database_name, verbosity)  # type: ignore[misc]
+        if not self.is_in_memory_db(test_database_name):
+            _remove_files_beside(test_database_name)
+
+
+def _remove_files_beside(database: str) -> None:
+    for suffix in ("-wal", "-shm", "-write-lock", "-write-lock-queue", "-write-lock-first"):
+        Path(f"{database}{suffix}").unlink(missing_ok=True)
 
 
 class DatabaseIntrospection(OwnTablesHidden, introspection.DatabaseIntrospection):

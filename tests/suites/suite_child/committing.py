@@ -14,6 +14,7 @@ from django.db import connections
 from django.db.backends.base.creation import BaseDatabaseCreation
 from django.test import testcases
 
+from raftlog.backends.creation import InlineTestDatabases
 from suite_child import environment
 from suite_child.inline import InlineCopies
 
@@ -68,6 +69,8 @@ def give_copies() -> None:
             COPIES[self.connection.alias].close()
         destroy(self, *args, **kwargs)
 
+    # These test databases belong to the suite's own clusters.
+    InlineTestDatabases.isolate = lambda self: None
     BaseDatabaseCreation.create_test_db = create_test_db
     BaseDatabaseCreation.destroy_test_db = destroy_test_db
 

@@ -1,0 +1,79 @@
+"""Isolates a project's tests from its cluster.
+
+Transactions and commands are applied at once by the connection that makes them, so tests need no node. RAFTLOG
+describes a single node with a temporary data directory, so that a view or management command under test cannot reach
+the real node, its peers or its files.
+"""
+
+from __future__ import annotations
+
+import secrets
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, NoReturn
+
+from django.conf import settings
+from django.db.backends.base.creation import BaseDatabaseCreation
+from django.utils.module_loading import import_string
+
+from raftlog.client.node_log import log_replaced
+from raftlog.client.propose import limits, proposing_to, set_proposer_factory
+from raftlog.client.transaction_log import InlineLog
+from raftlog.exceptions import NodeUnavailable
+
+# Alias of a test database -> what ends its isolation.
+_isolated: dict[str, ExitStack] = {}
+
+
+def is_test_database(alias: str) -> bool:
+    return alias in _isolated
+
+
+def refuse_node() -> NoReturn:
+    raise NodeUnavailable(
+        "A test process cannot use this host's node, because that would change the real database. Write from a test "
+        "that has database access. With one of Django's own engines, use raft_inline or RaftInlineTestCase."
+    )
+
+
+class InlineTestDatabases(BaseDatabaseCreation):
+    """A mixin for the stock DatabaseCreation of either vendor."""
+
+    def create_test_db(self, *args: Any, **kwargs: Any) -> str:
+        self.isolate()
+        return super().create_test_db(*args, **kwargs)
+
+    def set_as_test_mirror(self, primary_settings_dict: Any) -> None:
+        self.isolate()
+        super().set_as_test_mirror(primary_settings_dict)
+
+    def setup_worker_connection(self, _worker_id: int) -> None:
+        self.isolate()  # a spawned worker inherits nothing
+        super().setup_worker_connection(_worker_id)
+
+    def destroy_test_db(  # type: ignore[override]  # as Django's own
+        self, old_database_name: str | None = None, verbosity: int = 1, keepdb: bool = False, suffix: str | None = None
+    ) -> None:
+        super().destroy_test_db(old_database_name, verbosity, keepdb, suffix)
+        # The alias points at the real database again, where an inline commit would bypass the log.
+        if old_database_name is not None and suffix is None and is_test_database(self.connection.alias):
+            _isolated.pop(self.connection.alias).close()
+
+    def isolate(self) -> None:
+        alias = self.connection.alias
+        if is_test_database(alias):
+            return
+        self.connection.close()  # code that ran at import may have connected to the real database
+        stack = _isolated[alias] = ExitStack()
+        stack.enter_context(log_replaced(alias, InlineLog()))
+        if alias != limits().alias:
+            return
+        set_proposer_factory(refuse_node)  # for what outlives the test database, such as a lock released at exit
+        inline = import_string("raftlog.testing.inline.DefaultInline")(alias)
+        stack.enter_context(proposing_to(inline, inline=inline))
+        real = getattr(settings, "RAFTLOG", {})
+        settings.RAFTLOG = {key: value for key, value in real.items() if key != "MEMBERS"} | {
+            "ADDRESS": "ws://127.0.0.1:1",  # nothing listens on this port
+            "DATA_DIR": Path(tempfile.gettempdir(), f"raftlog-test-{secrets.token_hex(8)}"),
+        }
