@@ -11,6 +11,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from raftlog.conf import MIB, load_settings
+from raftlog.runtime import forks
 from raftlog.state_machine.port import BackendPort
 
 ISOLATION_LEVELS: Final = ("serializable", "snapshot")
@@ -32,6 +33,18 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
             )
         self._snapshot_isolation = isolation == "snapshot"
         return params
+
+    def connect(self) -> None:
+        forks.notice()
+        super().connect()
+
+    def ensure_connection(self) -> None:
+        forks.notice()
+        super().ensure_connection()
+
+    def close(self) -> None:
+        forks.notice()
+        super().close()
 
     @contextlib.contextmanager
     def applying(self) -> Iterator[Any]:

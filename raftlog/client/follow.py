@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import logging
-import os
 import threading
 
 from django.db import connections
@@ -13,13 +12,21 @@ from raftlog import signals
 from raftlog.client.changes import Change, ChangeFeed, Reset, changes
 from raftlog.exceptions import ChangeFeedOff
 from raftlog.log_fields import log_fields
+from raftlog.runtime import forks
 
 logger = logging.getLogger("raftlog.feed")
 
-# The thread that sends signals. None: none was started. It is dead in a forked child. Changes: follow_changes().
+# The thread that sends signals. None: none was started. Changes: follow_changes().
 _thread: threading.Thread | None = None
-_lock = threading.Lock()  # held to change `_thread`. A forked child must not inherit it locked
-os.register_at_fork(after_in_child=lambda: _lock.release() if _lock.locked() else None)
+_lock = threading.Lock()  # held to change `_thread`
+
+
+def _forked() -> None:
+    global _thread, _lock
+    _thread, _lock = None, threading.Lock()
+
+
+forks.in_child(_forked)
 
 
 def follow_changes(since: int | None = None) -> None:
@@ -33,6 +40,7 @@ def follow_changes(since: int | None = None) -> None:
     Raises ChangeFeedOff.
     """
     global _thread
+    forks.notice()
     if _thread is None or not _thread.is_alive():
         feed = changes(since)  # this reads the database, so it stays outside the lock
         with _lock:

@@ -9,12 +9,13 @@ The *epoch* of a counter is the index of the last entry that set it back. Blocks
 
 from __future__ import annotations
 
-import os
 import threading
 import weakref
 from collections import deque
 from collections.abc import Iterable
 from typing import Final
+
+from raftlog.runtime import forks
 
 FIRST_BLOCK: Final = 64
 LARGEST_BLOCK: Final = 16_384
@@ -102,4 +103,4 @@ def _forked() -> None:
         blocks.__init__()  # type: ignore[misc]
 
 
-os.register_at_fork(after_in_child=_forked)
+forks.in_child(_forked)

@@ -14,6 +14,7 @@ from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock
 from raftlog.conf import load_settings
 from raftlog.consensus.entries import RESERVE, SCHEMA, TRANSACTION
 from raftlog.exceptions import NodeUnavailable, NotProposed
+from raftlog.runtime import forks
 from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome
 from raftlog.state_machine.certify import Verdict, decode_verdict
 from raftlog.state_machine.failures import proposal_failure, refusal_of
@@ -57,6 +58,7 @@ class NodeLog:
                 f"nothing was done: automatic keys of {table} could not be reserved in time. Try again"
             ) from unknown
 
+    @forks.using_node
     def make_database(self, path: str) -> None:
         try:
             # The node makes and fills the file before it applies an entry. Any entry will do.
@@ -76,6 +78,7 @@ class NodeLog:
             self.key_blocks.drop_all()
         self._cluster_id = cluster_id or self._cluster_id
 
+    @forks.using_node
     def _propose(self, kind: int, body: bytes, write_lock: HeldWriteLock | None = None) -> Verdict:
         """Raises TransactionNotProposed: nothing was done; TransactionOutcomeUnknown."""
         reserved = write_lock.use if write_lock is not None else None
@@ -119,11 +122,6 @@ def log_for(alias: str) -> TransactionLog:
 def use_log(alias: str, log: TransactionLog) -> None:
     """From now on, new connections of `alias` send their transactions to `log`."""
     _logs[alias] = log
-
-
-def use_default_log(alias: str, log: TransactionLog) -> None:
-    """As use_log(), unless `alias` has a log."""
-    _logs.setdefault(alias, log)
 
 
 @contextmanager

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import os
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
@@ -25,7 +24,7 @@ from raftlog.client.session import ANSWER_GRACE, ClientSession, Pending
 from raftlog.conf import load_settings
 from raftlog.consensus.entries import COMMAND, client_payload
 from raftlog.exceptions import InsideTransaction, NodeUnavailable, NotProposed, OutcomeUnknown, SessionExpired
-from raftlog.runtime import clock
+from raftlog.runtime import clock, forks
 from raftlog.runtime.ports import APPLIED, FAILED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome, Proposer
 from raftlog.state_machine import codec
 from raftlog.state_machine.context import is_applying
@@ -84,6 +83,7 @@ class _Process:
 
     def current(self) -> ClientSession:
         """The session of this process. Raises NodeUnavailable, and what the factory raises."""
+        forks.notice()
         with self.lock:
             if self.session is None:
                 if self.factory is None:
@@ -99,7 +99,7 @@ class _Process:
 
 _process = _Process()
 current_session = _process.current
-os.register_at_fork(after_in_child=_process.forked)
+forks.in_child(_process.forked)
 
 
 def set_proposer_factory(factory: Callable[[], Proposer] | None) -> None:
@@ -185,6 +185,7 @@ class EntryProposal:
     def _wait(self, pending: Pending) -> Outcome | None:
         return pending.session.wait(pending, pending.sequence, self._remaining(), is_patient=self._is_patient)
 
+    @forks.using_node
     def propose(self) -> Outcome:
         """Blocks until the outcome is known, or the time is over: then it is UNKNOWN. Raises NotProposed."""
         for _ in range(2):  # a second time if the session has expired
@@ -209,6 +210,7 @@ class EntryProposal:
                 break
         return outcome
 
+    @forks.using_node
     def propose_again(self, proposal_id: str) -> Outcome:
         """Propose it under the id of an earlier attempt. Blocks. Raises OutcomeUnknown, SessionExpired."""
         return self._repeated(proposal_id, self._repeat(proposal_id).wait(self._patience()))
@@ -300,7 +302,7 @@ async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal
     if _process.inline is not None:  # it uses the connection, which belongs to the thread of synchronous code
         return await sync_to_async(propose)(command, arguments, proposal_id, **options)
     entry = _entry(command, arguments, **options)
-    with effects.proposing():
+    with effects.proposing(), forks.using_node:
         return value_of(await (entry.propose_again_async(proposal_id) if proposal_id else entry.propose_async()))
 
 

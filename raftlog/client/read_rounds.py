@@ -8,7 +8,6 @@ that is already under way: it waits for the next one, together with all others t
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
 from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple
@@ -16,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from raftlog.client import propose
 from raftlog.client.answer import Answer
 from raftlog.exceptions import NodeUnavailable, ReadNotConfirmed
-from raftlog.runtime import clock
+from raftlog.runtime import clock, forks
 from raftlog.runtime.ports import Proposer
 
 ANSWER_GRACE: Final = 1.0  # seconds that a question may take beyond its time limit before another one is sent
@@ -148,7 +147,7 @@ def _result(answer: Confirmed | Exception | None, timeout: float) -> Confirmed:
 # Keeps the ReadRounds of the newest proposer. Threads that race for the first may get one each, which costs a question.
 _rounds_of = lru_cache(maxsize=1)(ReadRounds)
 # A forked child begins without questions, since the parent gets the answers to its own.
-os.register_at_fork(after_in_child=_rounds_of.cache_clear)
+forks.in_child(_rounds_of.cache_clear)
 
 
 def current_rounds() -> ReadRounds:

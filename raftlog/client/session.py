@@ -12,7 +12,6 @@ Rule: applied once.
 from __future__ import annotations
 
 import bisect
-import os
 import threading
 import uuid
 from collections import OrderedDict
@@ -23,7 +22,7 @@ import msgspec
 from raftlog.client.answer import Answer, Result
 from raftlog.consensus.entries import COMMAND, OPEN_SESSION, client_payload, proposal_key
 from raftlog.exceptions import NoLeader, Overloaded
-from raftlog.runtime import clock
+from raftlog.runtime import clock, forks
 from raftlog.runtime.ports import APPLIED, UNKNOWN, Outcome, Proposer
 from raftlog.state_machine.failures import proposal_failure
 from raftlog.state_machine.sessions import MAX_PROGRAM_BYTES, this_program
@@ -41,7 +40,7 @@ NO_ANSWER: Final = msgspec.msgpack.encode(("OutcomeUnknown", "the node gave no a
 
 # Ids of the sessions that this process has made. Each ClientSession adds its own, which needs no lock.
 _own_sessions: set[bytes] = set()
-os.register_at_fork(after_in_child=_own_sessions.clear)
+forks.in_child(_own_sessions.clear)
 
 
 def is_own_session(session_id: bytes) -> bool:

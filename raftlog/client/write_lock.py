@@ -25,7 +25,7 @@ from raftlog.client.session import ClientSession
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.consensus.entries import proposal_key
 from raftlog.exceptions import NotProposed, RaftlogError
-from raftlog.runtime import clock
+from raftlog.runtime import clock, forks
 
 RENEWED_EVERY: Final = 1.0  # seconds; below the leader's lease
 MAX_ASKED: Final = 48  # locks that one process asks for at once; its other threads wait here
@@ -75,7 +75,7 @@ class ClusterWriteLocks:
 
     def __init__(self) -> None:
         self._start_over()
-        os.register_at_fork(after_in_child=self._start_over)  # the parent still has its locks
+        forks.in_child(self._start_over)  # the parent still has its locks
 
     def _start_over(self) -> None:
         # Protects the fields below.
@@ -94,17 +94,18 @@ class ClusterWriteLocks:
     @contextmanager
     def write_lock(self, timeout: float, *, is_fence: bool) -> Iterator[bool]:
         """See TransactionLog.cluster_write_lock()."""
-        if self.of_this_thread() is not None:
-            yield True
-            return
-        held = self._take(timeout, is_fence)
-        try:
-            yield held is not None
-        finally:
-            if held is not None and held.pid == os.getpid():  # after a fork, the lock is the parent's
-                with self._lock:
-                    self._held.pop(held.thread, None)
-                held.release()
+        with forks.using_node:
+            if self.of_this_thread() is not None:
+                yield True
+                return
+            held = self._take(timeout, is_fence)
+            try:
+                yield held is not None
+            finally:
+                if held is not None and held.pid == os.getpid():  # after a fork, the lock is the parent's
+                    with self._lock:
+                        self._held.pop(held.thread, None)
+                    held.release()
 
     def _take(self, timeout: float, is_fence: bool) -> HeldWriteLock | None:
         """Ask the leader for the lock. None: it was not granted in time, or no leader can be reached."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import atexit
 import logging
-import os
 import threading
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
@@ -31,6 +30,7 @@ from raftlog.runtime.ports import NOT_PROPOSED, Outcome, Proposer
 from raftlog.runtime.reads import ReadDone
 from raftlog.storage.folder import METADATA
 from raftlog.storage.interest import Interest
+from raftlog.transport.client import NodeClient
 
 logger = logging.getLogger("raftlog.node")
 
@@ -68,10 +68,12 @@ class HostProposer:
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
-        self._client = connect(
-            settings, max_message_bytes=max_message_bytes(settings), max_waiting=settings.max_waiting_proposals
-        )
+        self._client = self._new_client()
         self._start_over()
+
+    def _new_client(self) -> NodeClient:
+        size, count = max_message_bytes(self.settings), self.settings.max_waiting_proposals
+        return connect(self.settings, max_message_bytes=size, max_waiting=count)
 
     def _start_over(self) -> None:
         """Called at the start, and in a forked child: the parent's node and keeper thread are not there."""
@@ -217,6 +219,12 @@ class HostProposer:
             keeper.join(timeout)
         with self._changed:
             self._leaving = False
+
+    def stop_threads(self) -> None:
+        """Stop the node in this process, and disconnect from `raft run`. The next call starts or connects again."""
+        self.leave()
+        client, self._client = self._client, self._new_client()
+        client.close()
 
     def before_fork(self) -> None:
         """Stop the node until after_fork(), because its threads use SQLite. Blocks for FORK_TIMEOUT at most."""
@@ -442,6 +450,7 @@ def local_proposer() -> Proposer:
         if _host is None:
             _host = HostProposer(load_settings())
             atexit.register(_host.leave)
+            forks.using_node.stop_threads = _host.stop_threads
         return _host
 
 
@@ -467,4 +476,4 @@ def _forked() -> None:
 
 
 forks.pauses[forks.NODE] = forks.Pause(_before_fork, _after_fork)
-os.register_at_fork(after_in_child=_forked)
+forks.in_child(_forked)

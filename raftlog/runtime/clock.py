@@ -6,9 +6,11 @@ must not reach the node's threads.
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable
 from functools import partial
+from types import BuiltinFunctionType
 from typing import Final
 
 _sleep, _time_ns = time.sleep, time.time_ns
@@ -29,4 +31,10 @@ def wall_microseconds() -> int:
 
 
 def sleep(seconds: float) -> None:
-    _sleep(seconds)
+    # A server may apply gevent's patches after this module was loaded.
+    (time.sleep if has_green_threads() else _sleep)(seconds)
+
+
+def has_green_threads() -> bool:
+    """Whether gevent has replaced threads by greenlets. A call that blocks in the kernel then stops all of them."""
+    return not isinstance(threading.get_ident, BuiltinFunctionType)

@@ -1,14 +1,20 @@
-"""Before this process forks, it loads its node, then pauses its transactions, its node and its database.
+"""Keeps the state of a process consistent across a fork.
 
-A transaction needs the node to commit, and a node that ends uses the database. Python itself would call the handlers in
-an order that depends on when each module was loaded.
+Before a fork, the process loads its node, then pauses its transactions, its node and its database. A transaction needs
+the node to commit, and a node that stops uses the database. Python itself would call the handlers in an order that
+depends on when each module was loaded. After the fork, each module resets the state that the child has inherited.
+
+uWSGI forks in C and by default runs none of Python's fork hooks. A child therefore compares its process id before it
+uses the database or the node, and uWSGI's master stops its threads after each use instead of before the fork.
 """
 
 from __future__ import annotations
 
 import os
+import sys
 import threading
 from collections.abc import Callable
+from contextlib import ContextDecorator
 from typing import Final, NamedTuple
 
 LOADING: Final = 0
@@ -34,6 +40,7 @@ _forking = threading.local()  # .begun: the pauses that this thread has begun fo
 
 
 def _before_fork() -> None:
+    notice()
     _forking.begun = []
     for order in range(LOADING, DATABASE + 1):  # the node adds its own pause when it is loaded
         if order in pauses:
@@ -47,4 +54,59 @@ def _after_fork() -> None:
         pause.end()
 
 
-os.register_at_fork(before=_before_fork, after_in_parent=_after_fork)
+_resets: Final[list[Callable[[], object]]] = []  # see in_child()
+_pid = os.getpid()  # the process that owns the state of all modules
+_resetting: Final[dict[int, threading.Lock]] = {}  # by process id, so that no child inherits a held lock
+
+
+def in_child(reset: Callable[[], object]) -> None:
+    """Call `reset` in each forked child, before the child uses the database or the node."""
+    _resets.append(reset)
+
+
+def notice() -> None:
+    """Reset the inherited state, if this process is a forked child that has not done so yet."""
+    global _pid
+    if (pid := os.getpid()) == _pid:
+        return
+    with _resetting.setdefault(pid, threading.Lock()):
+        if pid != _pid:
+            for reset in _resets:
+                reset()
+            _pid = pid
+
+
+class NodeUse(ContextDecorator):
+    """Wraps each use of the node. When uWSGI's master leaves the last one, `stop_threads` runs."""
+
+    def __init__(self) -> None:
+        self.stop_threads: Callable[[], None] = lambda: None  # set by node/one_voter.py
+        self._start_over()
+        in_child(self._start_over)
+
+    def _start_over(self) -> None:
+        self._lock = threading.Lock()
+        self._users = 0  # counted only in uWSGI's master
+
+    def __enter__(self) -> None:
+        notice()
+        if _is_uwsgi_master():
+            with self._lock:
+                self._users += 1
+
+    def __exit__(self, *exc_info: object) -> None:
+        if self._users:
+            with self._lock:
+                self._users -= 1
+                if not self._users:
+                    self.stop_threads()
+
+
+def _is_uwsgi_master() -> bool:
+    """Whether uWSGI may still fork this process. Without --master, that is the first worker while it loads."""
+    uwsgi = sys.modules.get("uwsgi")
+    return uwsgi is not None and uwsgi.worker_id() == 0 and uwsgi.masterpid() in (0, os.getpid())
+
+
+using_node: Final = NodeUse()
+os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=notice)

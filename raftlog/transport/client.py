@@ -30,7 +30,7 @@ import msgspec
 from raftlog.consensus.entries import KEY
 from raftlog.exceptions import FrameRefused, NodeUnavailable, Overloaded, PayloadTooLarge, TransportError
 from raftlog.log_fields import log_fields
-from raftlog.runtime import clock
+from raftlog.runtime import clock, forks
 from raftlog.runtime.backoff import Backoff
 from raftlog.runtime.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome, not_proposed
 from raftlog.transport.client_messages import (
@@ -103,6 +103,7 @@ class NodeClient:
         max_message_bytes: int = MAX_MESSAGE_BYTES,
         max_waiting: int = 65_536,
     ) -> None:
+        forks.notice()  # or a later call would reset this client, too
         self.target = target
         self._secret_keys = list(secret_keys)
         self._cluster = cluster
@@ -341,10 +342,13 @@ class NodeClient:
     def _reader_main(self) -> None:
         """Body of the reader thread: from the first connection until one is lost with no proposal outstanding."""
         backoff = Backoff(FIRST_BACKOFF, MAX_BACKOFF, random.Random().random)
+        pid = os.getpid()
         while True:
             connection = self._connection
             if connection is not None:
                 self._receive(connection)
+                if os.getpid() != pid:  # unlike a thread, a greenlet continues in a forked child
+                    return
                 backoff.reset()
                 self._lose_connection()
             self._expire()
@@ -482,4 +486,4 @@ def _after_fork_in_child() -> None:
         client._start_over()
 
 
-os.register_at_fork(after_in_child=_after_fork_in_child)
+forks.in_child(_after_fork_in_child)

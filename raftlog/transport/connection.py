@@ -19,7 +19,7 @@ from raftlog.transport.close_codes import TIMEOUT
 from raftlog.transport.framed_socket import SEND_TIMEOUT, FramedSocket
 from raftlog.transport.frames import MAX_FRAME_BYTES
 from raftlog.transport.handshake import ClientHandshake, RemoteHello
-from raftlog.transport.streams import RECEIVE_BYTES, Target, TlsWire, block_by_slices, connect_socket
+from raftlog.transport.streams import RECEIVE_BYTES, SLICE_ENDED, Target, TlsWire, block_by_slices, connect_socket
 
 # The protocol would log each header at debug level. Its failures come out as exceptions.
 protocol_logger = logging.getLogger("raftlog.transport.websockets")
@@ -95,7 +95,7 @@ class Connection(FramedSocket[T]):
         sock.sendall(request if self._tls is None else self._tls.wrap(request))
         while protocol.state is State.CONNECTING and protocol.handshake_exc is None:
             self._check(deadline, timeout)
-            with suppress(BlockingIOError):
+            with suppress(*SLICE_ENDED):
                 if data := sock.recv(RECEIVE_BYTES):
                     protocol.receive_data(data if self._tls is None else self._tls.unwrap(data))
                 else:

@@ -31,7 +31,7 @@ from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
 from raftlog.transport.close_codes import BAD_FRAME, FRAME_TOO_LARGE, NORMAL, close_reason, with_hint
 from raftlog.transport.frames import MAX_FRAME_BYTES
 from raftlog.transport.handshake import Session
-from raftlog.transport.streams import RECEIVE_BYTES, SLICE, TlsWire
+from raftlog.transport.streams import RECEIVE_BYTES, SLICE, SLICE_ENDED, TlsWire
 
 SEND_TIMEOUT: Final = 5.0  # seconds without the socket taking a byte
 # A frame that is somewhat too large is read to its end, so that its sender hears why. Above this its head is refused.
@@ -164,7 +164,7 @@ class FramedSocket(Generic[T]):
             while data:
                 try:
                     data, waited = data[self._socket.send(data, flags) :], 0.0
-                except BlockingIOError:
+                except SLICE_ENDED:
                     if flags:
                         break
                     waited += SLICE
@@ -208,7 +208,7 @@ class FramedSocket(Generic[T]):
         try:
             try:
                 data = self._socket.recv(RECEIVE_BYTES)
-            except BlockingIOError:
+            except SLICE_ENDED:
                 self._silent_for += SLICE
                 self._on_silence()
                 return

@@ -21,6 +21,7 @@ from raftlog.runtime import clock
 RECEIVE_BYTES: Final = 64 * 1024
 # A blocked socket call returns this often, in seconds, so that its thread can look at deadlines.
 SLICE: Final = 0.5
+SLICE_ENDED: Final = (BlockingIOError, TimeoutError)
 
 
 @dataclass(frozen=True)
@@ -119,10 +120,13 @@ def connect_socket(sock: socket.socket, address: object, deadline: float) -> Non
 
 
 def block_by_slices(sock: socket.socket) -> None:
-    """Have the kernel end a blocked call after SLICE seconds, with BlockingIOError.
+    """Have the kernel end a blocked call after SLICE seconds, with one of SLICE_ENDED.
 
     Python's own timeout needs two system calls, one to wait and one to read or write. Other threads may run in between.
     """
+    if clock.has_green_threads():  # gevent waits in its event loop, which ignores the kernel's limits
+        sock.settimeout(SLICE)
+        return
     sock.setblocking(True)
     timeval = struct.pack("@ll", int(SLICE), int(SLICE % 1 * 1e6))
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeval)

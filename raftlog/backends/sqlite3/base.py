@@ -23,11 +23,12 @@ from raftlog.backends.sqlite3.connection import Connection, Cursor
 from raftlog.backends.sqlite3.connection_lock import gate
 from raftlog.backends.sqlite3.control import Control
 from raftlog.backends.sqlite3.file import DatabaseFile, begin_filling, end_filling, is_complete, opened
-from raftlog.backends.sqlite3.forking import transactions
+from raftlog.backends.sqlite3.forking import transactions, wrappers
 from raftlog.backends.sqlite3.reading import TableReader
 from raftlog.backends.sqlite3.write_lock import WriteLock
 from raftlog.backends.transaction import State
 from raftlog.client.node_log import log_for
+from raftlog.runtime import forks
 from raftlog.state_machine.sqlite_connection import SideConnection
 from raftlog.storage.access import make_database
 
@@ -55,6 +56,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def connect(self) -> None:
         super().connect()
+        wrappers.add(self)
         # Signal handlers and the option init_command have run. They would run for the next connection, too.
         self.connection.control.has_own_settings = False
 
@@ -123,6 +125,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             yield
 
     def _cursor(self, name: str | None = None) -> Any:
+        forks.notice()
         if self.connection is not None and self.connection.control.has_lost_its_file():
             self.close()  # and open the new file
         return super()._cursor(name)  # type: ignore[misc]

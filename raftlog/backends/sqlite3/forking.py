@@ -12,7 +12,6 @@ unused, and begin it anew under the child.
 from __future__ import annotations
 
 import logging
-import os
 import threading
 import weakref
 from collections.abc import Callable, Iterable
@@ -33,6 +32,8 @@ LOOK_INTERVAL: Final = 0.001  # seconds
 
 # The transactions of all open connections. DatabaseWrapper adds each, with the gate held.
 transactions: weakref.WeakSet[Transaction] = weakref.WeakSet()
+# Django's connections, of all threads. DatabaseWrapper adds itself.
+wrappers: weakref.WeakSet[Any] = weakref.WeakSet()
 # One thread forks at a time.
 _forking = threading.Lock()
 # The forking thread holds the locks of these connections until the fork is done. Only it changes the list.
@@ -99,8 +100,8 @@ def _own_transactions() -> set[Transaction]:
 
 
 def _own_wrappers() -> list[Any]:
-    wrappers: Any = connections.all(initialized_only=True)
-    return [wrapper for wrapper in wrappers if getattr(wrapper.connection, "control", None) in transactions]
+    own: Any = connections.all(initialized_only=True)
+    return [wrapper for wrapper in own if getattr(wrapper.connection, "control", None) in transactions]
 
 
 def _after_fork() -> None:
@@ -111,10 +112,15 @@ def _after_fork() -> None:
 
 
 def _after_fork_in_child() -> None:
-    _after_fork()
-    _forking.release()
-    for transaction in set(transactions) - _own_transactions():
-        transaction.connection.close_files()  # its thread does not exist here, and the node gets no message
+    if _forking.locked():  # not after a fork that ran no hooks
+        _after_fork()
+        _forking.release()
+    others = set(transactions) - _own_transactions()
+    for transaction in others:
+        transaction.connection.close_files()  # the node gets no message
+    for wrapper in wrappers:  # under uWSGI, another thread than the forking one may be the first to notice
+        if getattr(wrapper.connection, "control", None) in others:
+            wrapper.connection = None
     kept.forked()
     for wrapper in _own_wrappers():
         wrapper.forked()
@@ -123,4 +129,4 @@ def _after_fork_in_child() -> None:
 forks.in_write_transaction.append(_writes)
 forks.pauses[forks.TRANSACTIONS] = forks.Pause(_end_transactions, _forking.release)
 forks.pauses[forks.DATABASE] = forks.Pause(_before_fork, _after_fork)
-os.register_at_fork(after_in_child=_after_fork_in_child)
+forks.in_child(_after_fork_in_child)

@@ -18,12 +18,14 @@ from pathlib import Path
 from typing import Final
 
 from raftlog.log_fields import log_fields
-from raftlog.runtime import clock
+from raftlog.runtime import clock, forks
 from raftlog.storage.access import open_beside
 
 logger = logging.getLogger("raftlog.apply")
 
 AGAIN_AFTER: Final = 0.02  # seconds
+FIRST_POLL: Final = 0.001  # seconds between a greenlet's attempts to take a lock, doubled up to LAST_POLL
+LAST_POLL: Final = 0.016
 LONG_WAIT: Final = 2.0  # seconds; after a longer wait of the state machine, the node reports a problem
 
 # Name of a database in memory -> its lock. Changes: by one setdefault(), which needs no lock.
@@ -68,16 +70,23 @@ class WriteLock:
         elif self.goes_first:
             self._take_first()
         else:
-            if not ahead:
-                self._queue.take()
-                self._holds_queue = True
+            self._take_in_turn(ahead)
+        if not self._in_memory:
+            os.pwrite(self._write_lock.open(), b"%-20d\n" % os.getpid(), 0)
+        self.held = True
+
+    def _take_in_turn(self, ahead: bool) -> None:
+        if not ahead:
+            self._queue.take()
+        try:
             # Wait here while the state machine waits.
             self._first.take(shared=True)
             self._first.give_back()
             self._write_lock.take()
-        if not self._in_memory:
-            os.pwrite(self._write_lock.open(), b"%-20d\n" % os.getpid(), 0)
-        self.held = True
+        except BaseException:  # gevent.Timeout, or an exception from a signal handler
+            self.close()
+            raise
+        self._holds_queue = not ahead
 
     def _take_first(self) -> None:
         if self._write_lock.try_take():
@@ -153,11 +162,19 @@ class _Lock:
         self._descriptor = -1  # -1: the file is not open. Changes: open(), close().
 
     def take(self, *, shared: bool = False) -> None:
-        fcntl.flock(self.open(), fcntl.LOCK_SH if shared else fcntl.LOCK_EX)
+        operation = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
+        if not clock.has_green_threads():
+            fcntl.flock(self.open(), operation)
+            return
+        # The holder may be another greenlet of this process, which a blocking flock() would stop as well.
+        pause = FIRST_POLL
+        while not self.try_take(operation):
+            clock.sleep(pause)
+            pause = min(2 * pause, LAST_POLL)
 
-    def try_take(self) -> bool:
+    def try_take(self, operation: int = fcntl.LOCK_EX) -> bool:
         try:
-            fcntl.flock(self.open(), fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(self.open(), operation | fcntl.LOCK_NB)
         except BlockingIOError:
             return False
         return True
@@ -252,4 +269,4 @@ def _after_fork_in_child() -> None:
         write_lock.forked()
 
 
-os.register_at_fork(after_in_child=_after_fork_in_child)
+forks.in_child(_after_fork_in_child)

@@ -40,27 +40,34 @@ class Keeper:
         self._thread: threading.Thread | None = None
         # Nothing is proposed before this moment, by clock.monotonic(). Changes: _propose(), after a failure.
         self._retry_at = 0.0
+        self._pid = os.getpid()
+
+    def _condition(self) -> threading.Condition:
+        """The condition of this process. uWSGI forks without running Python's fork hooks."""
+        if self._pid != os.getpid():
+            self._start_over()
+        return self._changed
 
     def keep(self, fence: Fence) -> None:
-        with self._changed:
+        with self._condition():
             # The renewal is due a third of the ttl after the request, however long the answer took.
             due = clock.monotonic() + fence.remaining - fence.ttl * (SURE - 1 / 3)
             self._kept[fence.owner] = (fence, due)
             self._wake()
 
     def forget(self, fence: Fence) -> None:
-        with self._changed:
+        with self._condition():
             self._kept.pop(fence.owner, None)
 
     def release_later(self, owner: str, seconds: float) -> None:
         """Release a claim in the background. After so many seconds it has expired."""
-        with self._changed:
+        with self._condition():
             self._given_up[owner] = clock.monotonic() + seconds
             self._wake()
 
     def flush(self, timeout: float) -> None:
         """Wait until all given-up claims are released, at most so many seconds: at the end of the process."""
-        with self._changed:
+        with self._condition():
             self._changed.wait_for(lambda: not self._given_up, timeout)
 
     def _wake(self) -> None:
