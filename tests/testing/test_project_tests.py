@@ -130,7 +130,7 @@ def project():
         folder = Path(name)
 
         def write(kind, raftlog):
-            database = {"ENGINE": "raftlog.backends.sqlite3", "NAME": "real.sqlite3"}
+            database = {"ENGINE": "raftlog.backends.sqlite3", "NAME": str(folder / "real.sqlite3")}
             if kind == "file":
                 database["TEST"] = {"NAME": "test.sqlite3"}
             elif kind == "postgresql":
@@ -177,7 +177,7 @@ def test_a_database_that_was_kept_is_used_again(project):
 
 @pytest.mark.parametrize(("kind", "raftlog"), [("memory", CLUSTER), ("postgresql", None)])
 def test_pytest_django(project, kind, raftlog):
-    ran = run_pytest(project(kind, raftlog), "--ds=settings", "shop/tests.py")
+    ran = run_pytest(project(kind, raftlog), "--ds=settings", "-n1", "shop/tests.py")
     assert "5 passed" in ran.stdout, ran.stdout + ran.stderr
 
 

@@ -47,6 +47,12 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     # Whether to make a missing database file: only the node does. open_apply_port() sets it, for good.
     _makes_file = False
 
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        # This is Django's default. pytest-django applies it under xdist only if ENGINE is literally Django's own.
+        test = self.settings_dict.get("TEST", {})
+        self.settings_dict["TEST"] = {**test, "NAME": test.get("NAME") or ":memory:"}
+
     def get_connection_params(self) -> dict[str, Any]:
         params = super().get_connection_params()
         self._turn_limit = params.pop("turn_limit", DEFAULT_TURN_LIMIT)
