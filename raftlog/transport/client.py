@@ -126,6 +126,7 @@ class NodeClient:
         # None: there is no connection. If there is a reader then, it is connecting again. A connection has a reader.
         self._connection: Connection[ClientMessage] | None = None
         self._reader: threading.Thread | None = None
+        self._sender: threading.Thread | None = None  # of the newest connection
         self._outgoing: list[ClientMessage] = []  # not sent yet, in order
         self._something_to_send = threading.Condition(self._lock)
         # True while a thread sends; no other one does then.
@@ -226,12 +227,13 @@ class NodeClient:
         """
         with self._lock:
             self._closed = True
-            connection, reader = self._connection, self._reader
+            connection, threads = self._connection, (self._reader, self._sender)
             self._something_to_send.notify_all()
         if connection is not None:
             connection.close()
-        if reader is not None and reader is not threading.current_thread():
-            reader.join(self._connect_timeout + 1.0)
+        for thread in threads:
+            if thread is not None and thread is not threading.current_thread():
+                thread.join(self._connect_timeout + 1.0)
 
     # Sending
 
@@ -333,9 +335,10 @@ class NodeClient:
     def _use(self, connection: Connection[ClientMessage]) -> None:
         """Lock: held."""
         self._connection = connection
-        threading.Thread(
+        self._sender = threading.Thread(
             target=self._sender_main, args=(connection,), name="raftlog-client-sender", daemon=True
-        ).start()
+        )
+        self._sender.start()
 
     # Receiving
 
