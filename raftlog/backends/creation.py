@@ -52,7 +52,7 @@ class InlineTestDatabases(BaseDatabaseCreation):
         self.isolate()  # a spawned worker inherits nothing
         super().setup_worker_connection(_worker_id)
 
-    def destroy_test_db(  # type: ignore[override]  # as Django's own
+    def destroy_test_db(
         self, old_database_name: str | None = None, verbosity: int = 1, keepdb: bool = False, suffix: str | None = None
     ) -> None:
         super().destroy_test_db(old_database_name, verbosity, keepdb, suffix)

@@ -78,7 +78,6 @@ class NodeLog:
             self.key_blocks.drop_all()
         self._cluster_id = cluster_id or self._cluster_id
 
-    @forks.using_node
     def _propose(self, kind: int, body: bytes, write_lock: HeldWriteLock | None = None) -> Verdict:
         """Raises TransactionNotProposed: nothing was done; TransactionOutcomeUnknown."""
         reserved = write_lock.use if write_lock is not None else None
