@@ -322,6 +322,8 @@ class Transaction(BaseTransaction):
     def close(self) -> None:
         if self.unblocker is not None:
             self.unblocker.stop()
+            # After a fork without hooks, Python 3.13 mistakes a thread that was never joined for one of the child's.
+            self.unblocker.join(1.0)
 
     def renew_snapshot(self) -> None:
         """Go on from the newest state. The transaction has written nothing, and got the cluster's write lock.
