@@ -76,6 +76,7 @@ class ClusterWriteLocks:
     def __init__(self) -> None:
         self._start_over()
         forks.in_child(self._start_over)  # the parent still has its locks
+        forks.using_node.stoppers.append(self._stop_renewer)
 
     def _start_over(self) -> None:
         # Protects the fields below.
@@ -84,6 +85,7 @@ class ClusterWriteLocks:
         self._held: dict[threading.Thread, HeldWriteLock] = {}
         # The thread that renews the locks. _take() starts it. It sets None and ends when it finds no lock held.
         self._renewer: threading.Thread | None = None
+        self._stopping = threading.Event()  # wakes the renewer early
         # Limits the threads that ask the leader at once.
         self._asking = threading.BoundedSemaphore(MAX_ASKED)
 
@@ -139,10 +141,17 @@ class ClusterWriteLocks:
                 self._renewer.start()
         return held
 
+    def _stop_renewer(self) -> None:
+        """End the renewer thread now. No lock is held."""
+        if (renewer := self._renewer) is not None:
+            self._stopping.set()
+            renewer.join()
+            self._stopping.clear()
+
     def _renew(self) -> None:
         """Body of the renewer thread, which ends when no lock is held. Most locks end before it renews them."""
         while True:
-            clock.sleep(RENEWED_EVERY)
+            self._stopping.wait(RENEWED_EVERY)
             with self._lock:
                 if not self._held:
                     self._renewer = None

@@ -450,7 +450,7 @@ def local_proposer() -> Proposer:
         if _host is None:
             _host = HostProposer(load_settings())
             atexit.register(_host.leave)
-            forks.using_node.stop_threads = _host.stop_threads
+            forks.using_node.stoppers.append(_host.stop_threads)
         return _host
 
 

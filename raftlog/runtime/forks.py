@@ -77,10 +77,10 @@ def notice() -> None:
 
 
 class NodeUse(ContextDecorator):
-    """Wraps each use of the node. When uWSGI's master leaves the last one, `stop_threads` runs."""
+    """Wraps each use of the node. When uWSGI's master leaves the last one, it calls `stoppers`."""
 
     def __init__(self) -> None:
-        self.stop_threads: Callable[[], None] = lambda: None  # set by node/one_voter.py
+        self.stoppers: list[Callable[[], None]] = []  # each ends the threads of one module
         self._start_over()
         in_child(self._start_over)
 
@@ -90,7 +90,7 @@ class NodeUse(ContextDecorator):
 
     def __enter__(self) -> None:
         notice()
-        if _is_uwsgi_master():
+        if is_uwsgi_master():
             with self._lock:
                 self._users += 1
 
@@ -99,10 +99,11 @@ class NodeUse(ContextDecorator):
             with self._lock:
                 self._users -= 1
                 if not self._users:
-                    self.stop_threads()
+                    for stop in self.stoppers:
+                        stop()
 
 
-def _is_uwsgi_master() -> bool:
+def is_uwsgi_master() -> bool:
     """Whether uWSGI may still fork this process. Without --master, that is the first worker while it loads."""
     uwsgi = sys.modules.get("uwsgi")
     return uwsgi is not None and uwsgi.worker_id() == 0 and uwsgi.masterpid() in (0, os.getpid())

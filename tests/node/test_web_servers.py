@@ -40,7 +40,7 @@ UWSGI = """
 master = os.getpid()
 sys.modules["uwsgi"] = types.SimpleNamespace(worker_id=lambda: int(os.getpid() != master), masterpid=lambda: master)
 save("master")  # opens a session and reserves a block of keys, which no worker may use
-assert "raftlog-host" not in [thread.name for thread in threading.enumerate()], "the node runs during the fork"
+assert threading.active_count() == 1, f"these would run during the fork: {threading.enumerate()}"
 if connection.vendor == "postgresql":
     connections.close_all()
 for number in range(2):

@@ -228,6 +228,8 @@ class Watchdog:
         self._wakes_at = float("inf")
 
     def watch(self, write_lock: WriteLock, limit: float, on_expired: Callable[[], bool]) -> None:
+        if forks.is_uwsgi_master():  # a thread that wakes during its fork would leave the child without the GIL
+            return
         deadline = clock.monotonic() + limit
         with self._condition:
             self._watched[write_lock] = (deadline, on_expired)
