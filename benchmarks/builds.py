@@ -1,7 +1,6 @@
 """An earlier build of raftlog and this one, in turns, on three nodes. The ratios are medians of the pairs.
 
     python -m benchmarks.builds HEAD~5 create:16 put:1
-    python -m benchmarks.builds HEAD --compiled
     python -m benchmarks.builds HEAD~5 create:16 --pairs 2200    # an hour, to compare memory
 
 A load is KIND:WRITERS. The kinds are put, create, fresh (a new connection each time), related, ten, update and get.
@@ -41,15 +40,6 @@ def check_out(commit: str, folder: Path) -> None:
     (folder / "benchmarks").symlink_to(ROOT / "benchmarks")
 
 
-def compile_into(folder: Path) -> Path:
-    """Install the working tree's compiled build (setup.py) into `folder`, beside today's benchmarks."""
-    print("compiling, which takes a minute or two", file=sys.stderr)
-    command = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", str(folder), str(ROOT)]
-    subprocess.run(command, env=os.environ | {"RAFTLOG_COMPILE": "1"}, stdout=sys.stderr, check=True)
-    (folder / "benchmarks").symlink_to(ROOT / "benchmarks")
-    return folder
-
-
 def start(build: Path, turns: int, loads: list[str]) -> Any:
     command = [sys.executable, "-m", "benchmarks.one_build", str(turns), *loads]
     environment = os.environ | {"PYTHONPATH": str(build)}
@@ -79,14 +69,12 @@ def main() -> None:
     parser.add_argument("commit", help="of the earlier build")
     parser.add_argument("loads", nargs="*", default=LOADS)
     parser.add_argument("--pairs", type=int, default=15)
-    parser.add_argument("--compiled", action="store_true", help="compile this build, and not the earlier one")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_intermixed_args()
     with tempfile.TemporaryDirectory(prefix="raftlog-builds-") as folder:
         check_out(options.commit, Path(folder))
         found, pairs = {}, options.pairs
-        build = compile_into(Path(folder, "compiled")) if options.compiled else ROOT
-        with start(Path(folder), pairs, options.loads) as earlier, start(build, pairs, options.loads) as this:
+        with start(Path(folder), pairs, options.loads) as earlier, start(ROOT, pairs, options.loads) as this:
             for load in options.loads:
                 print(f"measuring {load}", file=sys.stderr)
                 turns = in_turns([earlier, this], pairs)

@@ -12,7 +12,6 @@ import raftlog
 from benchmarks import systems
 from benchmarks.load import sync_of_a_small_append
 from benchmarks.systems.servers import version_installed
-from raftlog.runtime import is_compiled
 
 PACKAGES = ("Django", "channels", "daphne", "Twisted", "autobahn", "websockets", "msgspec")
 SYNC_SECONDS = 0.5  # of measuring the disk
@@ -56,7 +55,7 @@ def describe(folder: Path) -> Machine:
 def versions() -> dict[str, str]:
     """Of ours, of what it stands on, and of every peer that is installed here."""
     found = {
-        "raftlog": raftlog.__version__ + (" compiled" if is_compiled() else ""),
+        "raftlog": raftlog.__version__,
         "Python": platform.python_version(),
         "SQLite": sqlite3.sqlite_version,
         **{name: version_installed(name) for name in PACKAGES},

@@ -5,7 +5,6 @@ import os
 
 import pytest
 
-from raftlog.runtime import is_compiled
 from raftlog.testing import pytest_plugin
 from tests.startup import STARTUP
 
@@ -38,9 +37,6 @@ def pytest_configure(config):
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config, items):
     """The longest files come first. The short ones then fill the time that one of the workers has left."""
-    if is_compiled():
-        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("interpreted")])
-        items[:] = [item for item in items if not item.get_closest_marker("interpreted")]
     items.sort(key=lambda item: (not item.get_closest_marker("seeds"), not item.get_closest_marker("processes")))
     items.sort(key=lambda item: not item.nodeid.startswith(LONGEST))
 

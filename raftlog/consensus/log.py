@@ -18,6 +18,8 @@ from itertools import accumulate
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from raftlog.consensus.configuration import Configuration, decode_configuration
 from raftlog.consensus.entries import CONFIGURATION, TIME_SET_BACK_PAYLOAD, EntryBatch, Run
 from raftlog.consensus.log_base import NO_BASE, LogBase
@@ -31,7 +33,7 @@ MAX_WINDOW_RUNS: Final = 65_536
 _KEPT_OF_WINDOW: Final = 0.75  # evicting goes down to this part of the window, so that it is rare
 
 
-class UnstableEntries(NamedTuple):
+class UnstableEntries(msgspec.Struct, frozen=True):
     """Work for the log's writer: first reset_to or truncate_from, then append `entries`, then sync.
 
     reset_to: replace the whole log by this base (LogStore.reset_to), durably. None: keep the log. Afterwards call

@@ -18,7 +18,8 @@ import enum
 from collections import deque
 from dataclasses import InitVar, dataclass, field
 from math import inf
-from typing import NamedTuple
+
+import msgspec
 
 from raftlog.consensus.log_base import NO_TRANSFER, Transfer
 
@@ -32,7 +33,7 @@ class ProgressState(enum.Enum):
     SNAPSHOT = "snapshot"
 
 
-class Inflight(NamedTuple):
+class Inflight(msgspec.Struct, frozen=True):
     """A message with entries that was sent and not acknowledged."""
 
     last_index: int

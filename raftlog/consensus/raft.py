@@ -1,7 +1,7 @@
 """Raft: one server's consensus state, driven by calls that carry the time (paper Figure 2).
 
 Rules about this file:
-- It only delegates. Every rule stands in the file that is named after it.
+- It only delegates. Every rule stands in the file that is named after it; many methods are functions of those files.
 - Nothing here waits, reads a clock or does I/O. The same calls give the same outputs.
 - Inputs change the state. After any input the caller must:
   - carry out take_ready(), the core's one answer. It names the peers to ask next_message() for;
@@ -11,7 +11,7 @@ Rules about this file:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from math import inf
 from typing import Any, Final
 
@@ -33,12 +33,10 @@ from raftlog.consensus import (
     timeout_now,
     timing,
 )
-from raftlog.consensus.configuration import Configuration
-from raftlog.consensus.entries import EntryBatch, EntryId
 from raftlog.consensus.events import Event
 from raftlog.consensus.leases import hold_votes, may_have_promised
 from raftlog.consensus.log import FetchEntries, UnstableEntries
-from raftlog.consensus.log_base import LogBase, SnapshotWanted
+from raftlog.consensus.log_base import SnapshotWanted
 from raftlog.consensus.server_state import ServerState
 from raftlog.consensus.state import HardState, Role
 from raftlog.exceptions import ProtocolViolation
@@ -153,25 +151,15 @@ class Raft(ServerState):
         if peer == self.leader_id and self.role is Role.FOLLOWER:
             reads.refuse_forwarded(self)
 
-    def knows(self, node_id: str, now: float) -> bool:
-        return membership.knows(self, node_id, now)
-
-    def sends_to(self, node_id: str) -> bool:
-        return membership.sends_to(self, node_id)
-
-    def note_address(self, node_id: str, address: str) -> None:
-        membership.note_address(self, node_id, address)
+    knows = membership.knows
+    sends_to = membership.sends_to
+    note_address = membership.note_address
 
     # Proposals and reads
 
-    def propose(self, payloads: Sequence[bytes], log_time: int, now: float) -> EntryId:
-        return append_entries.propose(self, payloads, log_time, now)
-
-    def fetched(self, request: FetchEntries, batch: EntryBatch, now: float) -> messages.AppendEntries | None:
-        return append_entries.entries_fetched(self, request, batch, now)
-
-    def request_read(self, request_id: int, now: float) -> None:
-        reads.request_read(self, request_id, now)
+    propose = append_entries.propose
+    fetched = append_entries.entries_fetched
+    request_read = reads.request_read
 
     def expect_commit(self, peer: str, index: int) -> None:
         """Callers on `peer` wait for the entries up to `index`. So `peer` hears at once when they are committed."""
@@ -181,14 +169,9 @@ class Raft(ServerState):
 
     # Log time
 
-    def set_wall_clock(self, wall: int, now: float) -> None:
-        clocks.set_wall_clock(self, wall, now)
-
-    def next_log_time(self, now: float) -> int:
-        return log_time.next_log_time(self, now)
-
-    def set_log_time_back(self, now: float) -> int:
-        return log_time.set_back(self, now)
+    set_wall_clock = clocks.set_wall_clock
+    next_log_time = log_time.next_log_time
+    set_log_time_back = log_time.set_back
 
     @property
     def log_time_ahead(self) -> int:
@@ -197,20 +180,11 @@ class Raft(ServerState):
 
     # Members, and the server that leads them
 
-    def change_configuration(self, target: Configuration, based_on: int, now: float) -> EntryId:
-        return membership.change_configuration(self, target, based_on, now)
-
-    def abandon_change(self, now: float) -> None:
-        membership.abandon_change(self, now)
-
-    def transfer_leadership(self, to: str, now: float, reason: str = "", *, for_priority: bool = False) -> None:
-        timeout_now.transfer_leadership(self, to, now, reason, for_priority=for_priority)
-
-    def best_successor(self, now: float, among: Collection[str] | None = None) -> str:
-        return priority.best_successor(self, now, among)
-
-    def set_unfit(self, reason: str, now: float, *, takes_entries: bool = False) -> None:
-        priority.set_unfit(self, reason, now, takes_entries=takes_entries)
+    change_configuration = membership.change_configuration
+    abandon_change = membership.abandon_change
+    transfer_leadership = timeout_now.transfer_leadership
+    best_successor = priority.best_successor
+    set_unfit = priority.set_unfit
 
     @property
     def change_deadline(self) -> float:
@@ -241,20 +215,11 @@ class Raft(ServerState):
 
     # The database, and snapshots of it (§7)
 
-    def restore_snapshot(self, base: LogBase, now: float) -> bool:
-        return install_snapshot.restore_snapshot(self, base, now)
-
-    def machine_is_at(self, index: int) -> None:
-        install_snapshot.machine_is_at(self, index)
-
-    def need_snapshot(self, index: int) -> None:
-        install_snapshot.need_snapshot(self, index)
-
-    def base_at(self, index: int) -> LogBase:
-        return install_snapshot.base_at(self, index)
-
-    def compaction_floor(self, now: float) -> int:
-        return install_snapshot.compaction_floor(self, now)
+    restore_snapshot = install_snapshot.restore_snapshot
+    machine_is_at = install_snapshot.machine_is_at
+    need_snapshot = install_snapshot.need_snapshot
+    base_at = install_snapshot.base_at
+    compaction_floor = install_snapshot.compaction_floor
 
     def applied_to(self, index: int) -> None:
         """The state machine has the entries up to `index`, applied or from a snapshot.

@@ -5,8 +5,6 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from mypy_extensions import mypyc_attr
-
 from raftlog.consensus import events, reads
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.consensus.entries import NO_OP_PAYLOAD
@@ -26,7 +24,6 @@ LEGAL_MOVES: Final = {
 }
 
 
-@mypyc_attr(native_class=False)
 class IllegalMove(AssertionError):
     """A role was about to change in a way that Figure 4 does not have: a bug of raftlog."""
 

@@ -22,8 +22,6 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from math import inf
 from typing import Final, TypeVar
 
-from mypy_extensions import mypyc_attr
-
 from raftlog.consensus.entries import KEY
 from raftlog.consensus.events import Event
 from raftlog.consensus.messages import Heartbeat, RaftMessage
@@ -50,7 +48,6 @@ NO_LEADER_ELECTION_TIMEOUTS: Final = 8  # without a leader for so many election 
 UNREAD_PAUSE: Final = 0.005  # seconds that look_ahead() waits if the socket has nothing unread
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)
 class ConsensusState(LogWriter):
     """The monitor protects all fields, unless their comment says otherwise. `Monitor:` says how to call a method."""
 

@@ -14,8 +14,6 @@ import logging
 from collections.abc import Iterable
 from math import inf
 
-from mypy_extensions import mypyc_attr
-
 from raftlog.consensus.log import UnstableEntries
 from raftlog.consensus.messages import AppendEntries
 from raftlog.consensus.raft import Raft
@@ -29,7 +27,6 @@ from raftlog.storage.interface import LogStore
 logger = logging.getLogger("raftlog.consensus")
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)
 class LogWriter:
     """The base of ConsensusState. The monitor protects all fields, and write() changes some of them outside it."""
 

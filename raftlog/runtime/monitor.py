@@ -10,12 +10,9 @@ import threading
 from collections.abc import Callable
 from math import inf
 
-from mypy_extensions import mypyc_attr
-
 from raftlog.runtime import clock
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)
 class Monitor:
     """One lock. `with monitor:` enters; its conditions share it. Only the thread inside changes the fields."""
 
@@ -55,7 +52,6 @@ class Monitor:
             raise AssertionError("this thread is not inside the monitor: this is a bug in raftlog")
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)
 class MonitorCondition:
     """A condition variable of a Monitor. Monitor: held, in every method."""
 

@@ -25,7 +25,6 @@ from functools import partial
 from typing import Final, Generic, TypeVar
 
 import websockets.frames
-from mypy_extensions import mypyc_attr
 
 from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
 from raftlog.transport.close_codes import BAD_FRAME, FRAME_TOO_LARGE, NORMAL, close_reason, with_hint
@@ -57,7 +56,6 @@ def _masks() -> Iterator[tuple[bytes]]:
         yield from struct.iter_unpack("4s", os.urandom(4096))  # one system call draws many
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)
 class FramedSocket(Generic[T]):
     """Any thread may send or call close(). One thread receives. A blocked socket call returns every SLICE seconds."""
 

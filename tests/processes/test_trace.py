@@ -11,7 +11,7 @@ import pytest
 
 from raftlog.testing.processes import ProcessCluster
 
-pytestmark = [pytest.mark.processes, pytest.mark.interpreted]
+pytestmark = pytest.mark.processes
 
 # These limits stop growth: 91 files and 1,900 calls were seen. The goal of 50 and 1,200 is not reached.
 MAX_FILES, MAX_CALLS = 100, 2_300

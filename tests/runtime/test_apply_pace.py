@@ -56,7 +56,6 @@ class GatheringCluster(Cluster):
         return GatheringMachine()
 
 
-@pytest.mark.interpreted
 def test_followers_gather_and_the_callers_node_answers_at_once(monkeypatch):
     monkeypatch.setattr(apply_pace, "WITHOUT_CALLERS", 0.2)
     with GatheringCluster(3) as cluster:
@@ -76,7 +75,6 @@ def test_followers_gather_and_the_callers_node_answers_at_once(monkeypatch):
         cluster.wait(lambda: len({len(machine.applied) for machine in machines}) == 1, "all apply everything")
 
 
-@pytest.mark.interpreted
 def test_a_read_at_an_index_does_not_wait_for_the_gathering(monkeypatch):
     monkeypatch.setattr(apply_pace, "WITHOUT_CALLERS", 3600.0)
     with GatheringCluster(3) as cluster:

@@ -52,7 +52,6 @@ def hear(abilities, **commands):
         abilities.hear(node_id, known)
 
 
-@pytest.mark.interpreted
 def test_a_command_of_all_voters_is_appended_and_one_that_a_voter_lacks_is_not(proposals, abilities, raft):
     hear(abilities, a=NEW, c=OLD)
     proposals.submit([([payload(1), payload(2, version=2), payload(3, "shop.refund")], 10.0, done)], 0.0)
@@ -67,7 +66,6 @@ def test_a_command_of_all_voters_is_appended_and_one_that_a_voter_lacks_is_not(p
     assert "'shop.buy' version 2 is not known to c;" in text
 
 
-@pytest.mark.interpreted
 def test_a_new_command_is_appended_once_the_last_voter_was_upgraded(proposals, abilities, raft, remembered):
     hear(abilities, a=OLD, c=OLD)
     proposals.submit([([payload(1, version=2)], 10.0, done)], 0.0)
@@ -114,7 +112,6 @@ def test_transactions_are_accepted_and_broken_commands_are_refused(abilities):
     assert "can be decoded" in abilities.refusal(client_payload(COMMAND, SESSION, 1, 0, b"\x01"))
 
 
-@pytest.mark.interpreted
 def test_a_leader_refuses_forwarded_commands_by_key_and_appends_none_of_them(proposals, abilities, raft):
     hear(abilities, a=NEW, c=OLD)
     response = proposals.propose_forwarded(ForwardProposals(1, "c", "b", 5, [payload(1), payload(2, version=2)]), 0.0)
@@ -122,7 +119,6 @@ def test_a_leader_refuses_forwarded_commands_by_key_and_appends_none_of_them(pro
     assert raft.appended == []
 
 
-@pytest.mark.interpreted
 def test_a_follower_answers_the_refused_callers_and_forwards_the_other_commands_again(proposals, raft):
     raft.follow("a", 2)
     proposals.submit([([payload(1), payload(2, version=2)], 10.0, done)], 0.0)

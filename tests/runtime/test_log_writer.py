@@ -241,7 +241,6 @@ def test_messages_of_a_newer_term_wait_while_the_disk_stalls(leader):
         assert not leader.raft.unfit
 
 
-@pytest.mark.interpreted
 def test_the_log_sync_thread_ends_after_the_disk_fails_in_a_compaction(leader, monkeypatch):
     leader.log_writer_busy = False
     leader.raft.commit_index = leader.raft.last_applied = 1

@@ -11,8 +11,6 @@ from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.peer import FIRST_BACKOFF, MAX_BACKOFF, Peer
 from tests.runtime.scripted import ScriptedMonitor
 
-pytestmark = pytest.mark.interpreted
-
 
 class Channel:
     """Never connects."""

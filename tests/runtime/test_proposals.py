@@ -10,8 +10,6 @@ from raftlog.exceptions import NodeUnavailable, NotLeader, NotNow, Overloaded
 from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, UNKNOWN, ForwardProposals, ForwardResponse, Outcome
 from raftlog.runtime.proposals import RETRY_INTERVAL, Proposals
 
-pytestmark = pytest.mark.interpreted
-
 SESSION = b"s" * 16
 NO_LEADER_TIMEOUT = 4.0
 

@@ -5,8 +5,6 @@ import pytest
 from raftlog.runtime.measures import Histogram
 from raftlog.runtime.reads import RETRY_INTERVAL, Reads
 
-pytestmark = pytest.mark.interpreted
-
 
 class FakeRaft:
     def __init__(self):

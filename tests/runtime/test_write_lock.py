@@ -35,7 +35,6 @@ def write_locks(raft):
     return WriteLocks(raft, WriteLockQueue())
 
 
-@pytest.mark.interpreted
 def test_a_request_goes_to_the_leader_again_and_again_until_it_is_answered(raft, write_locks):
     answers = []
     write_locks.take(KEY_OF_MINE, False, 9.0, answers.append, 0.0)
@@ -56,7 +55,6 @@ def test_a_request_goes_to_the_leader_again_and_again_until_it_is_answered(raft,
     assert (write_locks.asked, write_locks.to_send) == ({}, [])
 
 
-@pytest.mark.interpreted
 def test_a_change_of_leader_before_the_answer_asks_the_next_one(raft, write_locks):
     raft.follow("a", 2)
     write_locks.take(KEY_OF_MINE, True, 9.0, print, 0.0)
@@ -68,7 +66,6 @@ def test_a_change_of_leader_before_the_answer_asks_the_next_one(raft, write_lock
     assert write_locks.take_messages("c") == [WriteLockRequest(3, "b", "c", KEY_OF_MINE, True, False)]
 
 
-@pytest.mark.interpreted
 def test_a_request_ends_at_its_deadline_and_the_leader_hears_of_it(raft, write_locks):
     raft.follow("a", 2)
     write_locks.take(KEY_OF_MINE, False, 0.3, print, 0.0)
@@ -80,7 +77,6 @@ def test_a_request_ends_at_its_deadline_and_the_leader_hears_of_it(raft, write_l
     assert (write_locks.asked, write_locks.to_send) == ({}, [])
 
 
-@pytest.mark.interpreted
 def test_a_grant_that_is_repeated_does_not_end_the_write_lock_that_is_in_use(raft, write_locks):
     raft.follow("a", 2)
     write_locks.take(KEY_OF_MINE, False, 9.0, print, 0.0)
@@ -94,7 +90,6 @@ def test_a_grant_that_is_repeated_does_not_end_the_write_lock_that_is_in_use(raf
     assert not write_locks.to_send
 
 
-@pytest.mark.interpreted
 def test_without_a_leader_only_a_schema_change_waits_for_the_write_lock(raft, write_locks):
     write_locks.take(KEY_OF_MINE, False, 9.0, print, 0.0)
     write_locks.take(payload(MINE, 2)[KEY], True, 9.0, len, 0.0)
@@ -102,7 +97,6 @@ def test_without_a_leader_only_a_schema_change_waits_for_the_write_lock(raft, wr
     assert write_locks.take_ready(8.0) == []
 
 
-@pytest.mark.interpreted
 def test_the_leader_serves_its_own_callers_and_its_peers_alike(raft):
     queue = WriteLockQueue()
     write_locks = WriteLocks(raft, queue)
@@ -137,7 +131,6 @@ def forwarded(*payloads, request_id=3):
     return ForwardProposals(2, "a", "b", request_id, list(payloads))
 
 
-@pytest.mark.interpreted
 def test_entries_of_others_wait_for_the_holders_entry_and_keep_their_order(raft, proposals):
     raft.lead(2)
     grant(proposals)
@@ -155,7 +148,6 @@ def test_entries_of_others_wait_for_the_holders_entry_and_keep_their_order(raft,
     ]
 
 
-@pytest.mark.interpreted
 def test_the_holders_entry_in_a_forwarded_request_is_appended_at_once(raft, proposals):
     raft.lead(2)
     grant(proposals)
@@ -165,7 +157,6 @@ def test_the_holders_entry_in_a_forwarded_request_is_appended_at_once(raft, prop
     assert raft.appended == [payload(MINE), payload(OTHERS, 1)]
 
 
-@pytest.mark.interpreted
 def test_forwarded_proposals_are_refused_if_too_many_are_held_back(raft, proposals, monkeypatch):
     monkeypatch.setattr("raftlog.runtime.write_lock_queue.MAX_HELD", 1)
     raft.lead(2)
@@ -175,7 +166,6 @@ def test_forwarded_proposals_are_refused_if_too_many_are_held_back(raft, proposa
     assert proposals.propose_forwarded(forwarded(payload(OTHERS, 1)), 0.1) is None
 
 
-@pytest.mark.interpreted
 def test_proposals_that_a_fence_holds_back_for_too_long_are_refused(raft, proposals):
     raft.lead(2)
     grant(proposals, is_fence=True)
@@ -201,7 +191,6 @@ def test_proposals_that_a_fence_holds_back_for_too_long_are_refused(raft, propos
     assert len(theirs) == 1  # the leader has appended the other proposal
 
 
-@pytest.mark.interpreted
 def test_a_write_lock_ends_with_the_leadership_and_held_proposals_go_to_the_next_leader(raft, proposals):
     raft.lead(2)
     grant(proposals)

@@ -201,7 +201,6 @@ def test_a_fence_goes_on_and_refuses_proposals_that_have_waited_for_too_long(fen
     assert fenced.next_held_back().since == 3.0
 
 
-@pytest.mark.interpreted
 def test_the_number_and_the_bytes_of_held_proposals_are_limited(locked, monkeypatch):
     monkeypatch.setattr(write_lock_queue, "MAX_HELD", 2)
     entry = payload(TRANSACTION)

@@ -11,8 +11,6 @@ from tests.simulation.explore import Bounds, Explorer, main
 from tests.simulation.model_server import copy, digest, first_server, take_step
 from tests.simulation.mutations import mutated
 
-pytestmark = pytest.mark.interpreted
-
 
 def test_a_small_space_is_explored_whole_and_no_invariant_falls():
     result = Explorer(Bounds(terms=2, proposals=0, crashes=0, messages=3)).run()

@@ -9,7 +9,7 @@ from tests.simulation.mutations import MAX_SEEDS, MUTATIONS, first_seed, mutated
 from tests.simulation.simulate import main
 from tests.simulation.simulation import Options, simulate
 
-pytestmark = [pytest.mark.seeds, pytest.mark.interpreted]
+pytestmark = pytest.mark.seeds
 
 
 def test_every_mutation_has_a_recorded_seed_below_the_limit():

@@ -58,7 +58,6 @@ def test_the_same_seed_gives_the_same_run_event_by_event():
 
 
 @pytest.mark.parametrize("name", ["acknowledged-before-sync", "directory-not-synced"])
-@pytest.mark.interpreted
 def test_a_run_that_loses_much_is_the_same_again_too(name):
     """Several files have unsynced writes at a crash. Their losses must come in a fixed order, not in that of a set."""
     with mutated(name):
@@ -103,7 +102,6 @@ def test_every_operation_happens():
     assert all(operation.weight > 0 for operation in OPERATIONS.values())
 
 
-@pytest.mark.interpreted
 def test_a_failing_seed_prints_invariant_step_and_the_command_that_replays_it():
     code, text = run("--seeds", "0-3", "--mutation", "leader-counts-unsynced", "--stop")
     assert code == 1
@@ -139,7 +137,6 @@ def test_mutations_are_listed_one_a_line():
     assert len(MUTATIONS) >= 15
 
 
-@pytest.mark.interpreted
 def test_a_history_that_is_not_linearizable_is_drawn(tmp_path):
     page = tmp_path / "page.html"
     for seed in range(40):
@@ -175,7 +172,6 @@ def test_shrinking_leaves_out_what_is_not_needed():
     assert 50 <= smallest.options.events <= 60
 
 
-@pytest.mark.interpreted
 def test_a_shrunk_run_still_fails():
     with mutated("acknowledged-before-sync"):
         report = next(filter(lambda r: r.invariant, (simulate(Options(seed)) for seed in range(20))))

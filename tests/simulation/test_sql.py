@@ -65,7 +65,6 @@ def test_databases_work_while_they_are_attacked():
     assert counters["transactions applied"] > 100
 
 
-@pytest.mark.interpreted
 def test_a_failing_seed_prints_what_the_transaction_did_and_the_command_that_replays_it():
     code, text = run("--seeds", "0", "--mutation", "capture-kept-after-rollback")
     assert code == 1

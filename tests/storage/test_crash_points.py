@@ -44,7 +44,6 @@ def test_no_crash_breaks_a_promise():
     assert report["refused"] > 20
 
 
-@pytest.mark.interpreted
 def test_log_that_does_not_sync_is_found(monkeypatch):
     def sync(self):
         self._open.synced = self._open.position
@@ -65,13 +64,11 @@ def save_without_sync(monkeypatch, slots):
     monkeypatch.setattr(SlotFile, "save", save)
 
 
-@pytest.mark.interpreted
 def test_hard_state_that_does_not_sync_is_found(monkeypatch):
     save_without_sync(monkeypatch, HARD_STATE_SLOTS)
     assert_found("hard state")
 
 
-@pytest.mark.interpreted
 def test_hard_state_that_goes_back_to_the_older_slot_is_found(monkeypatch):
     """An invalid slot may have held a vote, so the other slot must not replace it in silence (rule: torn or
     damaged)."""
@@ -83,13 +80,11 @@ def test_hard_state_that_goes_back_to_the_older_slot_is_found(monkeypatch):
     assert_found("not refused", operations=60, samples=1)
 
 
-@pytest.mark.interpreted
 def test_recovery_that_leaves_a_torn_tail_in_place_is_found(monkeypatch):
     monkeypatch.setattr(recovery, "zero_sectors", lambda file, start, end: None)
     assert_found("not a record's beginning")
 
 
-@pytest.mark.interpreted
 def test_recovery_that_does_not_write_the_last_group_anew_is_found(monkeypatch):
     """After a failed sync its pages count as clean. So another sync makes nothing durable unless they are written
     again."""
@@ -102,7 +97,6 @@ def test_recovery_that_does_not_write_the_last_group_anew_is_found(monkeypatch):
     assert_found("a second crash after recovery lost")
 
 
-@pytest.mark.interpreted
 def test_segment_that_is_published_without_syncing_the_directory_is_found(monkeypatch):
     def publish(filesystem, directory, sequence, first_index):
         path = f"{directory}/{segment.segment_name(sequence=sequence, first_index=first_index)}"
@@ -113,14 +107,12 @@ def test_segment_that_is_published_without_syncing_the_directory_is_found(monkey
     assert_found("were durable and are gone")
 
 
-@pytest.mark.interpreted
 def test_segment_that_is_never_sealed_is_found(monkeypatch):
     """Only the newest segment may be unfinished."""
     monkeypatch.setattr(SegmentedLog, "_seal", lambda self, *arguments: None)
     assert_found("the seal of the segment is missing")
 
 
-@pytest.mark.interpreted
 def test_truncation_kept_in_memory_only_is_found(monkeypatch):
     def truncate_from(self, index):
         self._contents.cut(index)
@@ -132,7 +124,6 @@ def test_truncation_kept_in_memory_only_is_found(monkeypatch):
     assert_found("LogDamaged")
 
 
-@pytest.mark.interpreted
 def test_compaction_that_removes_before_it_decides_is_found(monkeypatch):
     """A missing segment counts as damage unless the base says that it is not needed."""
 
@@ -154,7 +145,6 @@ def remove_what_is_there(self, paths):
     )
 
 
-@pytest.mark.interpreted
 def test_reset_that_removes_before_its_segment_is_published_is_found(monkeypatch):
     """Between the two there would be no log at all."""
 
@@ -180,13 +170,11 @@ def test_reset_that_removes_before_its_segment_is_published_is_found(monkeypatch
     assert_found("no segment", first_seed=5)
 
 
-@pytest.mark.interpreted
 def test_base_that_does_not_sync_is_found(monkeypatch):
     save_without_sync(monkeypatch, BASE_SLOTS)
     assert_found("is none of")
 
 
-@pytest.mark.interpreted
 def test_reset_that_publishes_its_segment_before_the_decision_is_durable_is_found(monkeypatch):
     """A crash between the two would find segments of two logs that do not belong together."""
 
@@ -204,7 +192,6 @@ def test_reset_that_publishes_its_segment_before_the_decision_is_durable_is_foun
     assert_found("the seal of the segment is missing")
 
 
-@pytest.mark.interpreted
 def test_command_reports_a_violation_with_how_to_replay_it(monkeypatch):
     monkeypatch.setattr(SegmentedLog, "sync", lambda self: None)
     out = io.StringIO()
@@ -213,7 +200,6 @@ def test_command_reports_a_violation_with_how_to_replay_it(monkeypatch):
     assert "crash_points --seed 3 --rounds 1 --operations 10" in out.getvalue()
 
 
-@pytest.mark.interpreted
 def test_torn_tail_taken_for_damage_is_found(monkeypatch):
     original = Scanner.look_behind
 
@@ -226,7 +212,6 @@ def test_torn_tail_taken_for_damage_is_found(monkeypatch):
     assert_found("LogDamaged")
 
 
-@pytest.mark.interpreted
 def test_damaged_tail_that_is_silently_cut_is_found(monkeypatch):
     """A complete batch with a wrong checksum is damage, at the tail too (rule: torn or damaged)."""
 
@@ -241,7 +226,6 @@ def test_damaged_tail_that_is_silently_cut_is_found(monkeypatch):
     assert_found("flipped", operations=60, samples=1)
 
 
-@pytest.mark.interpreted
 def test_remnants_of_a_write_without_room_are_found(monkeypatch):
     monkeypatch.setattr(SegmentedLog, "_clean", lambda self: None)
     assert_found("not a record's beginning")

@@ -248,7 +248,6 @@ def test_damage_at_or_before_the_base_leaves_nothing_after_it(disk):
     assert f"d/damaged-1/{path.removeprefix('d/')}" in damaged.names
 
 
-@pytest.mark.interpreted
 def test_a_log_that_begins_anew_keeps_no_segment_of_an_unfinished_compaction():
     """Such a segment would leave a gap before the new one, and the repaired folder would be refused."""
     disk = CrashDisk()

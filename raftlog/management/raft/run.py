@@ -49,7 +49,6 @@ from raftlog.exceptions import (
 from raftlog.log_fields import log_fields
 from raftlog.management.output import Output, in_plain_text, in_words
 from raftlog.node.run import keep_last_end, run_node
-from raftlog.runtime import is_compiled
 from raftlog.runtime.part import requests_of
 from raftlog.state_machine.failures import is_damage
 from raftlog.state_machine.port import port_of
@@ -89,8 +88,7 @@ def run(options: dict[str, Any], output: Output) -> int:
 
     def on_ready(*_: object) -> None:
         host, port = settings.bind
-        build = " (compiled)" if is_compiled() else ""
-        output.line(f"raftlog {raftlog.__version__}{build}: node {settings.node_id} of cluster {settings.cluster}")
+        output.line(f"raftlog {raftlog.__version__}: node {settings.node_id} of cluster {settings.cluster}")
         output.line(f"listening on {host}:{port}, reached at {settings.address}; local socket {settings.socket_path}")
         output.line(f"log in {settings.data_dir}; see the members with: manage.py raft members")
         node = current_node()

@@ -2,7 +2,7 @@
 
 The running node answers. Its own threads say what they do. For other threads of the process the list has the name,
 and with --stacks the place in the code. Look at a thread that does one thing for long, or whose stack is always the
-same. In the compiled build, a stack lacks the calls of compiled modules.
+same.
 
 examples:
   manage.py raft threads
