@@ -31,9 +31,6 @@ nav:
       - All of them: howto/batteries.md
       - Locks: howto/locks.md
       - Leader: howto/leader.md
-      - Schedule: howto/schedule.md
-      - Queue: howto/queue.md
-      - Cache: howto/cache.md
       - Sequences: howto/sequences.md
   - Reference:
       - Settings: reference/settings.md

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from benchmarks.batteries import cache, locks, queue, sequences
+from benchmarks.batteries import locks, sequences
 from benchmarks.cases import Gathered, Row, Run, case, last_line, not_measured
 from benchmarks.nodes import started
 
 CASE = "batteries"
-BATTERIES = {"cache": cache, "locks": locks, "queue": queue, "sequences": sequences}
+BATTERIES = {"locks": locks, "sequences": sequences}
 
 
 @case(
     CASE,
-    "cache, locks, queue and sequences, beside Redis, Celery, huey and PostgreSQL as far as they are installed",
-    seconds=280,
-    quick_seconds=120,
+    "locks and sequences, beside Redis and PostgreSQL as far as they are installed",
+    seconds=120,
+    quick_seconds=60,
     by_default=False,
 )
 def batteries(run: Run) -> Iterator[Row]:

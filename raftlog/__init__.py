@@ -13,10 +13,9 @@ __version__ = "1.0.0"
 
 # Public name -> the module that has it.
 _PUBLIC = {
-    **dict.fromkeys(("command", "find_command"), "raftlog.client.command"),
+    "command": "raftlog.client.command",
     "aoutcome": "raftlog.client.outcome",
     "idempotent": "raftlog.client.idempotent",
-    "node_service": "raftlog.node.services",
     "outcome": "raftlog.client.outcome",
     **dict.fromkeys(("Change", "ChangedRow", "Progress", "Reset", "achanges", "changes"), "raftlog.client.changes"),
     "follow_changes": "raftlog.client.follow",

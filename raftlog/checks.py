@@ -403,5 +403,5 @@ def check_caches(settings: Settings) -> Iterator[CheckMessage]:
     aliases = [name for name, options in django_settings.CACHES.items() if options.get("BACKEND") in IN_PROCESS_CACHES]
     if aliases:
         message = f"What one process caches in CACHES ({', '.join(map(repr, aliases))}), the others do not see."
-        hint = "If that matters, use a cache that hosts share, as raftlog.contrib.cache; else silence raftlog.W002."
+        hint = "If that matters, use a cache that hosts share, such as DatabaseCache; else silence raftlog.W002."
         yield warning("W002", message, hint)

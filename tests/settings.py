@@ -5,11 +5,8 @@ INSTALLED_APPS = [
     "django.contrib.contenttypes",
     "django.contrib.auth",
     "raftlog",
-    "raftlog.contrib.queue",
-    "raftlog.contrib.schedule",
     "raftlog.contrib.sequences",
     "raftlog.contrib.locks",
-    "raftlog.contrib.cache",
     "demo_site.bank",
     "tests.state_machine.warehouse",
 ]

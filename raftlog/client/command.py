@@ -93,9 +93,3 @@ def command(function: Function | None = None, /, **options: Any) -> Command | Ca
         return made
 
     return declare if function is None else declare(function)
-
-
-def find_command(name: str, version: int = 1) -> Command | None:
-    """The command of this name and version in this process's code, None where it has none. Thread-safe."""
-    found = registry.get(name, version)
-    return found if isinstance(found, Command) else None

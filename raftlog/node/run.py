@@ -22,7 +22,6 @@ from raftlog.node.allocator import use_few_heaps
 from raftlog.node.live import Live
 from raftlog.node.node import STOP_TIMEOUT, Node, max_message_bytes, vendor_of
 from raftlog.node.requests import NodeRequests
-from raftlog.node.services import JOIN_TIMEOUT, NodeServices
 from raftlog.runtime import clock
 from raftlog.runtime.part import Request, requests_of
 from raftlog.storage.access import share_socket
@@ -62,7 +61,6 @@ def run_node(
     set_current_node(node)
     host, port = settings.bind
     write_locks = ClientWriteLocks(node.service)
-    services = NodeServices(settings.node_id, node.is_leader)
     answers = NodeRequests(node)
     live = Live(settings.cluster, answers.report, node.service.state)
     node.history.on_event = live.wake
@@ -95,15 +93,14 @@ def run_node(
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stopping.set())
     stopper = threading.Thread(
-        target=_stop_when_asked, args=(node, services, daphne.stop, stopping), name="raftlog-stop", daemon=True
+        target=_stop_when_asked, args=(node, daphne.stop, stopping), name="raftlog-stop", daemon=True
     )
     stopper.start()
-    services.start()
     try:
         daphne.run()
     finally:
         stopping.set()
-        stopper.join(STOP_TIMEOUT + JOIN_TIMEOUT + 1)
+        stopper.join(STOP_TIMEOUT + 1)
         inbound.close()
         set_current_node(None)
     if node.failed.is_set():
@@ -178,19 +175,12 @@ def is_listening(settings: Settings) -> bool:
     return True
 
 
-def _stop_when_asked(node: Node, services: NodeServices, then: Callable[[], None], stopping: threading.Event) -> None:
+def _stop_when_asked(node: Node, then: Callable[[], None], stopping: threading.Event) -> None:
     """Body of the thread raftlog-stop: wait for a signal, a failure or the removal, and stop everything."""
     while not stopping.wait(0.2):
         if node.failed.is_set() or node.removed.is_set():
             break
     try:
-        services.ask_to_stop()
         node.stop()  # a service that waits for a proposal is answered
-        if left := services.join(JOIN_TIMEOUT):
-            logger.error(
-                "these services did not end: %s. Let each service return when it is asked to stop",
-                ", ".join(left),
-                extra=log_fields("threads_left", about=", ".join(left)),
-            )
     finally:
         then()

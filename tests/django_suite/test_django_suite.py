@@ -56,12 +56,6 @@ def test_djangos_tests_end_alike_on_postgresql(source, monkeypatch):
     assert_alike(*suite("django_suite", "--source", source, "--apps", "custom_pk", "--engine", "postgresql"))
 
 
-def test_djangos_tests_of_caches_end_alike(source):
-    report, code = suite("cache_suite", "--source", source)
-    assert report["ran"] == report["passed"] > 50
-    assert_alike(report, code)
-
-
 def test_the_tests_of_a_third_party_app_end_alike():
     assert_alike(*suite("third_party_suites", "reversion", "--tests", "test_middleware.py"))
 

@@ -1,15 +1,11 @@
 """Compare the log's time with the members' clocks; set it back if it is far ahead.
 
-Commands see log time as ctx.now. Idempotency keys, sessions, queued tasks, schedules, cached values and `restore
---to-time` use it too. It follows the clocks of a majority, so one wrong clock does not move it. If the clocks of a
+Commands see log time as ctx.now. Idempotency keys, sessions and `restore --to-time` use it too.
+It follows the clocks of a majority, so one wrong clock does not move it. If the clocks of a
 majority were ahead and have been set, log time is still ahead. It then runs at half speed until they agree.
 
 --set-back corrects log time at once, by an entry of the log. Then:
   - ctx.now is earlier than in commands before. The dates in your own tables stay as they are.
-  - In the batteries, the time that was left to a cached value or a claim stays the same. A job that ran too early
-    runs again at the right time.
-  - An app of yours can correct its own dates. If it has a command time_set_back(ctx, *, before: int, by: int), that
-    is proposed too. Both are microseconds.
   - Idempotency keys from the wrong time are kept for longer. None is forgotten earlier.
   - `restore --to-time` stops before the first entry that is later. For a moment within the wrong time, use
     --to-index.
@@ -30,7 +26,6 @@ from django.core.management.base import CommandError, CommandParser
 from raftlog.cluster.members import Cluster
 from raftlog.conf import load_settings
 from raftlog.consensus.clocks import duration_in_words
-from raftlog.exceptions import OutcomeUnknown
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table
 
@@ -51,8 +46,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         raise CommandError("log time is not ahead of the clocks of a majority: there is nothing to set back")
     confirm(output, f"{words}. Set it back? ctx.now is earlier then than it was.", options)
     done = cluster.request("set_time_back", {})
-    proposed = propose_to_apps(before=done["before"], by=done["by"]) if done["by"] else []
-    output.result({"seconds": done["by"] / 1_000_000, "commands": proposed})
+    output.result({"seconds": done["by"] / 1_000_000})
     output.line(f"log time was set back by {duration_in_words(done['by'] / 1_000_000)}", style="green")
 
 
@@ -70,27 +64,3 @@ def _show(cluster: Cluster, output: Output, words: str) -> None:
     rows = [(node_id, "not known" if error is None else f"{error:+.3f} s") for node_id, error in members.items()]
     output.show(table(("node", "its clock, from the median of the voters'"), rows))
     output.line(f"the newest entry is of {log_time:%Y-%m-%d %H:%M:%S} UTC; {words}")
-
-
-def propose_to_apps(*, before: int, by: int) -> list[str]:
-    """Have every app move back the dates that it keeps by log time. Returns the names of the commands.
-
-    Args:
-        before: log time as it was, microseconds since the epoch.
-        by: how much earlier it is now, microseconds.
-    """
-    from raftlog.client.command import find_command
-    from raftlog.state_machine.registry import registry
-
-    proposed: list[str] = []
-    for name, version in dict(registry.known()).items():  # the newest version only, or dates would move twice
-        if name.endswith(".time_set_back") and (command := find_command(name, version)) is not None:
-            try:
-                command.propose(before=before, by=by)
-            except Exception as error:  # propose() raises what the app's command has raised
-                again = "Only if it was not applied, propose" if isinstance(error, OutcomeUnknown) else "Propose"
-                again += f" it again, with before={before} and by={by}"
-                again += f". Do the same for each other time_set_back that is not among those done: {proposed}"
-                raise CommandError(f"log time was set back, but {name} failed: {error}. {again}") from error
-            proposed.append(name)
-    return proposed

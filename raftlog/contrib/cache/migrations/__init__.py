@@ -1,1 +1,0 @@
-"""The migrations that make the tables of the cache."""

@@ -1,1 +1,0 @@
-"""The migrations that make the table of the task queue."""

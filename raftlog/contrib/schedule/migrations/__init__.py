@@ -1,1 +1,0 @@
-"""The migrations that make the tables of scheduled jobs."""
