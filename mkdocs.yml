@@ -12,7 +12,7 @@ nav:
   - Learn:
       - Raft in a minute: raft.md
       - A site on three nodes: tutorial.md
-      - A small shop with batteries: tutorial-batteries.md
+      - A small shop with batteries: tutorial-shop.md
   - How to:
       - Transactions: howto/transactions.md
       - Commands: howto/commands.md
@@ -28,7 +28,7 @@ nav:
       - Behind a load balancer: howto/load-balancer.md
       - Operations: operations.md
   - Batteries:
-      - All of them: howto/batteries.md
+      - All of them: howto/contrib.md
       - Locks: howto/locks.md
       - Leader: howto/leader.md
       - Sequences: howto/sequences.md

@@ -22,7 +22,7 @@ class RaftlogConfig(AppConfig):
         from raftlog.backends.migration_records import record_with_migrations
         from raftlog.client import propose
         from raftlog.runtime import forks
-        from raftlog.state_machine import registry
+        from raftlog.state_machine.commands import registry
 
         propose.set_proposer_factory(_local_proposer)
         forks.pauses[forks.LOADING] = forks.Pause(_load_node, lambda: None)

@@ -33,10 +33,10 @@ from raftlog.conf import Settings
 from raftlog.exceptions import DatabaseNotAdopted, SnapshotError
 from raftlog.snapshots.hooks import load_hooks
 from raftlog.snapshots.unreplicated import refuse_unreplicated
-from raftlog.state_machine.derived import read_derived
-from raftlog.state_machine.registry import registry
-from raftlog.state_machine.shapes import FILL_OTHERWISE
-from raftlog.state_machine.sqlite_settings import can_switch_triggers_off, cannot_derive
+from raftlog.state_machine.commands.registry import registry
+from raftlog.state_machine.transactions.sqlite_settings import can_switch_triggers_off, cannot_derive
+from raftlog.state_machine.transactions.table_schema import FILL_OTHERWISE
+from raftlog.state_machine.transactions.virtual_tables import read_derived
 from raftlog.transport.certificates import HOW_TO_MAKE
 
 TAG: Final = "raftlog"

@@ -10,7 +10,7 @@ from tests.startup import STARTUP
 
 LONGEST = (
     "tests/processes/test_wagtail.py",
-    "tests/processes/test_doors.py",
+    "tests/processes/test_setup_paths.py",
     "tests/processes/test_disaster.py",
     "tests/processes/test_failures.py",
     "tests/processes/test_geodjango.py",

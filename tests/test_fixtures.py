@@ -8,7 +8,7 @@ from django.apps import apps
 from django.core.management import call_command
 from django.db import connection
 
-from raftlog.state_machine.tables import AppliedIndex, ensure_tables
+from raftlog.state_machine.metadata.tables import AppliedIndex, ensure_tables
 
 INTERNAL = ("raftlog_appliedindex", "raftlog_clientsession", "raftlog_sessionresult")
 

@@ -28,7 +28,7 @@ from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
-from raftlog.runtime.part import request
+from raftlog.runtime.component import request
 
 logger = logging.getLogger("raftlog.live")
 

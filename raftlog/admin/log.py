@@ -23,9 +23,9 @@ from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.fingerprints.secrets import SECRET, hide, without_secret_literals, without_secrets
 from raftlog.runtime.ports import APPLIED, FAILED, Outcome
-from raftlog.state_machine import codec
-from raftlog.state_machine.certify import decode_verdict
+from raftlog.state_machine.commands import codec
 from raftlog.state_machine.failures import decode_failure, refusal_of
+from raftlog.state_machine.transactions.certify import decode_verdict
 
 PAGE_ENTRIES: Final = 50
 LOOKED_THROUGH: Final = 5_000  # entries for one page, where it is filtered

@@ -14,8 +14,8 @@ from django.http import HttpRequest, HttpResponseBase
 from raftlog.admin.elections import moment
 from raftlog.admin.pages import render
 from raftlog.conf import load_settings
-from raftlog.state_machine.sessions import SESSION_TTL, read_sessions
-from raftlog.state_machine.tables import AppliedIndex, has_tables
+from raftlog.state_machine.metadata.sessions import SESSION_TTL, read_sessions
+from raftlog.state_machine.metadata.tables import AppliedIndex, has_tables
 
 SHOWN: Final = 100
 LOCKS: Final = "raftlog_locks"  # label of the battery

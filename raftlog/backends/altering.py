@@ -11,9 +11,9 @@ from abc import ABC, abstractmethod
 from contextlib import AbstractContextManager
 from typing import Any
 
-from raftlog.state_machine.altered import KeptTable, needs_rehearsal
-from raftlog.state_machine.certify import APPLIED, Verdict, VerdictKind
-from raftlog.state_machine.write_set import WriteSet
+from raftlog.state_machine.transactions.altered import KeptTable, needs_rehearsal
+from raftlog.state_machine.transactions.certify import APPLIED, Verdict, VerdictKind
+from raftlog.state_machine.transactions.write_set import WriteSet
 
 
 class BaseAltering(ABC):

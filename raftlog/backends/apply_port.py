@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftlog.state_machine.certify import Unexplained
-from raftlog.state_machine.changes import Group
+from raftlog.state_machine.metadata.changes import Group
 from raftlog.state_machine.port import TransactionPort
-from raftlog.state_machine.transactions import BaseApplier
+from raftlog.state_machine.transactions.applier import BaseApplier
+from raftlog.state_machine.transactions.certify import Unexplained
 
 
 class BaseApplyPort(TransactionPort):

@@ -12,7 +12,7 @@ from django.db.backends.base.introspection import BaseDatabaseIntrospection
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.models.sql.compiler import SQLInsertCompiler
 
-from raftlog.state_machine.shapes import OWN_TABLES
+from raftlog.state_machine.transactions.table_schema import OWN_TABLES
 
 
 class OwnTablesHidden(BaseDatabaseIntrospection):

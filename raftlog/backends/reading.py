@@ -15,9 +15,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from raftlog.fingerprints.differences import COMPUTED, Row
-from raftlog.state_machine.marks import Marks
-from raftlog.state_machine.shapes import UnsupportedTable
-from raftlog.state_machine.slots import slots_of
+from raftlog.state_machine.transactions.table_schema import UnsupportedTable
+from raftlog.state_machine.transactions.version_buckets import slots_of
+from raftlog.state_machine.transactions.versions import Marks
 
 
 class BaseSnapshot(ABC):

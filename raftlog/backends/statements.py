@@ -1,4 +1,4 @@
-"""The kinds of SQL statements. The control.py of each backend decides by the kind what happens to a statement."""
+"""The kinds of SQL statements. The interceptor.py of each backend decides by the kind what happens to a statement."""
 
 from __future__ import annotations
 

@@ -19,10 +19,10 @@ from raftlog.client.exceptions import NotReplicable, TransactionConflict, Transa
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.write_lock import TransactionWriteLock
 from raftlog.exceptions import NotProposed
-from raftlog.state_machine.altered import KeptTable
-from raftlog.state_machine.certify import Verdict, VerdictKind
-from raftlog.state_machine.context import is_applying, runs_command
-from raftlog.state_machine.write_set import FORMAT, SNAPSHOT, StepBuilder, WriteSet, encode_write_set
+from raftlog.state_machine.commands.context import is_applying, runs_command
+from raftlog.state_machine.transactions.altered import KeptTable
+from raftlog.state_machine.transactions.certify import Verdict, VerdictKind
+from raftlog.state_machine.transactions.write_set import FORMAT, SNAPSHOT, StepBuilder, WriteSet, encode_write_set
 
 MAX_ATTEMPTS: Final = 50  # of a single statement outside a transaction
 

@@ -32,10 +32,10 @@ from raftlog.exceptions import RaftlogError, StorageError
 from raftlog.runtime import clock
 from raftlog.snapshots.unreplicated import look
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.shapes import OWN_TABLES
+from raftlog.state_machine.transactions.table_schema import OWN_TABLES
 from raftlog.storage import Storage, open_for_reading
+from raftlog.storage.data_directory import load_metadata
 from raftlog.storage.filesystem import RealFileSystem
-from raftlog.storage.folder import load_metadata
 
 
 class AdoptError(RaftlogError):

@@ -23,7 +23,7 @@ from raftlog.consensus.log_base import LogBase
 from raftlog.exceptions import RaftlogError
 from raftlog.fingerprints.differences import CHUNK, TableReader, differing_tables
 from raftlog.snapshots.unreplicated import Found
-from raftlog.state_machine.write_set import row_hash
+from raftlog.state_machine.transactions.write_set import row_hash
 
 TIMEOUT: Final = 30.0  # seconds for one answer
 

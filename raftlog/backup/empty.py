@@ -20,8 +20,8 @@ from raftlog.conf import Settings
 from raftlog.runtime import clock
 from raftlog.snapshots.file import rename_durably
 from raftlog.snapshots.unreplicated import look
+from raftlog.storage.data_directory import LOCK
 from raftlog.storage.filesystem import RealFileSystem
-from raftlog.storage.folder import LOCK
 
 # Tables and views of extensions are left out.
 _TABLES_AND_VIEWS: Final = """

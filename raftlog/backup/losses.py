@@ -24,8 +24,8 @@ from raftlog.consensus.entries import COMMAND, SCHEMA, TRANSACTION
 from raftlog.exceptions import IdentityMismatch, RaftlogError, StorageError
 from raftlog.snapshots.unreplicated import Found, count_rows, look, rows_in_words
 from raftlog.state_machine.failures import is_damage
+from raftlog.state_machine.metadata.position import check_position
 from raftlog.state_machine.port import port_of
-from raftlog.state_machine.position import check_position
 from raftlog.storage import Storage
 from raftlog.storage.raft_log import load_raft_log
 

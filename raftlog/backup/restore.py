@@ -29,8 +29,8 @@ from raftlog.consensus.entries import EntryBatch
 from raftlog.snapshots.file import Progress, SnapshotHeader, verify_snapshot
 from raftlog.snapshots.make import check_installable, install_snapshot
 from raftlog.snapshots.unreplicated import look
+from raftlog.storage.data_directory import LOCK, METADATA
 from raftlog.storage.filesystem import RealFileSystem
-from raftlog.storage.folder import LOCK, METADATA
 
 Keys = Sequence[bytes] | None  # one of these keys must have signed the files; None: any may have
 Entries = Callable[[SnapshotHeader], Iterator[EntryBatch]]  # reads the entries after a snapshot

@@ -25,7 +25,7 @@ from raftlog.consensus.state import Role
 from raftlog.exceptions import RaftlogError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
-from raftlog.runtime.part import Part
+from raftlog.runtime.component import Part
 from raftlog.runtime.server import RaftServer
 from raftlog.snapshots.signing import signing_keys
 from raftlog.storage.interface import LogStore

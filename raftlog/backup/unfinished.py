@@ -13,8 +13,8 @@ from raftlog.exceptions import StorageError
 from raftlog.snapshots.file import SnapshotHeader
 from raftlog.snapshots.unreplicated import look
 from raftlog.state_machine.port import port_of
+from raftlog.storage.data_directory import load_metadata
 from raftlog.storage.filesystem import RealFileSystem
-from raftlog.storage.folder import load_metadata
 
 
 def is_installed(settings: Settings, header: SnapshotHeader) -> bool:

@@ -26,7 +26,7 @@ from raftlog.conf import load_settings
 from raftlog.exceptions import ChangeFeedOff, InsideTransaction
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
-from raftlog.state_machine.changes import NAMES, Group, Stretch, read_feed
+from raftlog.state_machine.metadata.changes import NAMES, Group, Stretch, read_feed
 
 logger = logging.getLogger("raftlog.feed")
 

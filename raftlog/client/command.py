@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 from typing import Any, overload
 
 from raftlog.client import propose as proposing
-from raftlog.state_machine.idempotency_key import IdempotencyName
-from raftlog.state_machine.registry import CommandFunction, Function, registry
+from raftlog.state_machine.commands.idempotency_key import IdempotencyName
+from raftlog.state_machine.commands.registry import CommandFunction, Function, registry
 
 
 class Command(CommandFunction):

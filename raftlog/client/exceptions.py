@@ -6,7 +6,7 @@ from django.db import utils
 from django.db.utils import IntegrityError, OperationalError
 
 from raftlog import exceptions
-from raftlog.state_machine.certify import Verdict, VerdictKind
+from raftlog.state_machine.transactions.certify import Verdict, VerdictKind
 
 
 class TransactionConflict(exceptions.RaftlogError, OperationalError):

@@ -24,12 +24,12 @@ from raftlog.client.exceptions import TransactionConflict, UniqueConflict
 from raftlog.client.retry import retry_on_conflict
 from raftlog.exceptions import InsideTransaction, InvalidArguments, ProposalError
 from raftlog.runtime import clock
-from raftlog.state_machine import codec, idempotency
-from raftlog.state_machine.call import MAX_RESULT_BYTES
-from raftlog.state_machine.context import is_applying
-from raftlog.state_machine.idempotency_key import IdempotencyName
+from raftlog.state_machine.commands import codec, idempotency
+from raftlog.state_machine.commands.call import MAX_RESULT_BYTES
+from raftlog.state_machine.commands.context import is_applying
+from raftlog.state_machine.commands.idempotency_key import IdempotencyName
+from raftlog.state_machine.metadata.tables import AppliedIndex, IdempotencyKey, has_tables
 from raftlog.state_machine.questions import is_inside_transaction
-from raftlog.state_machine.tables import AppliedIndex, IdempotencyKey, has_tables
 
 logger = logging.getLogger("raftlog.backends")
 

@@ -16,9 +16,9 @@ from raftlog.consensus.entries import RESERVE, SCHEMA, TRANSACTION
 from raftlog.exceptions import NodeUnavailable, NotProposed
 from raftlog.runtime import forks
 from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome
-from raftlog.state_machine.certify import Verdict, decode_verdict
 from raftlog.state_machine.failures import proposal_failure, refusal_of
-from raftlog.state_machine.write_set import WriteSet, reservation
+from raftlog.state_machine.transactions.certify import Verdict, decode_verdict
+from raftlog.state_machine.transactions.write_set import WriteSet, reservation
 
 TRANSACTION_SUFFIX = ":transaction"  # ends the proposal id of a transaction, whose stored result is a verdict
 

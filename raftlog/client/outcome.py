@@ -19,12 +19,12 @@ from raftlog.consensus.entries import proposal_key
 from raftlog.exceptions import InsideTransaction, NodeUnavailable, OutcomeUnknown, ReadNotConfirmed, SessionExpired
 from raftlog.runtime import clock
 from raftlog.runtime.ports import FAILED, NOT_PROPOSED, Outcome
-from raftlog.state_machine import codec
-from raftlog.state_machine.certify import VerdictKind
+from raftlog.state_machine.commands import codec
+from raftlog.state_machine.commands.idempotency import row_id
 from raftlog.state_machine.failures import decode_failure
-from raftlog.state_machine.idempotency import row_id
-from raftlog.state_machine.sessions import read_sessions
-from raftlog.state_machine.tables import IdempotencyKey
+from raftlog.state_machine.metadata.sessions import read_sessions
+from raftlog.state_machine.metadata.tables import IdempotencyKey
+from raftlog.state_machine.transactions.certify import VerdictKind
 
 POLL_INTERVAL: Final = 0.05  # seconds between two looks at the database
 CATCH_UP_TIMEOUT: Final = 1.0  # seconds for a leader to confirm that this host lacks no session

@@ -26,12 +26,12 @@ from raftlog.consensus.entries import COMMAND, client_payload
 from raftlog.exceptions import InsideTransaction, NodeUnavailable, NotProposed, OutcomeUnknown, SessionExpired
 from raftlog.runtime import clock, forks
 from raftlog.runtime.ports import APPLIED, FAILED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome, Proposer
-from raftlog.state_machine import codec
-from raftlog.state_machine.context import is_applying
+from raftlog.state_machine.commands import codec
+from raftlog.state_machine.commands.context import is_applying
+from raftlog.state_machine.commands.idempotency_key import IdempotencyName, next_key
+from raftlog.state_machine.commands.registry import CommandFunction
 from raftlog.state_machine.failures import SESSION_EXPIRED, decode_failure, proposal_failure, refusal_of
-from raftlog.state_machine.idempotency_key import IdempotencyName, next_key
 from raftlog.state_machine.questions import is_inside_transaction
-from raftlog.state_machine.registry import CommandFunction
 
 MAX_TIMEOUT: Final = 86_400  # seconds
 

@@ -24,7 +24,7 @@ from raftlog.client.node_log import log_for
 from raftlog.client.read_rounds import Confirmed, ReadRounds, current_rounds, not_confirmed
 from raftlog.exceptions import InsideTransaction, NodeUnavailable, ReadNotConfirmed, TooStale
 from raftlog.runtime import clock, forks
-from raftlog.state_machine.context import is_applying
+from raftlog.state_machine.commands.context import is_applying
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.questions import is_inside_transaction
 

@@ -25,7 +25,7 @@ from raftlog.exceptions import NoLeader, Overloaded
 from raftlog.runtime import clock, forks
 from raftlog.runtime.ports import APPLIED, UNKNOWN, Outcome, Proposer
 from raftlog.state_machine.failures import proposal_failure
-from raftlog.state_machine.sessions import MAX_PROGRAM_BYTES, this_program
+from raftlog.state_machine.metadata.sessions import MAX_PROGRAM_BYTES, this_program
 
 MAX_WINDOW: Final = 32_768  # sequences between the lowest without an answer and the next; below sessions.MAX_RESULTS
 # Every node keeps all results from the oldest doubt on. Without a limit in time, one lost answer would cost each node

@@ -8,8 +8,8 @@ from typing import Protocol
 
 from raftlog.client import effects
 from raftlog.client.key_blocks import KeyBlocks
-from raftlog.state_machine.certify import Verdict, VerdictKind
-from raftlog.state_machine.write_set import WriteSet
+from raftlog.state_machine.transactions.certify import Verdict, VerdictKind
+from raftlog.state_machine.transactions.write_set import WriteSet
 
 
 class Applier(Protocol):

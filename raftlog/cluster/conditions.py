@@ -75,7 +75,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
         'Write its address into RAFTLOG["MEMBERS"] of its own host, then start it again:',
         (_STOP, _RUN),
     ),
-    # This host's node does not run. It has left the reason in its folder (storage/folder.py).
+    # This host's node does not run. It has left the reason in its folder (storage/data_directory.py).
     "ended": Condition(_ENDED, "Mend that, then start it again:", (_RUN,)),
     "address_in_use": Condition(_ENDED, "End the program that listens there, then start it again:", (_RUN,)),
     "wrong_folder": Condition(

@@ -26,8 +26,8 @@ from raftlog.exceptions import RaftlogError
 from raftlog.fingerprints.differences import row_differences
 from raftlog.fingerprints.digest import DONE, ENDED, FAILED
 from raftlog.runtime import clock
-from raftlog.state_machine.fingerprint import EMPTY
-from raftlog.state_machine.running_hash import first_difference
+from raftlog.state_machine.metadata.running_hash import first_difference
+from raftlog.state_machine.transactions.fingerprint import EMPTY
 
 POLL: Final = 0.1  # seconds
 END_TIMEOUT: Final = 2.0  # seconds for the answer to digest_end

@@ -16,9 +16,9 @@ from raftlog.consensus import entries as kinds
 from raftlog.consensus.configuration import decode_configuration
 from raftlog.consensus.entries import CLIENT_KINDS, HEADER_BYTES, WRITE_SET_KINDS, EntryBatch, client_header
 from raftlog.exceptions import InvalidEntry
-from raftlog.state_machine import codec
-from raftlog.state_machine.sessions import program_of
-from raftlog.state_machine.write_set import (
+from raftlog.state_machine.commands import codec
+from raftlog.state_machine.metadata.sessions import program_of
+from raftlog.state_machine.transactions.write_set import (
     Deletes,
     Derive,
     Inserts,

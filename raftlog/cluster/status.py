@@ -14,7 +14,7 @@ from raftlog.conf import Settings
 from raftlog.consensus.configuration import configuration_as_data
 from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
-from raftlog.storage.folder import read_last_end
+from raftlog.storage.data_directory import read_last_end
 
 HAS_LEADER, NO_LEADER, UNREACHABLE = 0, 1, 2
 UNKNOWN: Final = "unknown"

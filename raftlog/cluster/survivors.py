@@ -15,8 +15,8 @@ from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration
 from raftlog.exceptions import RaftlogError, StorageError
 from raftlog.storage import open_for_reading
+from raftlog.storage.data_directory import HARD_STATE, load_metadata
 from raftlog.storage.filesystem import RealFileSystem
-from raftlog.storage.folder import HARD_STATE, load_metadata
 from raftlog.storage.hard_state import read_hard_state
 from raftlog.storage.raft_log import load_raft_log
 

@@ -37,13 +37,13 @@ from raftlog.fingerprints.differences import (
 from raftlog.fingerprints.lost_writes import RESULTS, SaveLostWrites, answer_results, find_lost_writes
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
-from raftlog.runtime.part import Part, Request, request
+from raftlog.runtime.component import Part, Request, request
 from raftlog.runtime.server import RaftServer
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.failures import is_damage
 from raftlog.state_machine.held import Held
+from raftlog.state_machine.metadata.running_hash import History
 from raftlog.state_machine.port import port_of
-from raftlog.state_machine.running_hash import History
 
 logger = logging.getLogger("raftlog.divergence")
 

@@ -23,12 +23,12 @@ from raftlog.consensus.entries import COMMAND, HEADER_BYTES, SCHEMA, TRANSACTION
 from raftlog.exceptions import RaftlogError
 from raftlog.fingerprints.secrets import without_secrets
 from raftlog.runtime import clock
-from raftlog.state_machine import codec
-from raftlog.state_machine.fingerprint import EMPTY, as_sum, row_number, sum_of
+from raftlog.state_machine.commands import codec
 from raftlog.state_machine.held import Held
-from raftlog.state_machine.running_hash import History, first_difference
-from raftlog.state_machine.shapes import TableShape
-from raftlog.state_machine.write_set import row_hash
+from raftlog.state_machine.metadata.running_hash import History, first_difference
+from raftlog.state_machine.transactions.fingerprint import EMPTY, as_sum, row_number, sum_of
+from raftlog.state_machine.transactions.table_schema import TableShape
+from raftlog.state_machine.transactions.write_set import row_hash
 
 CHUNK: Final = 2_048  # rows that are hashed and compared at a time
 MAX_ROWS: Final = 10  # differing rows that are named

@@ -29,8 +29,8 @@ from raftlog.fingerprints.differences import (
 )
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
-from raftlog.runtime.part import Part, Request, request
-from raftlog.state_machine.fingerprint import sum_of
+from raftlog.runtime.component import Part, Request, request
+from raftlog.state_machine.transactions.fingerprint import sum_of
 
 logger = logging.getLogger("raftlog.digest")
 

@@ -12,8 +12,8 @@ from typing import Any, Final
 from raftlog.consensus.entries import COMMAND
 from raftlog.exceptions import SnapshotError
 from raftlog.fingerprints.differences import CHUNK, Ask, TableReader
-from raftlog.state_machine.running_hash import History, decode_differences
-from raftlog.state_machine.write_set import row_hash
+from raftlog.state_machine.metadata.running_hash import History, decode_differences
+from raftlog.state_machine.transactions.write_set import row_hash
 
 RESULTS: Final = "fingerprint_results"  # name of the request that answer_results() answers
 

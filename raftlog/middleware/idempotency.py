@@ -24,7 +24,7 @@ from raftlog.client.idempotent import idempotent
 from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, NotProposed, OutcomeUnknown, ProposalError
 from raftlog.log_fields import log_fields
 from raftlog.middleware.unavailable import problem
-from raftlog.state_machine.idempotency_key import IdempotencyName, numbered_keys
+from raftlog.state_machine.commands.idempotency_key import IdempotencyName, numbered_keys
 
 logger = logging.getLogger("raftlog.middleware")
 

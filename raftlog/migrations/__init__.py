@@ -1,1 +1,1 @@
-"""The migrations make only the table of IdempotencyKey. state_machine/tables.py makes raftlog's other tables."""
+"""The migrations make only the table of IdempotencyKey. state_machine/metadata/tables.py makes raftlog's other tables."""

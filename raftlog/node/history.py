@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.consensus import events
 from raftlog.runtime import clock
-from raftlog.runtime.part import request
+from raftlog.runtime.component import request
 from raftlog.runtime.ports import Outcome
 
 KEPT_EVENTS: Final = 1_000

@@ -21,9 +21,9 @@ from channels.layers import InMemoryChannelLayer, get_channel_layer
 
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
+from raftlog.runtime.component import request
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.measures import BUCKETS
-from raftlog.runtime.part import request
 
 logger = logging.getLogger("raftlog.live")
 

@@ -14,7 +14,7 @@ from raftlog.cluster.read_log import columns_of
 from raftlog.conf import Settings
 from raftlog.fingerprints.lost_writes import Rows
 from raftlog.log_fields import log_fields
-from raftlog.runtime.part import Part
+from raftlog.runtime.component import Part
 from raftlog.runtime.server import RaftServer
 from raftlog.snapshots.file import rename_durably
 

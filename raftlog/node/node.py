@@ -20,7 +20,7 @@ from raftlog import signals
 from raftlog.backup.make import describe_applied
 from raftlog.backup.schedule import BackupSchedule
 from raftlog.cluster.ask import Connections, client_tls
-from raftlog.cluster.whereabouts import Whereabouts, name_of_run
+from raftlog.cluster.peer_addresses import Whereabouts, name_of_run
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.events import ConfigurationChanged, Event, RemovedFromCluster
@@ -39,19 +39,19 @@ from raftlog.node.lost_writes import LostWrites
 from raftlog.node.snapshots import Snapshots
 from raftlog.node.status import node_status
 from raftlog.runtime import clock
+from raftlog.runtime.component import Part, Request, requests_of
 from raftlog.runtime.known_commands import IDEMPOTENCY_KEYS, Abilities
 from raftlog.runtime.log_only import LogOnlyStateMachine
-from raftlog.runtime.part import Part, Request, requests_of
 from raftlog.runtime.ports import ChannelFactory, Outcome, PeerChannel, StateMachine
 from raftlog.runtime.scrubber import Scrubber
 from raftlog.runtime.server import RaftServer
 from raftlog.runtime.threads import NodeThread
 from raftlog.snapshots.unreplicated import refuse_unreplicated
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.position import check_position
-from raftlog.state_machine.registry import autodiscover, registry
+from raftlog.state_machine.commands.registry import autodiscover, registry
+from raftlog.state_machine.metadata.position import check_position
 from raftlog.storage import Storage, open_storage
-from raftlog.storage.folder import METADATA, MemberCommands, load_members, save_members
+from raftlog.storage.data_directory import METADATA, MemberCommands, load_members, save_members
 from raftlog.storage.interest import Interest
 from raftlog.storage.raft_log import load_raft_log
 from raftlog.storage.verify import Finding

@@ -28,7 +28,7 @@ from raftlog.node.run import is_listening
 from raftlog.runtime import clock, forks
 from raftlog.runtime.ports import NOT_PROPOSED, Outcome, Proposer
 from raftlog.runtime.reads import ReadDone
-from raftlog.storage.folder import METADATA
+from raftlog.storage.data_directory import METADATA
 from raftlog.storage.interest import Interest
 from raftlog.transport.client import NodeClient
 

@@ -28,7 +28,7 @@ from raftlog.consensus.configuration import configuration_from_data
 from raftlog.exceptions import ConfigurationChangeRefused, LogCompacted, LogTruncated
 from raftlog.node.metrics import exposition
 from raftlog.node.node import Node
-from raftlog.runtime.part import request
+from raftlog.runtime.component import request
 
 MAX_READ_BYTES: Final = 4 << 20  # payload bytes of one answer. A larger entry comes alone.
 MAX_FRAMES: Final = 60  # of a stack
@@ -37,7 +37,7 @@ PEER_TIMEOUT: Final = 1.0  # seconds for a peer to connect, and to send its stat
 
 
 class NodeRequests:
-    """The requests about the node as a whole. Parts of the node answer others: see runtime/part.py."""
+    """The requests about the node as a whole. Parts of the node answer others: see runtime/component.py."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

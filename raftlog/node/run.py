@@ -23,9 +23,9 @@ from raftlog.node.live import Live
 from raftlog.node.node import STOP_TIMEOUT, Node, max_message_bytes, vendor_of
 from raftlog.node.requests import NodeRequests
 from raftlog.runtime import clock
-from raftlog.runtime.part import Request, requests_of
+from raftlog.runtime.component import Request, requests_of
 from raftlog.storage.access import share_socket
-from raftlog.storage.folder import LastEnd, forget_last_end, write_last_end
+from raftlog.storage.data_directory import LastEnd, forget_last_end, write_last_end
 from raftlog.transport.certificates import HOW_TO_MAKE, TlsFiles
 from raftlog.transport.client_write_locks import ClientWriteLocks
 from raftlog.transport.consumers import Inbound, raft_application
@@ -143,7 +143,7 @@ def _is_serving(settings: Settings, on_ready: Callable[[], None]) -> None:
 
 
 def keep_last_end(settings: Settings, condition: str, reason: str) -> None:
-    """For `raft status` on this host: why its node does not run (see storage/folder.py)."""
+    """For `raft status` on this host: why its node does not run (see storage/data_directory.py)."""
     with contextlib.suppress(OSError):  # the disk may be the reason. Then the log file has it.
         write_last_end(settings.data_dir, LastEnd(condition, reason, clock.wall_microseconds()))
 

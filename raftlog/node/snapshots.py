@@ -9,7 +9,7 @@ from typing import Any
 
 from raftlog.conf import Settings
 from raftlog.runtime import snapshots
-from raftlog.runtime.part import Part, Request, requests_of
+from raftlog.runtime.component import Part, Request, requests_of
 from raftlog.runtime.server import RaftServer
 from raftlog.snapshots import incoming
 from raftlog.snapshots import serve as serving
@@ -21,9 +21,9 @@ from raftlog.snapshots.serve import SnapshotServer
 from raftlog.snapshots.tally import Tally
 from raftlog.snapshots.unreplicated import refuse_unreplicated
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.position import check_position
+from raftlog.state_machine.metadata.position import check_position
 from raftlog.storage import Storage
-from raftlog.storage.folder import segment_name
+from raftlog.storage.data_directory import segment_name
 from raftlog.storage.recovery import list_segments
 
 

@@ -30,8 +30,8 @@ from raftlog.consensus.state import Role
 from raftlog.exceptions import InvalidEntry, NodeDiverged, NodeUnavailable, NotProposed, ProtocolViolation
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock, ports
-from raftlog.runtime.afterwards import Afterwards, run
 from raftlog.runtime.apply_pace import ApplyPace
+from raftlog.runtime.deferred import Afterwards, run
 from raftlog.runtime.log_writer import LogWriter
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.ports import PeerMessage

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from math import inf
 
-from raftlog.runtime.afterwards import run
 from raftlog.runtime.consensus_state import ConsensusState
+from raftlog.runtime.deferred import run
 
 DISK_FULL_RETRY = 0.25  # seconds until entries that found no room are written again
 

@@ -17,9 +17,9 @@ from raftlog.consensus.log import FetchEntries
 from raftlog.consensus.messages import AppendEntries
 from raftlog.exceptions import LogCompacted, LogTruncated, TransportError
 from raftlog.log_fields import log_fields
-from raftlog.runtime.afterwards import Afterwards, run
 from raftlog.runtime.backoff import Backoff
 from raftlog.runtime.consensus_state import ConsensusState
+from raftlog.runtime.deferred import Afterwards, run
 from raftlog.runtime.ports import PeerChannel, PeerMessage
 from raftlog.runtime.threads import NowDoing, StartThread
 

@@ -14,7 +14,7 @@ import msgspec
 from raftlog.consensus.entries import EntryBatch
 from raftlog.consensus.messages import Message, RaftMessage
 from raftlog.exceptions import DatabaseReplaced
-from raftlog.runtime.afterwards import Afterwards
+from raftlog.runtime.deferred import Afterwards
 
 # Messages between nodes that are not Raft's own: proposals on their way to the leader
 

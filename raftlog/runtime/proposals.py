@@ -24,7 +24,7 @@ from raftlog.consensus.entries import KEY
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
 from raftlog.exceptions import CommandNotSupported, NoLeader, NotLeader, NotNow, NotProposed, Overloaded
-from raftlog.runtime.afterwards import Afterwards
+from raftlog.runtime.deferred import Afterwards
 from raftlog.runtime.known_commands import Abilities
 from raftlog.runtime.measures import Histogram
 from raftlog.runtime.ports import UNKNOWN, Done, ForwardProposals, ForwardResponse, Outcome, Proposal, not_proposed

@@ -15,7 +15,7 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from raftlog.consensus.raft import Raft
-from raftlog.runtime.afterwards import Afterwards
+from raftlog.runtime.deferred import Afterwards
 from raftlog.runtime.measures import Histogram
 
 # Called with the applied index to read at and "", or with 0 and the reason why there is none.

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from raftlog.runtime import clock
-from raftlog.runtime.part import Part
+from raftlog.runtime.component import Part
 from raftlog.storage import Storage
 from raftlog.storage.verify import Finding, check_directory, still_found, total_bytes
 

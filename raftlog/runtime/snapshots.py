@@ -13,8 +13,8 @@ from typing import Final
 from raftlog.consensus.log_base import LogBase, SnapshotWanted, Transfer
 from raftlog.exceptions import DiskFull, StorageFailed
 from raftlog.log_fields import log_fields
-from raftlog.runtime.afterwards import run
 from raftlog.runtime.consensus_state import ConsensusState
+from raftlog.runtime.deferred import run
 
 logger = logging.getLogger("raftlog.snapshots")
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from raftlog.runtime.afterwards import Afterwards, run
 from raftlog.runtime.consensus_state import ConsensusState
+from raftlog.runtime.deferred import Afterwards, run
 
 FRESH: Final = 0.05  # seconds for which a look at the leader's unread messages counts
 SHORTEST_WAIT: Final = 0.001  # seconds for which the thread leaves the monitor to others, whatever is due

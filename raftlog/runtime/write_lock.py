@@ -17,7 +17,7 @@ from typing import Final
 
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
-from raftlog.runtime.afterwards import Afterwards
+from raftlog.runtime.deferred import Afterwards
 from raftlog.runtime.ports import WriteLockGranted, WriteLockReleased, WriteLockRequest
 from raftlog.runtime.write_lock_queue import Holder, WriteLockQueue
 

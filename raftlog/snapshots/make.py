@@ -33,7 +33,7 @@ from raftlog.snapshots.file import (
 from raftlog.snapshots.hooks import check_hooks, load_hooks, pack_all, unpack_all
 from raftlog.snapshots.signing import signing_keys
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.books import SCHEMA_VERSION
+from raftlog.state_machine.metadata.applied import SCHEMA_VERSION
 
 # (index, term) of the entry that the database has applied last -> the base of a log that goes on after it. Called once,
 # before anything is copied. If it raises, no snapshot is made.

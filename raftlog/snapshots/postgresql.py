@@ -38,7 +38,7 @@ from raftlog.exceptions import SnapshotError
 from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader, read_position
 from raftlog.snapshots.sql_dump import load
 from raftlog.state_machine.port import port_of
-from raftlog.state_machine.shapes import quoted
+from raftlog.state_machine.transactions.table_schema import quoted
 
 POLL: Final = 0.2  # seconds between two reports of progress
 OLD: Final = "raftlog_replaced_"  # prefix of schemas that are about to be dropped

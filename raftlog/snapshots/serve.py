@@ -16,7 +16,7 @@ from typing import Any, Final
 from raftlog.exceptions import RaftlogError, SnapshotError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
-from raftlog.runtime.part import request
+from raftlog.runtime.component import request
 from raftlog.snapshots import tally
 from raftlog.snapshots.file import Progress, SnapshotHeader
 from raftlog.snapshots.make import Describe

@@ -38,8 +38,8 @@ from raftlog.snapshots.file import (
 from raftlog.state_machine.apply import MAKE_ANEW
 from raftlog.state_machine.computed import has_computed_keys
 from raftlog.state_machine.port import port_of
-from raftlog.state_machine.shapes import Schema, TableShape, quoted
 from raftlog.state_machine.sqlite_connection import connect, file_uri
+from raftlog.state_machine.transactions.table_schema import Schema, TableShape, quoted
 from raftlog.storage.access import make_database
 
 STEP_PAGES: Final = 1_024  # copied by one call of the backup API, after which progress is reported

@@ -22,8 +22,8 @@ from django.db import connections
 from raftlog.conf import Settings
 from raftlog.exceptions import DatabaseNotAdopted, StorageError
 from raftlog.state_machine.port import port_of
-from raftlog.state_machine.shapes import OWN_TABLES_SQL, quoted
 from raftlog.state_machine.sqlite_connection import connect
+from raftlog.state_machine.transactions.table_schema import OWN_TABLES_SQL, quoted
 from raftlog.storage import open_for_reading
 
 Query = Callable[[str], list[Any]]

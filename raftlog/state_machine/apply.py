@@ -38,18 +38,18 @@ from raftlog.exceptions import (
 from raftlog.log_fields import log_fields
 from raftlog.runtime.ports import Outcome
 from raftlog.state_machine.batch import Run, after_commit
-from raftlog.state_machine.books import NOT_ALONE, Applied, read_applied
-from raftlog.state_machine.changes import FeedWriter
+from raftlog.state_machine.commands.context import is_applying
+from raftlog.state_machine.commands.registry import Registry, registry
 from raftlog.state_machine.connection import ApplyConnection
-from raftlog.state_machine.context import is_applying
 from raftlog.state_machine.dispatch import MAKE_ANEW, Dispatcher, Rejection
 from raftlog.state_machine.failures import is_infrastructure, is_refusal, lacks_schema
 from raftlog.state_machine.held import Held, Watch
+from raftlog.state_machine.metadata.applied import NOT_ALONE, Applied, read_applied
+from raftlog.state_machine.metadata.changes import FeedWriter
+from raftlog.state_machine.metadata.running_hash import History
+from raftlog.state_machine.metadata.sessions import read_sessions
+from raftlog.state_machine.metadata.tables import ensure_tables, read_diverged, write_diverged
 from raftlog.state_machine.port import Mode, RunAgain, port_of
-from raftlog.state_machine.registry import Registry, registry
-from raftlog.state_machine.running_hash import History
-from raftlog.state_machine.sessions import read_sessions
-from raftlog.state_machine.tables import ensure_tables, read_diverged, write_diverged
 
 __all__ = ["MAKE_ANEW", "DatabaseStateMachine", "is_applying"]
 logger = logging.getLogger("raftlog.apply")

@@ -13,15 +13,15 @@ from raftlog.consensus.entries import COMMAND, NO_OP, OPEN_SESSION, RESERVE, TRA
 from raftlog.exceptions import ApplyStopped
 from raftlog.log_fields import log_fields
 from raftlog.runtime.ports import APPLIED, Outcome
-from raftlog.state_machine import running_hash
-from raftlog.state_machine.books import Applied, write_applied
-from raftlog.state_machine.changes import EntryChanges, FeedWriter, Group
-from raftlog.state_machine.context import CommandContext, applying
-from raftlog.state_machine.fingerprint import EMPTY
+from raftlog.state_machine.commands.context import CommandContext, applying
+from raftlog.state_machine.commands.registry import CommandFunction
+from raftlog.state_machine.metadata import running_hash
+from raftlog.state_machine.metadata.applied import Applied, write_applied
+from raftlog.state_machine.metadata.changes import EntryChanges, FeedWriter, Group
+from raftlog.state_machine.metadata.running_hash import Link
+from raftlog.state_machine.metadata.sessions import Result, Sessions
 from raftlog.state_machine.port import Mode, RunAgain
-from raftlog.state_machine.registry import CommandFunction
-from raftlog.state_machine.running_hash import Link
-from raftlog.state_machine.sessions import Result, Sessions
+from raftlog.state_machine.transactions.fingerprint import EMPTY
 
 logger = logging.getLogger("raftlog.apply")
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 import sqlite3
 from typing import Any, Final
 
-from raftlog.state_machine.shapes import quoted
 from raftlog.state_machine.tokens import Kind, sqlite_tokens
+from raftlog.state_machine.transactions.table_schema import quoted
 
 # Lets function bodies resolve unqualified names: first as the project's sessions do, then in its other schemas.
 SEARCH_EVERY_SCHEMA: Final = """

@@ -16,14 +16,14 @@ from django.db.utils import Error as DjangoDatabaseError
 from raftlog.consensus.entries import COMMAND, HEADER_BYTES, WRITE_SET_KINDS
 from raftlog.exceptions import ApplyStopped, DatabaseReplaced, InvalidEntry
 from raftlog.state_machine.batch import SHORT
-from raftlog.state_machine.books import Applied, read_applied
-from raftlog.state_machine.certify import Verdict
-from raftlog.state_machine.context import runs_command
+from raftlog.state_machine.commands.context import runs_command
+from raftlog.state_machine.commands.foreign_keys import Guard, make_guard
 from raftlog.state_machine.failures import is_infrastructure
-from raftlog.state_machine.foreign_keys import Guard, make_guard
+from raftlog.state_machine.metadata.applied import Applied, read_applied
+from raftlog.state_machine.metadata.tables import has_tables
 from raftlog.state_machine.port import Mode, RunAgain, TransactionPort, port_of
-from raftlog.state_machine.tables import has_tables
 from raftlog.state_machine.tokens import Words, postgresql_statements, postgresql_tokens
+from raftlog.state_machine.transactions.certify import Verdict
 
 NOT_WHOLE: Final = (
     "the command caught a database error outside an atomic() of its own, so its changes are not whole. Put the "

@@ -31,16 +31,16 @@ from raftlog.consensus.entries import (
 from raftlog.exceptions import ApplyStopped, InvalidEntry, NeedsSnapshot, UnknownEntry
 from raftlog.runtime.ports import APPLIED, FAILED, Outcome
 from raftlog.state_machine.batch import Entry, Run, entries
-from raftlog.state_machine.call import find_command, judge
-from raftlog.state_machine.call import run as run_command
-from raftlog.state_machine.certify import Unexplained, Verdict, VerdictKind, encode_verdict
+from raftlog.state_machine.commands.call import find_command, judge
+from raftlog.state_machine.commands.call import run as run_command
+from raftlog.state_machine.commands.context import CommandContext, applying
+from raftlog.state_machine.commands.registry import Registry
 from raftlog.state_machine.connection import ApplyConnection
-from raftlog.state_machine.context import CommandContext, applying
 from raftlog.state_machine.failures import encode_failure, refusal_words
 from raftlog.state_machine.held import Held, Watch
+from raftlog.state_machine.metadata.sessions import Result
 from raftlog.state_machine.port import Mode, RunAgain
-from raftlog.state_machine.registry import Registry
-from raftlog.state_machine.sessions import Result
+from raftlog.state_machine.transactions.certify import Unexplained, Verdict, VerdictKind, encode_verdict
 
 MAKE_ANEW: Final = (
     "Run `manage.py raft repair --database` on this host, and start the node again: it makes a new database"

@@ -14,8 +14,8 @@ from collections.abc import Callable
 from typing import Final
 
 from raftlog.exceptions import NeedsSnapshot
-from raftlog.state_machine.certify import Unexplained
-from raftlog.state_machine.running_hash import History
+from raftlog.state_machine.metadata.running_hash import History
+from raftlog.state_machine.transactions.certify import Unexplained
 
 REFUSAL_RETRY: Final = 2.0  # seconds until this host retries an entry that its database rejected
 CONFIRM_TIMEOUT: Final = 10.0  # seconds for which the caller of a schema entry waits for slow hosts

@@ -14,8 +14,8 @@ from contextlib import AbstractContextManager
 from typing import Any, Final
 
 from raftlog.exceptions import ApplyStopped
-from raftlog.state_machine.certify import Unexplained, Verdict
-from raftlog.state_machine.changes import Group
+from raftlog.state_machine.metadata.changes import Group
+from raftlog.state_machine.transactions.certify import Unexplained, Verdict
 
 
 class Mode(enum.Enum):

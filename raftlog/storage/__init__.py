@@ -1,6 +1,6 @@
 """The log, term and vote on disk. No Django, no threads.
 
-`open_storage()` is the way in. For the promises see interface.py, for the files folder.py. The format is described byte
+`open_storage()` is the way in. For the promises see interface.py, for the files data_directory.py. The format is described byte
 by byte in record.py and segment.py, and the way back from a crash in recovery.py.
 """
 
@@ -17,8 +17,7 @@ import msgspec
 
 from raftlog.consensus.state import HardState
 from raftlog.exceptions import DiskFull, IdentityMismatch, LogDamaged, StorageError, StorageFailed
-from raftlog.storage.filesystem import SECTOR_BYTES, FileSystem, Lock, RealFileSystem
-from raftlog.storage.folder import (
+from raftlog.storage.data_directory import (
     BASE,
     FORMAT,
     HARD_STATE,
@@ -32,6 +31,7 @@ from raftlog.storage.folder import (
     save_metadata,
     segment_name,
 )
+from raftlog.storage.filesystem import SECTOR_BYTES, FileSystem, Lock, RealFileSystem
 from raftlog.storage.hard_state import HARD_STATE_SLOTS, DurableHardState, open_hard_state
 from raftlog.storage.log_base import BASE_SLOTS, BaseRecord
 from raftlog.storage.recovery import list_segments

@@ -11,8 +11,8 @@ from typing import Final
 
 from raftlog.consensus.state import HardState
 from raftlog.exceptions import StorageFailed
+from raftlog.storage.data_directory import HARD_STATE, damaged
 from raftlog.storage.filesystem import File, FileSystem
-from raftlog.storage.folder import HARD_STATE, damaged
 from raftlog.storage.slots import SlotFile, Slots
 
 HARD_STATE_SLOTS: Final = Slots(HARD_STATE, b"RLHARD1\n", 1, HardState, "term and vote are lost")

@@ -20,8 +20,8 @@ from typing import Final
 import msgspec
 
 from raftlog.consensus.log_base import NO_BASE, LogBase
+from raftlog.storage.data_directory import BASE, damaged
 from raftlog.storage.filesystem import File, FileSystem
-from raftlog.storage.folder import BASE, damaged
 from raftlog.storage.slots import SlotFile, Slots
 
 

@@ -26,8 +26,8 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from raftlog.consensus.state import TermRun
+from raftlog.storage.data_directory import TEMPORARY, damaged, segment_name, segments_in
 from raftlog.storage.filesystem import SECTOR_BYTES, File, FileSystem
-from raftlog.storage.folder import TEMPORARY, damaged, segment_name, segments_in
 from raftlog.storage.log_base import BaseFile, open_base
 from raftlog.storage.record import FOOTER, TRUNCATION, BadRecord, RecordHeader, configurations_in, decode_batch, runs_of
 from raftlog.storage.scan import Scanner

@@ -32,8 +32,8 @@ import msgspec
 from raftlog.consensus.configuration import Configuration, decode_configuration
 from raftlog.consensus.state import HardState
 from raftlog.exceptions import LogDamaged
+from raftlog.storage.data_directory import HARD_STATE, METADATA, parse_segment_name, segment_name, segments_in
 from raftlog.storage.filesystem import SECTOR_BYTES, File, FileSystem
-from raftlog.storage.folder import HARD_STATE, METADATA, parse_segment_name, segment_name, segments_in
 from raftlog.storage.hard_state import HARD_STATE_SLOTS, open_hard_state
 from raftlog.storage.log_base import BaseRecord, open_base
 from raftlog.storage.record import TRUNCATION, Draft, frame

@@ -37,8 +37,8 @@ from typing import Final, NamedTuple
 from raftlog.consensus.entries import EntryBatch
 from raftlog.consensus.state import TermRun
 from raftlog.exceptions import LogDamaged
+from raftlog.storage.data_directory import FORMAT, TEMPORARY, damaged, segment_name
 from raftlog.storage.filesystem import SECTOR_BYTES, File, FileSystem
-from raftlog.storage.folder import FORMAT, TEMPORARY, damaged, segment_name
 from raftlog.storage.record import (
     BATCH,
     FOOTER,

@@ -29,8 +29,8 @@ from raftlog.consensus.entries import EntryBatch, Run
 from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.state import TermRun
 from raftlog.exceptions import DiskFull, LogCompacted, LogDamaged, LogTruncated, StorageError, StorageFailed
+from raftlog.storage.data_directory import TEMPORARY, damaged, segment_name
 from raftlog.storage.filesystem import SECTOR_BYTES, File, FileSystem
-from raftlog.storage.folder import TEMPORARY, damaged, segment_name
 from raftlog.storage.log_base import BaseRecord
 from raftlog.storage.record import TRUNCATION, Draft, encode_batch, frame, sectors_for
 from raftlog.storage.recovery import LogContents, load_log, remove_segments, zero_sectors

@@ -18,8 +18,8 @@ from zlib import crc32
 
 import msgspec
 
+from raftlog.storage.data_directory import TEMPORARY, damaged
 from raftlog.storage.filesystem import SECTOR_BYTES, File, FileSystem
-from raftlog.storage.folder import TEMPORARY, damaged
 
 _HEADER: Final = struct.Struct("<8sQI")
 _CRC: Final = struct.Struct("<I")

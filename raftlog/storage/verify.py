@@ -21,8 +21,8 @@ from dataclasses import dataclass
 
 from raftlog.consensus.entries import CONFIGURATION
 from raftlog.exceptions import InvalidEntry, LogDamaged, StorageError
+from raftlog.storage.data_directory import METADATA, load_metadata, segment_name, segments_in
 from raftlog.storage.filesystem import SECTOR_BYTES, FileSystem
-from raftlog.storage.folder import METADATA, load_metadata, segment_name, segments_in
 from raftlog.storage.hard_state import open_hard_state
 from raftlog.storage.record import BATCH, FOOTER, HEAD, SECTOR_DATA, BadRecord, RecordHeader, decode_batch, parse_header
 from raftlog.storage.recovery import list_segments, load_base, load_log

@@ -14,7 +14,7 @@ from typing import Any
 
 from django.test import SimpleTestCase, TestCase
 
-from raftlog.state_machine.registry import CommandFunction
+from raftlog.state_machine.commands.registry import CommandFunction
 from raftlog.testing.cluster.cluster import Cluster
 from raftlog.testing.determinism.fixture import Determinism
 from raftlog.testing.inline import Inline

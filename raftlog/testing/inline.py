@@ -28,18 +28,18 @@ from raftlog.consensus.entries import COMMAND, KEY, OPEN_SESSION
 from raftlog.exceptions import NotProposed, OutcomeUnknown
 from raftlog.runtime import clock
 from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome
-from raftlog.state_machine import codec
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.batch import Entry, Run, after_commit
-from raftlog.state_machine.books import Applied
-from raftlog.state_machine.call import find_command
-from raftlog.state_machine.call import run as run_command
+from raftlog.state_machine.commands import codec
+from raftlog.state_machine.commands.call import find_command
+from raftlog.state_machine.commands.call import run as run_command
+from raftlog.state_machine.commands.context import CommandContext, applying, is_applying
+from raftlog.state_machine.commands.registry import CommandFunction, registry
 from raftlog.state_machine.connection import NOT_WHOLE
-from raftlog.state_machine.context import CommandContext, applying, is_applying
 from raftlog.state_machine.failures import Blame, blame, decode_failure, encode_failure
+from raftlog.state_machine.metadata.applied import Applied
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.questions import is_inside_transaction
-from raftlog.state_machine.registry import CommandFunction, registry
 
 _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 TERM: Final = 1

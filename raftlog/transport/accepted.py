@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, TypeVar
 from raftlog.exceptions import FrameRefused, TransportError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
-from raftlog.runtime.afterwards import at_the_end
+from raftlog.runtime.deferred import at_the_end
 from raftlog.transport.close_codes import INTERNAL_ERROR
 from raftlog.transport.framed_socket import PING, FramedSocket
 from raftlog.transport.frames import MAX_FRAME_BYTES

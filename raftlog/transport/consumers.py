@@ -53,7 +53,7 @@ from raftlog.transport.handshake import (
     Session,
 )
 from raftlog.transport.refusals import Refusals
-from raftlog.transport.strangers import Strangers
+from raftlog.transport.unauthenticated import Strangers
 
 logger = logging.getLogger("raftlog.transport")
 

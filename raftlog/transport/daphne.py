@@ -30,7 +30,7 @@ from raftlog.log_fields import log_fields
 from raftlog.transport.accepted import SOCKET_EXTENSION, Lent
 from raftlog.transport.certificates import HOW_TO_MAKE, TlsFiles
 from raftlog.transport.close_codes import BAD_FRAME
-from raftlog.transport.strangers import DROP_EXTENSION
+from raftlog.transport.unauthenticated import DROP_EXTENSION
 
 if TYPE_CHECKING:
     from raftlog.transport.consumers import ASGIApplication

@@ -9,7 +9,7 @@ from raftlog import conf
 from raftlog.admin import cluster, elections, links, members
 from raftlog.cluster.status import Answer, summarize
 from raftlog.runtime import clock
-from raftlog.runtime.part import requests_of
+from raftlog.runtime.component import requests_of
 
 MEMBERS = {name: f"ws://{name}:8000" for name in "ab"}
 

@@ -7,8 +7,8 @@ import pytest
 from raftlog.cluster.entries import Columns
 from raftlog.conf import load_settings
 from raftlog.consensus.entries import COMMAND, TRANSACTION, EntryBatch, Run, client_payload
-from raftlog.state_machine import codec
-from raftlog.state_machine.write_set import FORMAT, Inserts, Statement, Updates, WriteSet, encode_write_set
+from raftlog.state_machine.commands import codec
+from raftlog.state_machine.transactions.write_set import FORMAT, Inserts, Statement, Updates, WriteSet, encode_write_set
 from tests.management.test_log import SESSION, START
 
 TABLES = {

@@ -10,7 +10,7 @@ from django.urls import clear_script_prefix, set_script_prefix
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.entries import COMMAND, EntryBatch, Run, client_payload
 from raftlog.exceptions import ConfigurationChangeRefused
-from raftlog.state_machine import codec
+from raftlog.state_machine.commands import codec
 from tests.management.test_log import SESSION, START
 
 MIB = 1 << 20

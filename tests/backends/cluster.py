@@ -10,9 +10,9 @@ from django.db.backends.sqlite3._functions import register
 
 from raftlog.client.key_blocks import KeyBlocks
 from raftlog.client.node_log import use_log
-from raftlog.state_machine.certify import Verdict
-from raftlog.state_machine.transactions import TransactionApplier
-from raftlog.state_machine.write_set import reservation
+from raftlog.state_machine.transactions.applier import TransactionApplier
+from raftlog.state_machine.transactions.certify import Verdict
+from raftlog.state_machine.transactions.write_set import reservation
 from tests.backends.conftest import contents
 
 

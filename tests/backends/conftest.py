@@ -10,10 +10,10 @@ from django.db.backends.sqlite3._functions import register
 
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
-from raftlog.state_machine.answers import answers
-from raftlog.state_machine.certify import VerdictKind
-from raftlog.state_machine.shapes import Schema
-from raftlog.state_machine.transactions import TransactionApplier
+from raftlog.state_machine.transactions.applier import TransactionApplier
+from raftlog.state_machine.transactions.certify import VerdictKind
+from raftlog.state_machine.transactions.table_schema import Schema
+from raftlog.state_machine.transactions.virtual_contents import answers
 
 ALIAS = "replicated"
 
@@ -107,7 +107,7 @@ class Database:
         self.assert_fingerprints(scanned)
 
     def assert_fingerprints(self, marks) -> None:
-        from raftlog.state_machine.fingerprint import EMPTY, scan
+        from raftlog.state_machine.transactions.fingerprint import EMPTY, scan
 
         schema = self.replica.applier.schema
         schema.refresh()

@@ -10,7 +10,7 @@ from django.test import override_settings
 
 from raftlog import checks
 from raftlog.state_machine import port
-from raftlog.state_machine.registry import registry
+from raftlog.state_machine.commands.registry import registry
 
 OURS = "raftlog.backends.sqlite3"
 TWO_NODES = {"NODE_ID": "a", "MEMBERS": {"a": "ws://127.0.0.1:8001", "b": "ws://127.0.0.1:8002"}}

@@ -7,7 +7,7 @@ from django.db import DatabaseError, models, transaction
 
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.key_blocks import FIRST_BLOCK
-from raftlog.state_machine.certify import VerdictKind
+from raftlog.state_machine.transactions.certify import VerdictKind
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import SCHEMA
 

@@ -64,7 +64,7 @@ from raftlog.management.commands.raft import find_verbs  # noqa: E402
 from raftlog.management.raft import repair  # noqa: E402
 from raftlog.node.node import Node  # noqa: E402
 from raftlog.snapshots.unreplicated import look, querying  # noqa: E402
-from raftlog.state_machine.tables import IdempotencyKey  # noqa: E402
+from raftlog.state_machine.metadata.tables import IdempotencyKey  # noqa: E402
 from raftlog.storage import open_storage  # noqa: E402
 from tests.backends.postgresql import connect  # noqa: E402
 

@@ -18,7 +18,7 @@ from raftlog.management.raft import init
 from raftlog.node.node import Node
 from raftlog.snapshots.unreplicated import look
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.position import check_position
+from raftlog.state_machine.metadata.position import check_position
 from raftlog.storage import open_storage
 from raftlog.storage.raft_log import load_raft_log
 from tests.backends import postgresql

@@ -11,7 +11,7 @@ from raftlog.consensus.configuration import Configuration, Server, encode_config
 from raftlog.consensus.entries import COMMAND, EntryBatch, Run
 from raftlog.consensus.state import HardState
 from raftlog.exceptions import DirectoryInUse, IdentityMismatch, StorageFailed
-from raftlog.state_machine.position import check_position
+from raftlog.state_machine.metadata.position import check_position
 from raftlog.storage import open_storage
 from raftlog.storage.raft_log import load_raft_log
 

@@ -22,7 +22,7 @@ from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.state import Role
 from raftlog.exceptions import IdentityMismatch, SnapshotError
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.position import check_position
+from raftlog.state_machine.metadata.position import check_position
 from raftlog.storage import open_storage
 from raftlog.storage.raft_log import load_raft_log
 from tests.backends import postgresql

@@ -13,8 +13,8 @@ from raftlog.client.effects import Written
 from raftlog.client.exceptions import TransactionConflict, TransactionOutcomeUnknown
 from raftlog.exceptions import IdempotencyKeyReused, InsideTransaction, InvalidArguments
 from raftlog.models import IdempotencyKey
-from raftlog.state_machine import idempotency
-from raftlog.state_machine.context import CommandContext, applying
+from raftlog.state_machine.commands import idempotency
+from raftlog.state_machine.commands.context import CommandContext, applying
 from tests.backends import cluster as sqlite_cluster
 from tests.backends import postgresql
 from tests.backends.test_transaction import Thing, things

@@ -19,9 +19,9 @@ from raftlog.client.exceptions import (
 )
 from raftlog.client.node_log import NodeLog
 from raftlog.consensus.entries import RESERVE
-from raftlog.state_machine.fingerprint import scan
-from raftlog.state_machine.marks import Marks
-from raftlog.state_machine.shapes import Schema
+from raftlog.state_machine.transactions.fingerprint import scan
+from raftlog.state_machine.transactions.table_schema import Schema
+from raftlog.state_machine.transactions.versions import Marks
 from tests.backends.conftest import SCHEMA
 from tests.client.one_node import one_node, sqlite_settings
 

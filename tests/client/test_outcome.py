@@ -7,9 +7,9 @@ import raftlog
 from raftlog.client.node_log import TRANSACTION_SUFFIX, NodeLog
 from raftlog.client.outcome import find
 from raftlog.runtime.ports import APPLIED, FAILED, NOT_PROPOSED, Outcome
-from raftlog.state_machine import codec
-from raftlog.state_machine.certify import Verdict, VerdictKind, encode_verdict
-from raftlog.state_machine.write_set import FORMAT, WriteSet
+from raftlog.state_machine.commands import codec
+from raftlog.state_machine.transactions.certify import Verdict, VerdictKind, encode_verdict
+from raftlog.state_machine.transactions.write_set import FORMAT, WriteSet
 from tests.client.test_session import node  # noqa: F401  (a fixture)
 
 EMPTY_WRITE_SET = WriteSet(format=FORMAT, base=0, flags=0, tables=[], steps=[], read_tables=[], read_rows=[])

@@ -24,9 +24,9 @@ from raftlog.exceptions import (
     PayloadTooLarge,
     SessionExpired,
 )
-from raftlog.state_machine.context import CommandContext
-from raftlog.state_machine.registry import registry
-from raftlog.state_machine.sessions import SESSION_TTL
+from raftlog.state_machine.commands.context import CommandContext
+from raftlog.state_machine.commands.registry import registry
+from raftlog.state_machine.metadata.sessions import SESSION_TTL
 from tests.state_machine.warehouse import commands
 from tests.state_machine.warehouse.models import Item
 from tests.waiting import wait_until

@@ -15,7 +15,7 @@ from raftlog import retry_on_conflict
 from raftlog.client import effects, retry
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.write_lock import TransactionWriteLock
-from raftlog.state_machine.certify import Verdict, VerdictKind
+from raftlog.state_machine.transactions.certify import Verdict, VerdictKind
 
 ALIAS = "replicated"
 

@@ -9,7 +9,7 @@ from raftlog.client.command import Command
 from raftlog.consensus.entries import KEY, OPEN_SESSION, client_header
 from raftlog.exceptions import NodeUnavailable, OutcomeUnknown, SessionExpired
 from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, REFUSED, Outcome
-from raftlog.state_machine import codec
+from raftlog.state_machine.commands import codec
 
 
 def take(ctx, *, amount: int) -> int:

@@ -22,7 +22,7 @@ from raftlog.management.output import Output, in_words
 from raftlog.management.raft.status import show
 from raftlog.runtime import clock
 from raftlog.storage import open_storage
-from raftlog.storage.folder import LastEnd, forget_last_end, write_last_end
+from raftlog.storage.data_directory import LastEnd, forget_last_end, write_last_end
 
 ADDRESSES = {"a": "ws://h:1", "b": "ws://h:2", "c": "ws://h:3"}
 WAITING_NODE = {"NODE_ID": "d", "ADDRESS": "ws://h:4"}

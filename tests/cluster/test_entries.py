@@ -20,8 +20,8 @@ from raftlog.consensus.entries import (
     Run,
     client_payload,
 )
-from raftlog.state_machine import codec
-from raftlog.state_machine.write_set import (
+from raftlog.state_machine.commands import codec
+from raftlog.state_machine.transactions.write_set import (
     FORMAT,
     Deletes,
     Inserts,

@@ -11,7 +11,7 @@ from raftlog.contrib.locks import commands
 from raftlog.contrib.locks.exceptions import LockLost
 from raftlog.contrib.locks.fence import SURE
 from raftlog.contrib.locks.models import Claim, Done, LockClock
-from raftlog.state_machine.context import CommandContext
+from raftlog.state_machine.commands.context import CommandContext
 from tests.contrib.locks import MODELS, lock_tables
 
 SECOND = 1_000_000

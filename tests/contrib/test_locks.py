@@ -20,7 +20,7 @@ from raftlog.contrib.locks.models import Claim, NewestToken
 from raftlog.exceptions import InsideTransaction, NodeDiverged, NodeUnavailable, NotMigrated
 from raftlog.models import IdempotencyKey
 from raftlog.runtime import clock
-from raftlog.state_machine.idempotency_key import next_key, numbered_keys
+from raftlog.state_machine.commands.idempotency_key import next_key, numbered_keys
 from tests.waiting import wait_until
 
 HELD = Claim.objects.filter(token__isnull=False)

@@ -1,11 +1,11 @@
-"""The recipes of docs/howto/batteries.md work as the page shows them, on raftlog's ENGINE."""
+"""The recipes of docs/howto/contrib.md work as the page shows them, on raftlog's ENGINE."""
 
 import re
 from pathlib import Path
 
 from tests.lone_process import run_alone
 
-PAGE = Path(__file__).parents[2] / "docs/howto/batteries.md"
+PAGE = Path(__file__).parents[2] / "docs/howto/contrib.md"
 
 MODELS = """
 from django.db import models

@@ -13,7 +13,7 @@ from raftlog import retry_on_conflict
 from raftlog.contrib import sequences
 from raftlog.contrib.sequences import api
 from raftlog.contrib.sequences.models import Sequence
-from raftlog.state_machine.context import CommandContext
+from raftlog.state_machine.commands.context import CommandContext
 from tests.contrib.databases import inline, make_tables, node, postgresql, stock_file  # noqa: F401
 from tests.state_machine.log import START
 
@@ -211,7 +211,7 @@ def test_threads_draw_every_number_exactly_once(inline):  # noqa: F811
 def test_commands_draw_through_the_log(node):  # noqa: F811
     make_tables(Sequence)
     from raftlog.client.command import Command
-    from raftlog.state_machine.registry import registry
+    from raftlog.state_machine.commands.registry import registry
 
     def number(ctx, *, fail: bool = False) -> int:
         drawn = sequences.draw(ctx, "invoice")

@@ -14,15 +14,15 @@ from typing import Any, Final
 
 from raftlog.backends.postgresql import altering as postgresql_altering
 from raftlog.backends.postgresql import apply as postgresql_applier
-from raftlog.backends.postgresql import control as postgresql_control
+from raftlog.backends.postgresql import interceptor as postgresql_control
 from raftlog.backends.postgresql import keys as postgresql_keys
 from raftlog.backends.postgresql.context import Context
 from raftlog.backends.sqlite3 import altering as sqlite_altering
 from raftlog.backends.sqlite3.connection_lock import Deadline
 from raftlog.backends.sqlite3.transaction import Transaction as SqliteTransaction
 from raftlog.backends.sqlite3.write_lock import watchdog
-from raftlog.state_machine import transaction_entry
-from raftlog.state_machine.certify import APPLIED
+from raftlog.state_machine.transactions import entry as transaction_entry
+from raftlog.state_machine.transactions.certify import APPLIED
 from tests.simulation.mutation import Patch, patched
 
 

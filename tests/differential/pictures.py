@@ -9,8 +9,8 @@ import sqlite3
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from raftlog.state_machine.answers import answers
-from raftlog.state_machine.shapes import Schema, is_replicated, quoted
+from raftlog.state_machine.transactions.table_schema import Schema, is_replicated, quoted
+from raftlog.state_machine.transactions.virtual_contents import answers
 
 # The columns of a search table, and of the list of its words. Those that begin with `any` hold a row's key.
 SEARCH: Final = (["any", "mark"], ["word", "any", "column", "place"])

@@ -7,9 +7,9 @@ import pytest
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.exceptions import NodeUnavailable
 from raftlog.fingerprints.compare import Comparison
-from raftlog.state_machine.certify import Unexplained
 from raftlog.state_machine.held import Held, Watch
-from raftlog.state_machine.running_hash import History, Link
+from raftlog.state_machine.metadata.running_hash import History, Link
+from raftlog.state_machine.transactions.certify import Unexplained
 
 A, B, C = b"a" * 16, b"b" * 16, b"c" * 16
 START = 10

@@ -16,13 +16,13 @@ from raftlog.fingerprints import differences
 from raftlog.fingerprints.differences import ANSWERS, asking, differing_tables, row_difference, row_differences
 from raftlog.fingerprints.secrets import hide
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.certify import VerdictKind, decode_verdict
-from raftlog.state_machine.tables import read_diverged
-from raftlog.state_machine.transactions import TransactionApplier
-from raftlog.state_machine.write_set import FORMAT, Inserts, Updates, WriteSet, row_hash
+from raftlog.state_machine.metadata.tables import read_diverged
+from raftlog.state_machine.transactions.applier import TransactionApplier
+from raftlog.state_machine.transactions.certify import VerdictKind, decode_verdict
+from raftlog.state_machine.transactions.write_set import FORMAT, Inserts, Updates, WriteSet, row_hash
 from tests.state_machine.conftest import replicated_sqlite
 from tests.state_machine.log import apply_all, batch
-from tests.state_machine.test_running_hash import ITEM, OLD, Log, raw
+from tests.state_machine.metadata.test_running_hash import ITEM, OLD, Log, raw
 from tests.waiting import wait_until
 
 __all__ = ["replicated_sqlite"]  # the fixture

@@ -13,7 +13,7 @@ from raftlog.fingerprints.compare import Comparison
 from raftlog.state_machine.apply import DatabaseStateMachine
 from tests.fingerprints.test_compare import Service
 from tests.state_machine.log import apply_all, opened
-from tests.state_machine.test_books import replicated
+from tests.state_machine.metadata.test_applied import replicated
 from tests.state_machine.warehouse import commands
 
 FAILURE = sqlite3.OperationalError("unable to open database file")

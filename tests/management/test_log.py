@@ -14,7 +14,7 @@ from raftlog.cluster import read_log
 from raftlog.consensus.entries import COMMAND, NO_OP_PAYLOAD, EntryBatch, Run, client_payload
 from raftlog.management.raft.log import moment
 from raftlog.runtime import clock
-from raftlog.state_machine import codec
+from raftlog.state_machine.commands import codec
 from raftlog.storage import open_storage
 
 SECOND = 1_000_000

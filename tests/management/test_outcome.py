@@ -9,8 +9,8 @@ from django.db import IntegrityError, OperationalError, connection
 from raftlog.exceptions import CommandFailed, OutcomeUnknown, SessionExpired
 from raftlog.management.raft import outcome
 from raftlog.models import IdempotencyKey
-from raftlog.state_machine import codec, idempotency
-from raftlog.state_machine.idempotency_key import IdempotencyName
+from raftlog.state_machine.commands import codec, idempotency
+from raftlog.state_machine.commands.idempotency_key import IdempotencyName
 from tests.management.test_raft import raft
 from tests.state_machine.conftest import sqlite_database
 

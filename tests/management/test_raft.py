@@ -27,7 +27,7 @@ from raftlog.exceptions import (
 )
 from raftlog.management.commands.raft import Command, find_verbs, help_of
 from raftlog.management.raft import add, check, run, status
-from raftlog.storage.folder import damaged, read_last_end
+from raftlog.storage.data_directory import damaged, read_last_end
 
 ROOT = Path(__file__).parents[2]
 MEMBERS = {"a": "ws://127.0.0.1:1001", "b": "ws://127.0.0.1:1002", "c": "ws://127.0.0.1:1003"}

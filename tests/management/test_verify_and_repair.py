@@ -17,8 +17,8 @@ from raftlog.consensus.entries import EntryBatch, Run
 from raftlog.consensus.state import HardState
 from raftlog.management.output import Output
 from raftlog.management.raft.verify import check_database
+from raftlog.storage.data_directory import parse_segment_name
 from raftlog.storage.filesystem import SECTOR_BYTES
-from raftlog.storage.folder import parse_segment_name
 from tests.management.test_raft import MEMBERS, raft
 from tests.storage.helpers import batch, opened
 

@@ -23,8 +23,8 @@ from raftlog.exceptions import NoLeader
 from raftlog.middleware import Idempotency
 from raftlog.middleware import idempotency as module
 from raftlog.models import IdempotencyKey
-from raftlog.state_machine.certify import Verdict, VerdictKind
-from raftlog.state_machine.idempotency_key import IdempotencyName
+from raftlog.state_machine.commands.idempotency_key import IdempotencyName
+from raftlog.state_machine.transactions.certify import Verdict, VerdictKind
 from raftlog.testing.inline import Inline
 from tests.state_machine.conftest import sqlite_database
 from tests.state_machine.warehouse import commands

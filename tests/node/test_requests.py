@@ -6,8 +6,8 @@ from raftlog import conf
 from raftlog.exceptions import ConfigurationChangeRefused
 from raftlog.node.node import Node
 from raftlog.node.requests import NodeRequests
+from raftlog.runtime.component import requests_of
 from raftlog.runtime.log_only import LogOnlyStateMachine
-from raftlog.runtime.part import requests_of
 from tests.waiting import wait_until
 
 

@@ -1,4 +1,4 @@
-"""Hosts for test_doors.py and test_readme.py: copies of a project that `startproject` made, on this machine."""
+"""Hosts for test_setup_paths.py and test_readme.py: copies of a project that `startproject` made, on this machine."""
 
 from __future__ import annotations
 

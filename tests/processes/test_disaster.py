@@ -10,7 +10,7 @@ import pytest
 
 from raftlog.client.session import ClientSession
 from raftlog.runtime.ports import APPLIED
-from raftlog.state_machine import codec
+from raftlog.state_machine.commands import codec
 from raftlog.testing.processes import ProcessCluster
 from tests.processes.recipes import follow
 from tests.waiting import wait_until

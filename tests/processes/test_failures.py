@@ -4,7 +4,8 @@ table's commands for the failure, and they mend it."""
 import pytest
 
 from raftlog.testing.processes import ProcessCluster
-from tests.processes.failures import folders, members, processes
+from tests.processes.failures import directories as folders
+from tests.processes.failures import members, processes
 from tests.processes.failures.operator import TIMEOUT, Operator
 from tests.processes.failures.provoked import PROVOKED
 from tests.processes.failures.table import read_table

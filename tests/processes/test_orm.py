@@ -4,8 +4,8 @@ import sqlite3
 
 import pytest
 
-from raftlog.state_machine.fingerprint import scan
-from raftlog.state_machine.shapes import Schema
+from raftlog.state_machine.transactions.fingerprint import scan
+from raftlog.state_machine.transactions.table_schema import Schema
 from raftlog.testing.processes import ProcessCluster
 
 pytestmark = pytest.mark.processes

@@ -39,7 +39,7 @@ def test_one_create_enters_no_more_files_and_makes_no_more_calls_than_it_did(tmp
         assert [node.stop(60) for node in cluster] == [0, 0, 0]
     calls = [call for path in tmp_path.glob("*.trace") for call in json.loads(path.read_text())]
     writes = [[call[1:] for call in calls if begin <= call[0] < end] for begin, end in itertools.pairwise(begins)]
-    whole = [write for write in writes if write.count(["state_machine/books.py", "write_applied"]) == 3]
+    whole = [write for write in writes if write.count(["state_machine/metadata/applied.py", "write_applied"]) == 3]
     files = Counter(file for file, _ in min(whole, key=len))
     print(len(files), "files,", files.total(), "calls:", dict(sorted(files.items())))
     assert len(files) <= MAX_FILES

@@ -6,7 +6,7 @@ import pytest
 
 from raftlog.consensus.log import FetchEntries
 from raftlog.exceptions import TransportError
-from raftlog.runtime.afterwards import run
+from raftlog.runtime.deferred import run
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.peer import FIRST_BACKOFF, MAX_BACKOFF, Peer
 from tests.runtime.scripted import ScriptedMonitor

@@ -36,8 +36,8 @@ from raftlog.consensus.state import HardState
 from raftlog.exceptions import DiskFull, LogDamaged, StorageError
 from raftlog.runtime import clock
 from raftlog.storage import Storage, open_storage
+from raftlog.storage.data_directory import HARD_STATE
 from raftlog.storage.filesystem import SECTOR_BYTES
-from raftlog.storage.folder import HARD_STATE
 from tests.simulation.crash_disk import CrashDisk
 
 SEGMENT_BYTES: Final = 8192

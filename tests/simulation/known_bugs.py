@@ -17,8 +17,8 @@ from raftlog.consensus.state import Role
 from raftlog.runtime import reads as runtime_reads
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.storage import record, recovery, scan, segment, segmented_log
+from raftlog.storage.data_directory import TEMPORARY, segment_name
 from raftlog.storage.filesystem import FileSystem
-from raftlog.storage.folder import TEMPORARY, segment_name
 from tests.simulation.disk import SimulatedFile
 from tests.simulation.kv_machine import KeyValueMachine
 from tests.simulation.mutation import Patch, mutation

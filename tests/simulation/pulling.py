@@ -23,7 +23,7 @@ from raftlog.consensus.log_base import LogBase, Transfer
 from raftlog.consensus.messages import Message
 from raftlog.consensus.state import Role
 from raftlog.exceptions import DiskFull, StorageFailed
-from raftlog.runtime.afterwards import run
+from raftlog.runtime.deferred import run
 
 if TYPE_CHECKING:
     from tests.simulation.simulated_node import SimulatedNode

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from raftlog.consensus.configuration import Configuration
 from raftlog.consensus.messages import AppendEntries, InstallSnapshot, ReadIndexRequest, RequestVote, TimeoutNow
 from raftlog.exceptions import ConfigurationChangeRefused, NotLeader
-from raftlog.runtime.afterwards import run
+from raftlog.runtime.deferred import run
 from raftlog.runtime.ports import Done, ForwardProposals, PeerMessage, WriteLockReleased, WriteLockRequest
 from raftlog.runtime.reads import ReadDone
 from raftlog.runtime.write_lock import WriteLockDone

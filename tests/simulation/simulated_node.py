@@ -31,7 +31,7 @@ from raftlog.consensus.messages import (
 )
 from raftlog.consensus.raft import Raft
 from raftlog.exceptions import DiskFull, LogCompacted, LogDamaged, LogTruncated, StorageError, StorageFailed
-from raftlog.runtime.afterwards import Afterwards, run
+from raftlog.runtime.deferred import Afterwards, run
 from raftlog.runtime.ports import PeerMessage
 from raftlog.runtime.timers import count_arrivals
 from raftlog.storage import Storage, open_storage

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from raftlog.consensus.messages import RaftMessage
 from raftlog.consensus.raft import Raft
-from raftlog.runtime.afterwards import Afterwards
 from raftlog.runtime.consensus_state import ConsensusState
+from raftlog.runtime.deferred import Afterwards
 from raftlog.runtime.monitor import Monitor, MonitorCondition
 
 

@@ -7,7 +7,7 @@ import msgspec
 
 from raftlog.exceptions import DatabaseReplaced, NodeUnavailable, RaftlogError
 from raftlog.runtime import snapshots
-from raftlog.runtime.part import requests_of
+from raftlog.runtime.component import requests_of
 from raftlog.snapshots.compact import Compactor, LogFile
 from raftlog.snapshots.file import SnapshotHeader, digest_content, read_header, seal
 from raftlog.snapshots.heal import Healing

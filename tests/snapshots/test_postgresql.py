@@ -17,7 +17,7 @@ from raftlog.snapshots import make as snapshots
 from raftlog.snapshots import postgresql as module
 from raftlog.snapshots.file import verify_snapshot
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.tables import ensure_tables
+from raftlog.state_machine.metadata.tables import ensure_tables
 from tests import services
 from tests.backends import postgresql
 from tests.snapshots.test_project_functions import Member, compared

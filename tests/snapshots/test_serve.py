@@ -7,7 +7,7 @@ import pytest
 from raftlog.consensus.log_base import LogBase
 from raftlog.exceptions import SnapshotError
 from raftlog.runtime import clock
-from raftlog.runtime.part import requests_of
+from raftlog.runtime.component import requests_of
 from raftlog.snapshots import serve as serving
 from raftlog.snapshots.serve import NoSuchSnapshot, SnapshotServer
 from raftlog.snapshots.tally import Tally

@@ -16,8 +16,8 @@ from raftlog.exceptions import SnapshotError
 from raftlog.snapshots import make as snapshots
 from raftlog.snapshots import sqlite
 from raftlog.snapshots.file import BLOCK_BYTES
-from raftlog.state_machine.marks import Marks
-from raftlog.state_machine.tables import ensure_tables
+from raftlog.state_machine.metadata.tables import ensure_tables
+from raftlog.state_machine.transactions.versions import Marks
 from tests.backends.conftest import ALIAS, end_with, make_database
 
 __all__ = ["make_database"]  # the fixture

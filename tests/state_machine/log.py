@@ -9,10 +9,10 @@ from raftlog.client.command import Command
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.consensus.entries import COMMAND, NO_OP_PAYLOAD, OPEN_SESSION, EntryBatch, Run, client_payload
 from raftlog.runtime.ports import APPLIED, FAILED, REFUSED, Outcome
-from raftlog.state_machine import codec
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.idempotency_key import IdempotencyName
-from raftlog.state_machine.tables import ensure_tables
+from raftlog.state_machine.commands import codec
+from raftlog.state_machine.commands.idempotency_key import IdempotencyName
+from raftlog.state_machine.metadata.tables import ensure_tables
 
 SESSION = bytes(range(16))
 CLUSTER = "c" * 32

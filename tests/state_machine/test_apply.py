@@ -12,7 +12,7 @@ from raftlog.consensus.entries import NO_OP_PAYLOAD, TRANSACTION, client_payload
 from raftlog.exceptions import ApplyStopped, NodeCannotApply
 from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.registry import Registry
+from raftlog.state_machine.commands.registry import Registry
 from tests.state_machine.log import (
     CLUSTER,
     SESSION,
@@ -24,7 +24,7 @@ from tests.state_machine.log import (
     opened,
     value_or_failure,
 )
-from tests.state_machine.test_books import replicated
+from tests.state_machine.metadata.test_applied import replicated
 from tests.state_machine.warehouse import commands
 from tests.state_machine.warehouse.models import Item
 

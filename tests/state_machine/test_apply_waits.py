@@ -10,9 +10,9 @@ from raftlog.client.command import Command
 from raftlog.exceptions import ApplyStopped
 from raftlog.state_machine import apply as apply_module
 from raftlog.state_machine import batch as run_module
-from raftlog.state_machine import foreign_keys
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.registry import Registry
+from raftlog.state_machine.commands import foreign_keys
+from raftlog.state_machine.commands.registry import Registry
 from tests.state_machine.log import (
     apply_all,
     dump,

@@ -10,11 +10,11 @@ from django.db import IntegrityError, connection
 
 from raftlog.consensus.entries import SCHEMA, client_payload
 from raftlog.runtime.ports import APPLIED, FAILED
-from raftlog.state_machine import foreign_keys
 from raftlog.state_machine.apply import DatabaseStateMachine, Mode
-from raftlog.state_machine.write_set import FORMAT, Statement, WriteSet, encode_write_set
+from raftlog.state_machine.commands import foreign_keys
+from raftlog.state_machine.transactions.write_set import FORMAT, Statement, WriteSet, encode_write_set
 from tests.state_machine.log import SESSION, apply_all, dump, empty, opened, value_or_failure
-from tests.state_machine.test_books import replicated
+from tests.state_machine.metadata.test_applied import replicated
 from tests.state_machine.warehouse import commands
 
 SEEDS = int(os.environ.get("RAFTLOG_VERDICT_SEEDS", "30"))

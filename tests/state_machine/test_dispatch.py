@@ -7,7 +7,7 @@ from django.db import connection
 
 from raftlog.client.command import Command
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.registry import Registry
+from raftlog.state_machine.commands.registry import Registry
 from tests.state_machine.log import apply_all, opened, value_or_failure
 from tests.state_machine.warehouse.models import Item
 

@@ -7,9 +7,9 @@ from django.db import connection
 
 from raftlog.runtime.ports import APPLIED, FAILED
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.write_set import Inserts
+from raftlog.state_machine.transactions.write_set import Inserts
 from tests.state_machine.log import apply_all, opened, value_or_failure
-from tests.state_machine.test_books import FIRST, ITEM, replicated, rows, transaction
+from tests.state_machine.metadata.test_applied import FIRST, ITEM, replicated, rows, transaction
 from tests.state_machine.warehouse import commands
 
 

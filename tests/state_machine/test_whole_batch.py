@@ -10,10 +10,10 @@ from psycopg.sql import SQL
 from raftlog.client.command import Command
 from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.apply import DatabaseStateMachine
+from raftlog.state_machine.commands.registry import Registry
 from raftlog.state_machine.connection import ENDS_BATCH
-from raftlog.state_machine.registry import Registry
 from tests.state_machine.log import apply_all, opened, value_or_failure
-from tests.state_machine.test_books import replicated
+from tests.state_machine.metadata.test_applied import replicated
 from tests.state_machine.warehouse import commands
 from tests.state_machine.warehouse.models import Item
 

@@ -7,7 +7,8 @@ import json
 
 import pytest
 
-from raftlog.storage import folder, hard_state, recovery, segment, segmented_log
+from raftlog.storage import data_directory as folder
+from raftlog.storage import hard_state, recovery, segment, segmented_log
 from raftlog.storage.filesystem import SECTOR_BYTES
 from raftlog.storage.hard_state import HARD_STATE_SLOTS
 from raftlog.storage.log_base import BASE_SLOTS

@@ -9,7 +9,7 @@ import pytest
 from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.state import HardState
 from raftlog.exceptions import LogDamaged, StorageError
-from raftlog.storage import folder
+from raftlog.storage import data_directory as folder
 from raftlog.storage.filesystem import SECTOR_BYTES
 from raftlog.storage.log_base import BASE_SLOTS, BaseRecord
 from tests.simulation.crash_disk import CrashDisk

@@ -10,7 +10,7 @@ import pytest
 from raftlog.consensus.state import HardState
 from raftlog.exceptions import DirectoryInUse, DiskFull, IdentityMismatch, LogDamaged, StorageFailed
 from raftlog.storage import open_storage
-from raftlog.storage.folder import check_identity, encode_metadata, parse_segment_name, segment_name
+from raftlog.storage.data_directory import check_identity, encode_metadata, parse_segment_name, segment_name
 from tests.simulation.crash_disk import CrashDisk
 from tests.storage.helpers import INCARNATION, batch, opened
 

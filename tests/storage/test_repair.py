@@ -10,7 +10,7 @@ import pytest
 from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.state import HardState
 from raftlog.exceptions import LogDamaged
-from raftlog.storage import folder
+from raftlog.storage import data_directory as folder
 from raftlog.storage.filesystem import SECTOR_BYTES
 from raftlog.storage.repair import carry_out, plan_repair
 from tests.simulation.crash_disk import CrashDisk

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from raftlog.consensus.state import HardState
-from raftlog.storage import folder
+from raftlog.storage import data_directory as folder
 from raftlog.storage.filesystem import SECTOR_BYTES
 from raftlog.storage.record import SECTOR_DATA
 from raftlog.storage.verify import Checked, Finding, check_directory, still_found, total_bytes

@@ -13,7 +13,7 @@ from django.db import transaction
 
 from raftlog import command
 from raftlog.exceptions import InvalidArguments
-from raftlog.state_machine.registry import registry
+from raftlog.state_machine.commands.registry import registry
 from raftlog.testing.cluster.contents import differences, read_contents
 from raftlog.testing.determinism import example
 from raftlog.testing.determinism.cases import copy_database, load, make_case, save

@@ -13,7 +13,7 @@ from raftlog import command
 from raftlog.client import propose
 from raftlog.client.node_log import log_replaced
 from raftlog.client.transaction_log import InlineLog
-from raftlog.state_machine.registry import registry
+from raftlog.state_machine.commands.registry import registry
 from raftlog.testing.django import RaftInlineMixin, RaftInlineTestCase
 from raftlog.testing.inline import Inline
 from tests.backends import postgresql

@@ -21,8 +21,8 @@ from typing import Any, Final
 import msgspec
 
 import raftlog.storage
+from raftlog.storage.data_directory import HARD_STATE
 from raftlog.storage.filesystem import Buffer, File, FileSystem, RealFileSystem
-from raftlog.storage.folder import HARD_STATE
 
 ENVIRONMENT_VARIABLE: Final = "RAFTLOG_TEST_STORAGE_FAULTS"
 _NO_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT})

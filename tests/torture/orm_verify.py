@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from raftlog.state_machine.fingerprint import scan
-from raftlog.state_machine.marks import Marks
-from raftlog.state_machine.shapes import Schema
+from raftlog.state_machine.transactions.fingerprint import scan
+from raftlog.state_machine.transactions.table_schema import Schema
+from raftlog.state_machine.transactions.versions import Marks
 from tests.checkers import serializability
 from tests.checkers.serializability import Read, Status, Step, Transaction, Write
 from tests.torture import records

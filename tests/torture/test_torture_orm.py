@@ -5,7 +5,7 @@ import sqlite3
 
 import pytest
 
-from raftlog.state_machine.transactions import TransactionEntry
+from raftlog.state_machine.transactions.applier import TransactionEntry
 from tests.torture import orm_verify
 from tests.torture.orm_rows import ACCOUNTS, BALANCE, JOINT_BALANCE
 from tests.torture.records import APPLIED, NOTHING, UNANSWERED, Call, Called, Ended

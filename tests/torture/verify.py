@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from raftlog.exceptions import StorageError
 from raftlog.runtime import clock
-from raftlog.state_machine.shapes import NODE_LOCAL_TABLES
+from raftlog.state_machine.transactions.table_schema import NODE_LOCAL_TABLES
 from raftlog.storage import open_storage
 from tests.checkers.history import Operation
 from tests.checkers.linearizability import Counterexample, check

@@ -15,7 +15,7 @@ from raftlog.client.session import ClientSession
 from raftlog.exceptions import NotProposed
 from raftlog.runtime import clock
 from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, Proposer
-from raftlog.state_machine import codec
+from raftlog.state_machine.commands import codec
 
 TIMEOUT = 30.0  # seconds that one write may take
 

@@ -18,7 +18,7 @@ from typing import Any
 from raftlog.consensus.entries import KEY
 from raftlog.consensus.messages import AppendEntries, AppendEntriesResponse, RequestVote, RequestVoteResponse
 from raftlog.exceptions import NoLeader
-from raftlog.runtime.afterwards import run
+from raftlog.runtime.deferred import run
 from raftlog.runtime.ports import APPLIED, Outcome, PeerMessage, Proposal, not_proposed
 from raftlog.transport import daphne
 from raftlog.transport.certificates import TlsFiles

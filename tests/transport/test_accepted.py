@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
-from raftlog.runtime.afterwards import run
+from raftlog.runtime.deferred import run
 from raftlog.transport import accepted
 from raftlog.transport.accepted import AcceptedConnection, Lent
 from raftlog.transport.close_codes import INTERNAL_ERROR, OVERLOADED

@@ -1,1 +1,1 @@
-"""ENGINE = "raftlog.backends.postgresql": PostgreSQL, whose transactions go through the log. Begin with control.py."""
+"""ENGINE = "raftlog.backends.postgresql": PostgreSQL, whose transactions go through the log. Begin with interceptor.py."""

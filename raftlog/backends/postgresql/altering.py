@@ -16,9 +16,9 @@ import psycopg
 from raftlog.backends.altering import BaseAltering
 from raftlog.backends.postgresql.apply import TransactionApplier
 from raftlog.backends.postgresql.capture import START
-from raftlog.backends.postgresql.shapes import REPLICATED
-from raftlog.state_machine.altered import KeptTable
-from raftlog.state_machine.shapes import quoted
+from raftlog.backends.postgresql.table_schema import REPLICATED
+from raftlog.state_machine.transactions.altered import KeptTable
+from raftlog.state_machine.transactions.table_schema import quoted
 
 _CHANGED_ROWS: Final = f"""
 SELECT c.oid::bigint, pg_stat_get_xact_tuples_inserted(c.oid) + pg_stat_get_xact_tuples_updated(c.oid)

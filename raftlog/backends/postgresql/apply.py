@@ -16,18 +16,18 @@ from typing import Any, Final
 import psycopg
 from psycopg import errors
 
-from raftlog.backends.postgresql.marks import Marks
 from raftlog.backends.postgresql.rows import TableRows
 from raftlog.backends.postgresql.settings import set_all
 from raftlog.backends.postgresql.setup import CANONICAL, make_tables
-from raftlog.backends.postgresql.shapes import Schema, Table
-from raftlog.state_machine.certify import ForeignKeyCheck, Refused, Verdict, VerdictKind
+from raftlog.backends.postgresql.table_schema import Schema, Table
+from raftlog.backends.postgresql.versions import Marks
 from raftlog.state_machine.failures import is_refusal, refusal_words
-from raftlog.state_machine.fingerprint import row_number, sum_of
-from raftlog.state_machine.shapes import ForeignKey, TableShape, quoted
-from raftlog.state_machine.transaction_entry import TransactionEntry
-from raftlog.state_machine.transactions import BaseApplier
-from raftlog.state_machine.write_set import (
+from raftlog.state_machine.transactions.applier import BaseApplier
+from raftlog.state_machine.transactions.certify import ForeignKeyCheck, Refused, Verdict, VerdictKind
+from raftlog.state_machine.transactions.entry import TransactionEntry
+from raftlog.state_machine.transactions.fingerprint import row_number, sum_of
+from raftlog.state_machine.transactions.table_schema import ForeignKey, TableShape, quoted
+from raftlog.state_machine.transactions.write_set import (
     DELETE,
     INSERT,
     Captured,

@@ -8,13 +8,13 @@ from __future__ import annotations
 import psycopg
 
 from raftlog.backends.apply_port import BaseApplyPort
-from raftlog.backends.postgresql.control import Control
+from raftlog.backends.postgresql.interceptor import Control
 from raftlog.backends.postgresql.setup import READ_ONLY
 from raftlog.backends.postgresql.unblocker import Unblocker
 from raftlog.exceptions import ApplyStopped
-from raftlog.state_machine.certify import Verdict
 from raftlog.state_machine.port import Mode, RunAgain
-from raftlog.state_machine.write_set import decode_write_set
+from raftlog.state_machine.transactions.certify import Verdict
+from raftlog.state_machine.transactions.write_set import decode_write_set
 
 
 class ApplyPort(BaseApplyPort):

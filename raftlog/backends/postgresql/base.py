@@ -22,7 +22,7 @@ from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
 from raftlog.backends.postgresql import connection as guarded
 from raftlog.backends.postgresql import overrides
 from raftlog.backends.postgresql.apply_port import ApplyPort
-from raftlog.backends.postgresql.control import Control
+from raftlog.backends.postgresql.interceptor import Control
 from raftlog.backends.postgresql.reading import TableReader
 from raftlog.backends.postgresql.setup import start_session
 from raftlog.backends.postgresql.unblocker import Unblocker

@@ -17,9 +17,17 @@ from psycopg import Cursor
 from psycopg.errors import Diagnostic
 
 from raftlog.backends.postgresql.setup import CAPTURED
-from raftlog.backends.postgresql.shapes import Schema, Table
-from raftlog.state_machine.shapes import TableShape
-from raftlog.state_machine.write_set import DELETE, INSERT, UPDATE, Captured, SearchPath, SequenceSet, Statement
+from raftlog.backends.postgresql.table_schema import Schema, Table
+from raftlog.state_machine.transactions.table_schema import TableShape
+from raftlog.state_machine.transactions.write_set import (
+    DELETE,
+    INSERT,
+    UPDATE,
+    Captured,
+    SearchPath,
+    SequenceSet,
+    Statement,
+)
 
 Note = Statement | SequenceSet | None  # None: the tables that were truncated since the last note start their keys anew
 START: Final = "set_config('raftlog.rows', '+', true), set_config('raftlog.chunk', '', true)"

@@ -13,7 +13,7 @@ import psycopg
 from django.db.backends.postgresql import base as stock
 from psycopg.generators import PQGen  # type: ignore[attr-defined]
 
-from raftlog.backends.postgresql.control import Control
+from raftlog.backends.postgresql.interceptor import Control
 from raftlog.backends.postgresql.statements import TWO_PHASE_REFUSAL
 from raftlog.client.exceptions import NotReplicable
 

@@ -19,7 +19,7 @@ class _Sent(NamedTuple):
 
 
 class Context:
-    """One transaction's statements, in order. Only control.py changes the fields, on the connection's thread."""
+    """One transaction's statements, in order. Only interceptor.py changes the fields, on the connection's thread."""
 
     def __init__(self) -> None:
         self._sent: list[_Sent] = []  # only those that are in force

@@ -1,4 +1,4 @@
-"""Untried rows that wait for the commit, or for the transaction's first statement (untried.py).
+"""Untried rows that wait for the commit, or for the transaction's first statement (fast_insert.py).
 
 Rows wait only while PostgreSQL has not heard of their transaction. So it has no reads, no savepoints and no settings.
 Each check sees the newest state, as an INSERT does. A check in a snapshot would miss a value that was committed since.
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from raftlog.backends.postgresql.shapes import Table
+from raftlog.backends.postgresql.table_schema import Table
 
 Values = tuple[str, tuple[str, ...], tuple[str | None, ...]]  # a table, some columns, and their texts in one row
 

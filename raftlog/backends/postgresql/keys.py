@@ -14,8 +14,8 @@ from typing import Final
 from raftlog.backends.keys import TakenKeys
 from raftlog.backends.postgresql.transaction import Transaction
 from raftlog.client.key_blocks import KeyBlocks
-from raftlog.state_machine.certify import VerdictKind
-from raftlog.state_machine.write_set import SequenceSet
+from raftlog.state_machine.transactions.certify import VerdictKind
+from raftlog.state_machine.transactions.write_set import SequenceSet
 
 _IS_LOCKED: Final = (
     "SELECT 1 FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'relation' AND mode = 'AccessExclusiveLock' "

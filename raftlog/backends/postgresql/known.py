@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 
-from raftlog.backends.postgresql.shapes import Catalog
+from raftlog.backends.postgresql.table_schema import Catalog
 
 Value = TypeVar("Value")
 

@@ -12,8 +12,8 @@ from django.db.backends.postgresql.compiler import (
 )
 
 from raftlog.backends.creation import InlineTestDatabases
+from raftlog.backends.fast_insert import UntriedInserts
 from raftlog.backends.overrides import FencedSchemaEditor, OwnTablesHidden
-from raftlog.backends.untried import UntriedInserts
 
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
 

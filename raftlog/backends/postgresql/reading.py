@@ -12,13 +12,13 @@ from typing import Any, Final
 import psycopg
 from psycopg.rows import tuple_row
 
-from raftlog.backends.postgresql.marks import Marks
 from raftlog.backends.postgresql.row_text import Image, fields
 from raftlog.backends.postgresql.setup import CANONICAL, own_schema
-from raftlog.backends.postgresql.shapes import Schema, Table
+from raftlog.backends.postgresql.table_schema import Schema, Table
+from raftlog.backends.postgresql.versions import Marks
 from raftlog.backends.reading import BaseSnapshot
 from raftlog.state_machine.computed import SEARCH_EVERY_SCHEMA, computed_by_postgresql
-from raftlog.state_machine.shapes import quoted
+from raftlog.state_machine.transactions.table_schema import quoted
 
 _FILLED_VIEWS: Final = (
     "SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace "

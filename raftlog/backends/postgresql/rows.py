@@ -14,9 +14,9 @@ import psycopg
 import psycopg.sql
 
 from raftlog.backends.postgresql.row_text import Image
-from raftlog.backends.postgresql.shapes import Schema, Table
-from raftlog.state_machine.altered import BATCH
-from raftlog.state_machine.shapes import quoted
+from raftlog.backends.postgresql.table_schema import Schema, Table
+from raftlog.state_machine.transactions.altered import BATCH
+from raftlog.state_machine.transactions.table_schema import quoted
 
 # A constraint that is NOT VALID holds for new rows only. PostgreSQL takes a row that is written again for a new one.
 _NOT_VALID: Final = b"""

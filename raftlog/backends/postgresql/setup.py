@@ -20,7 +20,7 @@ from typing import Final
 
 import psycopg
 
-from raftlog.backends.postgresql.shapes import REPLICATED
+from raftlog.backends.postgresql.table_schema import REPLICATED
 
 # SQLSTATE of the triggers' messages, and of their refusal.
 CAPTURED: Final = "RL000"

@@ -23,7 +23,7 @@ from raftlog.backends.postgresql.apply import TransactionApplier
 from raftlog.backends.postgresql.capture import ROWS, START, Capture
 from raftlog.backends.postgresql.context import Context
 from raftlog.backends.postgresql.held import Held
-from raftlog.backends.postgresql.observed import ADVISORY, LOCKS, Lock, Observed
+from raftlog.backends.postgresql.read_set import ADVISORY, LOCKS, Lock, Observed
 from raftlog.backends.postgresql.setup import ADVISORY_KEY, cluster_id_of
 from raftlog.backends.postgresql.statements import ADVISORY_REFUSAL
 from raftlog.backends.postgresql.unblocker import Unblocker
@@ -31,9 +31,9 @@ from raftlog.backends.transaction import BaseTransaction, Reads, State
 from raftlog.client import effects
 from raftlog.client.exceptions import NotReplicable, TransactionConflict, UniqueConflict
 from raftlog.client.transaction_log import TransactionLog
-from raftlog.state_machine.certify import Refused, Verdict, VerdictKind, check_unchanged_since
-from raftlog.state_machine.marks import decode_recent
-from raftlog.state_machine.write_set import UNTRIED, Inserts, StepBuilder, WriteSet
+from raftlog.state_machine.transactions.certify import Refused, Verdict, VerdictKind, check_unchanged_since
+from raftlog.state_machine.transactions.versions import decode_recent
+from raftlog.state_machine.transactions.write_set import UNTRIED, Inserts, StepBuilder, WriteSet
 
 _BEGIN: Final = f"BEGIN ISOLATION LEVEL REPEATABLE READ READ WRITE; SELECT {START}, marks, tableoid FROM "
 ATTEMPTS: Final = 10  # to read the row of raftlog_appliedindex

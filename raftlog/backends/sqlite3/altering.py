@@ -11,8 +11,8 @@ from contextlib import contextmanager
 
 from raftlog.backends.altering import BaseAltering
 from raftlog.backends.sqlite3.capture import Capture
-from raftlog.state_machine.altered import KeptTable
-from raftlog.state_machine.transactions import TransactionApplier
+from raftlog.state_machine.transactions.altered import KeptTable
+from raftlog.state_machine.transactions.applier import TransactionApplier
 
 
 class Altering(BaseAltering):

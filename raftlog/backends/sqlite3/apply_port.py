@@ -13,11 +13,11 @@ from typing import Any, Final
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
 from raftlog.backends.apply_port import BaseApplyPort
-from raftlog.backends.sqlite3.control import Control
-from raftlog.state_machine.certify import Verdict, VerdictKind
+from raftlog.backends.sqlite3.interceptor import Control
 from raftlog.state_machine.port import Mode, RunAgain
-from raftlog.state_machine.shapes import quoted
-from raftlog.state_machine.write_set import WriteSet, decode_write_set
+from raftlog.state_machine.transactions.certify import Verdict, VerdictKind
+from raftlog.state_machine.transactions.table_schema import quoted
+from raftlog.state_machine.transactions.write_set import WriteSet, decode_write_set
 
 NO_LIMIT: Final = 1 << 62  # bytes
 

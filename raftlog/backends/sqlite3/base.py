@@ -21,9 +21,9 @@ from raftlog.backends.sqlite3 import kept, overrides
 from raftlog.backends.sqlite3.apply_port import ApplyPort
 from raftlog.backends.sqlite3.connection import Connection, Cursor
 from raftlog.backends.sqlite3.connection_lock import gate
-from raftlog.backends.sqlite3.control import Control
 from raftlog.backends.sqlite3.file import DatabaseFile, begin_filling, end_filling, is_complete, opened
 from raftlog.backends.sqlite3.forking import transactions, wrappers
+from raftlog.backends.sqlite3.interceptor import Control
 from raftlog.backends.sqlite3.reading import TableReader
 from raftlog.backends.sqlite3.write_lock import WriteLock
 from raftlog.backends.transaction import State

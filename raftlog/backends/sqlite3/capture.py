@@ -23,9 +23,9 @@ from django.db.utils import IntegrityError
 
 from raftlog.backends.sqlite3.replaced import in_parts, replacing_triggers
 from raftlog.client.exceptions import NotReplicable, too_large
-from raftlog.state_machine.certify import ForeignKeyCheck
-from raftlog.state_machine.shapes import Schema, TableShape, UnsupportedTable, quoted
-from raftlog.state_machine.write_set import DELETE, INSERT, UPDATE, Assigned, Captured, is_same
+from raftlog.state_machine.transactions.certify import ForeignKeyCheck
+from raftlog.state_machine.transactions.table_schema import Schema, TableShape, UnsupportedTable, quoted
+from raftlog.state_machine.transactions.write_set import DELETE, INSERT, UPDATE, Assigned, Captured, is_same
 
 # So many changes are measured at a time against the limit on a transaction's size.
 _MEASURED: Final = 256

@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftlog.backends.keys import TakenKeys
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.client.key_blocks import KeyBlocks
-from raftlog.state_machine.certify import VerdictKind
+from raftlog.state_machine.transactions.certify import VerdictKind
 
 
 class TransactionKeys(TakenKeys):

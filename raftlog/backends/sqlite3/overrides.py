@@ -20,8 +20,8 @@ from django.db.models.sql.compiler import SQLAggregateCompiler, SQLDeleteCompile
 from django.utils.functional import cached_property
 
 from raftlog.backends.creation import InlineTestDatabases
+from raftlog.backends.fast_insert import UntriedInserts
 from raftlog.backends.overrides import FencedSchemaEditor, OwnTablesHidden
-from raftlog.backends.untried import UntriedInserts
 
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
 

@@ -15,10 +15,10 @@ from typing import Any
 
 from raftlog.backends.sqlite3.capture import changed_rows
 from raftlog.client.exceptions import UniqueConflict
-from raftlog.state_machine.derived import Copies
-from raftlog.state_machine.shapes import Schema, TableShape, quoted
-from raftlog.state_machine.sqlite_settings import switch_triggers
-from raftlog.state_machine.write_set import Captured, Derive, SequenceSet, columns_to_set
+from raftlog.state_machine.transactions.sqlite_settings import switch_triggers
+from raftlog.state_machine.transactions.table_schema import Schema, TableShape, quoted
+from raftlog.state_machine.transactions.virtual_tables import Copies
+from raftlog.state_machine.transactions.write_set import Captured, Derive, SequenceSet, columns_to_set
 
 
 def redo(

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftlog.backends.reading import BaseSnapshot
-from raftlog.state_machine.answers import answers, is_whole, keeps_content
 from raftlog.state_machine.computed import computed_by_sqlite, has_computed_keys
-from raftlog.state_machine.marks import Marks
-from raftlog.state_machine.shapes import Schema, TableShape, quoted
 from raftlog.state_machine.sqlite_connection import connect
+from raftlog.state_machine.transactions.table_schema import Schema, TableShape, quoted
+from raftlog.state_machine.transactions.versions import Marks
+from raftlog.state_machine.transactions.virtual_contents import answers, is_whole, keeps_content
 
 PAUSE_STEPS: Final = 100_000  # of SQLite's virtual machine, between two pauses of a long statement
 

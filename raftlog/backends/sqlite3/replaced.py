@@ -14,7 +14,7 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from raftlog.state_machine.shapes import TableShape, UnsupportedTable, quoted
+from raftlog.state_machine.transactions.table_schema import TableShape, UnsupportedTable, quoted
 
 MAX_ARGUMENTS: Final = 127  # of an SQL function
 

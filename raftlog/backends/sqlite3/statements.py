@@ -55,7 +55,7 @@ class Equality(NamedTuple):
 
 @dataclass(slots=True)
 class StatementInfo:
-    """One text of a statement. The authorizer and derive.py add to its sets, with the connection's lock held."""
+    """One text of a statement. The authorizer and virtual_tables.py add to its sets, with the connection's lock held."""
 
     kind: Kind
     has_select: bool  # it names a second table: see _has_second_table()

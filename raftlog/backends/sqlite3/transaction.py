@@ -19,8 +19,8 @@ from raftlog.backends.sqlite3.capture import Capture, changed_rows, shape_of
 from raftlog.backends.sqlite3.connection import Connection
 from raftlog.backends.sqlite3.connection_lock import ConnectionLock, Deadline
 from raftlog.backends.sqlite3.file import DatabaseFile, cluster_id_of
-from raftlog.backends.sqlite3.observed import Observed
 from raftlog.backends.sqlite3.pause import redo
+from raftlog.backends.sqlite3.read_set import Observed
 from raftlog.backends.sqlite3.write_lock import WriteLock, watchdog
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects
@@ -28,12 +28,12 @@ from raftlog.client.exceptions import TransactionConflict, TurnExpired, run_agai
 from raftlog.client.node_log import NodeLog
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.conf import load_settings
-from raftlog.state_machine.certify import Refused, Verdict, check_unchanged_since
-from raftlog.state_machine.marks import Recent
-from raftlog.state_machine.shapes import TableShape, quoted
-from raftlog.state_machine.sqlite_settings import guard_shadows
-from raftlog.state_machine.transactions import TransactionApplier
-from raftlog.state_machine.write_set import FOREIGN_KEYS_OFF, Statement, StepBuilder, WriteSet
+from raftlog.state_machine.transactions.applier import TransactionApplier
+from raftlog.state_machine.transactions.certify import Refused, Verdict, check_unchanged_since
+from raftlog.state_machine.transactions.sqlite_settings import guard_shadows
+from raftlog.state_machine.transactions.table_schema import TableShape, quoted
+from raftlog.state_machine.transactions.versions import Recent
+from raftlog.state_machine.transactions.write_set import FOREIGN_KEYS_OFF, Statement, StepBuilder, WriteSet
 
 MAX_HELD: Final = 64  # rows that wait
 

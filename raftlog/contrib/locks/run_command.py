@@ -12,9 +12,9 @@ from types import FrameType
 from typing import Any, Final
 
 from raftlog import clock
-from raftlog.contrib.locks import warden
+from raftlog.contrib.locks import supervisor as warden
 from raftlog.contrib.locks.fence import Fence
-from raftlog.contrib.locks.warden import LOST
+from raftlog.contrib.locks.supervisor import LOST
 
 NOT_HELD: Final = 75  # exit code: the lock was not free, and the command was not run
 

@@ -19,7 +19,7 @@ examples:
   manage.py raft run                                       on each host
   manage.py raft add                                       here: takes in all of MEMBERS that wait
 """
-# Its tests are in tests/processes/test_doors.py.
+# Its tests are in tests/processes/test_setup_paths.py.
 
 from __future__ import annotations
 

@@ -49,8 +49,8 @@ from raftlog.management.output import Output
 from raftlog.management.raft.verify import check_folder, finding_as_data
 from raftlog.snapshots.unreplicated import look
 from raftlog.storage import Storage, open_storage
+from raftlog.storage.data_directory import LOCK
 from raftlog.storage.filesystem import RealFileSystem
-from raftlog.storage.folder import LOCK
 from raftlog.storage.raft_log import load_raft_log
 from raftlog.storage.repair import RepairPlan, carry_out, plan_repair
 

@@ -49,7 +49,7 @@ from raftlog.management.output import Output, utc
 from raftlog.management.raft.log import moment
 from raftlog.snapshots.file import SnapshotHeader, check_signature, read_header
 from raftlog.snapshots.signing import signing_keys
-from raftlog.storage.folder import METADATA
+from raftlog.storage.data_directory import METADATA
 
 INCOMING = "restore-incoming"
 

@@ -49,10 +49,10 @@ from raftlog.exceptions import (
 from raftlog.log_fields import log_fields
 from raftlog.management.output import Output, in_plain_text, in_words
 from raftlog.node.run import keep_last_end, run_node
-from raftlog.runtime.part import requests_of
+from raftlog.runtime.component import requests_of
 from raftlog.state_machine.failures import is_damage
 from raftlog.state_machine.port import port_of
-from raftlog.storage.folder import METADATA
+from raftlog.storage.data_directory import METADATA
 
 logger = logging.getLogger("raftlog.node")
 

@@ -32,8 +32,8 @@ from raftlog.conf import load_settings
 from raftlog.management.output import Output
 from raftlog.runtime import clock
 from raftlog.state_machine.sqlite_connection import connect
+from raftlog.storage.data_directory import METADATA
 from raftlog.storage.filesystem import FileSystem, RealFileSystem
-from raftlog.storage.folder import METADATA
 from raftlog.storage.verify import Finding, check_directory, still_found, total_bytes
 
 WHOLE, DAMAGED, NOTHING_THERE = 0, 1, 2

@@ -10,8 +10,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from raftlog.state_machine.answers import answers
-from raftlog.state_machine.shapes import Schema, quoted
+from raftlog.state_machine.transactions.table_schema import Schema, quoted
+from raftlog.state_machine.transactions.virtual_contents import answers
 
 MAX_SHOWN = 20  # differences that a message names
 

@@ -12,7 +12,7 @@ from raftlog.consensus.entries import EntryBatch
 from raftlog.consensus.state import Role
 from raftlog.exceptions import ApplyStopped
 from raftlog.node.node import STOP_TIMEOUT, Node
-from raftlog.runtime.part import Part
+from raftlog.runtime.component import Part
 from raftlog.runtime.ports import NoCare, Outcome
 from raftlog.runtime.server import RaftServer
 from raftlog.state_machine.apply import DatabaseStateMachine

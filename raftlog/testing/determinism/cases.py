@@ -21,9 +21,9 @@ from django.core.management import call_command
 from django.db import connections, router, transaction
 
 from raftlog.client.propose import limits
-from raftlog.state_machine import codec
-from raftlog.state_machine.context import CommandContext
-from raftlog.state_machine.registry import CommandFunction, registry
+from raftlog.state_machine.commands import codec
+from raftlog.state_machine.commands.context import CommandContext
+from raftlog.state_machine.commands.registry import CommandFunction, registry
 from raftlog.testing.cluster.databases import migrated, redirected
 from raftlog.testing.determinism import examples
 from raftlog.testing.inline import Inline

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftlog.state_machine.registry import CommandFunction
+from raftlog.state_machine.commands.registry import CommandFunction
 from raftlog.testing.cluster.databases import temporary_folder
 from raftlog.testing.determinism.cases import make_case
 from raftlog.testing.determinism.checker import check

@@ -53,10 +53,10 @@ def run(alias: str, of_case: dict[str, Any], path: Path, conditions: list[str], 
     """Do one run of one case. Returns a checker.Answer as plain data."""
     from django.db import transaction
 
-    from raftlog.state_machine import call as calling
-    from raftlog.state_machine import codec
-    from raftlog.state_machine.context import CommandContext, applying
-    from raftlog.state_machine.registry import registry
+    from raftlog.state_machine.commands import call as calling
+    from raftlog.state_machine.commands import codec
+    from raftlog.state_machine.commands.context import CommandContext, applying
+    from raftlog.state_machine.commands.registry import registry
     from raftlog.testing.cluster.databases import redirected
     from raftlog.testing.inline import check_whole
 

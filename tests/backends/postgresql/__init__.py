@@ -13,9 +13,9 @@ from raftlog.backends.postgresql.apply import TransactionApplier
 from raftlog.client.key_blocks import KeyBlocks
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
-from raftlog.state_machine.certify import Verdict, VerdictKind
-from raftlog.state_machine.fingerprint import sum_of
-from raftlog.state_machine.write_set import reservation
+from raftlog.state_machine.transactions.certify import Verdict, VerdictKind
+from raftlog.state_machine.transactions.fingerprint import sum_of
+from raftlog.state_machine.transactions.write_set import reservation
 from tests import services
 
 SCHEMA = """

@@ -9,7 +9,7 @@ from raftlog.backends.postgresql.apply_port import ApplyPort
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.exceptions import ApplyStopped
 from raftlog.fingerprints.differences import differing_tables
-from raftlog.state_machine.tables import ensure_tables
+from raftlog.state_machine.metadata.tables import ensure_tables
 from tests.backends.conftest import end_with
 from tests.backends.postgresql import SCHEMA, Cluster, Running, connect
 

@@ -2,7 +2,7 @@
 
 from contextlib import closing
 
-from raftlog.state_machine.write_set import decode_write_set
+from raftlog.state_machine.transactions.write_set import decode_write_set
 from tests.backends.postgresql import SCHEMA, Cluster
 
 AS_AFTER_DJANGOS_ENGINE = "UPDATE raftlog_appliedindex SET marks = NULL"

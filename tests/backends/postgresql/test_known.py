@@ -8,7 +8,7 @@ from django.db import connections, transaction
 
 from raftlog.backends.postgresql import known
 from raftlog.backends.postgresql.known import MAX_DATABASES, Newest
-from raftlog.backends.postgresql.shapes import Schema
+from raftlog.backends.postgresql.table_schema import Schema
 from tests.backends.postgresql import SCHEMA, Cluster
 
 

@@ -11,7 +11,7 @@ from django.db import DatabaseError, IntegrityError, OperationalError, models, t
 from raftlog.client.exceptions import TransactionConflict, TransactionOutcomeUnknown, UniqueConflict
 from raftlog.client.key_blocks import FIRST_BLOCK
 from raftlog.client.retry import retry_on_conflict
-from raftlog.state_machine.certify import Verdict, VerdictKind
+from raftlog.state_machine.transactions.certify import Verdict, VerdictKind
 from tests.backends import postgresql
 from tests.backends.postgresql import SCHEMA, Cluster, connect
 from tests.backends.test_transaction import Thing, things

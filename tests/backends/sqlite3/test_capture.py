@@ -6,9 +6,9 @@ import pytest
 from django.db import IntegrityError, transaction
 
 from raftlog.client.exceptions import NotReplicable
-from raftlog.state_machine.sqlite_settings import can_switch_triggers_off
-from raftlog.state_machine.transactions import TransactionApplier
-from raftlog.state_machine.write_set import decode_write_set
+from raftlog.state_machine.transactions.applier import TransactionApplier
+from raftlog.state_machine.transactions.sqlite_settings import can_switch_triggers_off
+from raftlog.state_machine.transactions.write_set import decode_write_set
 from tests.backends.conftest import ALIAS, contents
 
 CAN_SWITCH = can_switch_triggers_off()

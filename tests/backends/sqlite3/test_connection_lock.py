@@ -8,7 +8,7 @@ import sqlite3
 import pytest
 from django.db import transaction
 
-from raftlog.backends.sqlite3.control import Control
+from raftlog.backends.sqlite3.interceptor import Control
 from raftlog.backends.sqlite3.write_lock import watchdog
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import TurnExpired

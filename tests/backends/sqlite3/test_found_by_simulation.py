@@ -12,7 +12,7 @@ import pytest
 from django.db import models, transaction
 
 from raftlog.client.exceptions import TransactionConflict, UniqueConflict
-from raftlog.state_machine.transactions import TransactionApplier
+from raftlog.state_machine.transactions.applier import TransactionApplier
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import SCHEMA, end_with
 

@@ -11,7 +11,7 @@ import pytest
 from django.db import IntegrityError, transaction
 
 from raftlog.client.exceptions import TransactionConflict, UniqueConflict
-from raftlog.state_machine.certify import VerdictKind
+from raftlog.state_machine.transactions.certify import VerdictKind
 
 ALIAS = "replicated"
 UPDATE_BY_ID = 'UPDATE "parent" SET "rank" = %s WHERE "parent"."id" = %s'
@@ -244,7 +244,7 @@ def test_conflicts_are_raised_at_commit_and_change_nothing(database):
         def commit(self, write_set, body, applier):
             return self.verdict
 
-    from raftlog.state_machine.certify import Verdict
+    from raftlog.state_machine.transactions.certify import Verdict
 
     before = database.run("SELECT * FROM parent")
     for kind, expected in (
@@ -280,7 +280,7 @@ def test_a_single_statement_is_run_again_until_it_fits(database):
                 database.log.commit(None, encode_write_set(other), applier)
             return database.log.commit(write_set, body, applier)
 
-    from raftlog.state_machine.write_set import decode_write_set, encode_write_set
+    from raftlog.state_machine.transactions.write_set import decode_write_set, encode_write_set
 
     database.control.log = Interloper()
     database.run('UPDATE "parent" SET "rank" = ("parent"."rank" + %s) WHERE "parent"."id" = %s', 1, 1)

@@ -9,7 +9,7 @@ import raftlog
 from raftlog import Change, ChangedRow, Reset
 from raftlog.client.command import command
 from raftlog.exceptions import ChangeFeedOff, InsideTransaction
-from raftlog.state_machine import changes as stored
+from raftlog.state_machine.metadata import changes as stored
 from tests.client.feed.models import Article, Page, Vote
 
 

@@ -11,8 +11,8 @@ from raftlog import Change, Reset
 from raftlog.client import changes as reading
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.snapshots import make as snapshots
-from raftlog.state_machine import changes as stored
-from raftlog.state_machine.books import read_applied
+from raftlog.state_machine.metadata import changes as stored
+from raftlog.state_machine.metadata.applied import read_applied
 from tests.client.feed.models import Article
 from tests.snapshots.test_make import describe
 from tests.state_machine.log import CLUSTER, batch

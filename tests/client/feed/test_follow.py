@@ -14,7 +14,7 @@ from raftlog import Progress, follow_changes, signals
 from raftlog.client import changes as reading
 from raftlog.client import follow as following
 from raftlog.runtime import clock
-from raftlog.state_machine.books import read_applied
+from raftlog.state_machine.metadata.applied import read_applied
 from tests.client.feed.models import Article, Page
 from tests.client.feed.test_changes import publish
 from tests.waiting import wait_until

@@ -17,7 +17,7 @@ from raftlog.management.output import Output
 from raftlog.management.raft.status import show
 from raftlog.runtime import clock
 from raftlog.runtime.ports import APPLIED
-from raftlog.state_machine import codec
+from raftlog.state_machine.commands import codec
 from raftlog.testing.processes import NodeProcess, ProcessCluster
 from tests.processes.failures.table import Failure, pattern
 from tests.torture.writer import rows

@@ -9,7 +9,7 @@ from django.apps import AppConfig
 from django.db.backends.signals import connection_created
 
 from raftlog.state_machine import held
-from raftlog.state_machine.transaction_entry import TransactionEntry
+from raftlog.state_machine.transactions.entry import TransactionEntry
 from tests.processes.gate import REJECTS, WAITS
 
 

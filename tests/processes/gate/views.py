@@ -8,7 +8,7 @@ from raftlog.client import propose
 from raftlog.client.exceptions import conflict
 from raftlog.client.node_log import log_for
 from raftlog.client.session import ClientSession
-from raftlog.state_machine.certify import VerdictKind
+from raftlog.state_machine.transactions.certify import VerdictKind
 from tests.processes.gate.commands import add_row
 
 

@@ -16,7 +16,7 @@ from django.db.models import F
 
 from raftlog import retry_on_conflict
 from raftlog.runtime import clock
-from raftlog.state_machine.certify import VerdictKind
+from raftlog.state_machine.transactions.certify import VerdictKind
 
 
 class Load:

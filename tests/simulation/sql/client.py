@@ -22,8 +22,8 @@ from raftlog.consensus.entries import (
 )
 from raftlog.exceptions import NoLeader
 from raftlog.runtime.ports import APPLIED, FAILED, REFUSED, UNKNOWN, Outcome, not_proposed
-from raftlog.state_machine import codec
-from raftlog.state_machine.sessions import SESSION_TTL
+from raftlog.state_machine.commands import codec
+from raftlog.state_machine.metadata.sessions import SESSION_TTL
 from tests.simulation.safety import Violation
 from tests.simulation.sql import steps
 from tests.simulation.sql.attempt import Attempt, Ending

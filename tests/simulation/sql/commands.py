@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from raftlog.client.command import Command
-from raftlog.state_machine.context import CommandContext
-from raftlog.state_machine.registry import Registry
+from raftlog.state_machine.commands.context import CommandContext
+from raftlog.state_machine.commands.registry import Registry
 
 
 class Database:

@@ -14,8 +14,8 @@ from tests.simulation.workload import configure_django
 @mutation("certification-skipped", "a transaction is applied whatever changed since it ran", workload="sql")
 def _certification_skipped() -> list[Patch]:
     configure_django()
-    from raftlog.state_machine import transaction_entry
-    from raftlog.state_machine.transaction_entry import TransactionEntry
+    from raftlog.state_machine.transactions import entry as transaction_entry
+    from raftlog.state_machine.transactions.entry import TransactionEntry
 
     def old_image(self: Any, shape: Any, key: list[Any], before: bytes) -> Any:
         return original(self, shape, key, b"")
@@ -33,7 +33,7 @@ def _certification_skipped() -> list[Patch]:
 def _verdict_depends_on_batch() -> list[Patch]:
     configure_django()
     from raftlog.state_machine import apply
-    from raftlog.state_machine.transaction_entry import TransactionEntry
+    from raftlog.state_machine.transactions.entry import TransactionEntry
 
     # Of the connection's batch under way: positions at its begin.
     begins: dict[int, Any] = {}
@@ -60,7 +60,7 @@ def _verdict_depends_on_batch() -> list[Patch]:
 @mutation("capture-kept-after-rollback", "a rollback to a savepoint leaves what was captured", workload="sql")
 def _capture_kept_after_rollback() -> list[Patch]:
     configure_django()
-    from raftlog.backends.sqlite3 import control
+    from raftlog.backends.sqlite3 import interceptor as control
 
     def rollback_to(self: Any, *arguments: Any) -> None:
         captured = list(self.capture.sink.changes)
@@ -110,8 +110,9 @@ def _applied_index_apart() -> list[Patch]:
     configure_django()
     from django.db import transaction
 
-    from raftlog.state_machine import apply, books
+    from raftlog.state_machine import apply
     from raftlog.state_machine import batch as run
+    from raftlog.state_machine.metadata import applied as books
 
     held: list[tuple[Any, ...]] = []
 
@@ -133,7 +134,8 @@ def _key_recorded_apart() -> list[Patch]:
     configure_django()
     from django.db import transaction
 
-    from raftlog.state_machine import apply, idempotency
+    from raftlog.state_machine import apply
+    from raftlog.state_machine.commands import idempotency
 
     pending: list[tuple[Any, ...]] = []
 
@@ -158,8 +160,8 @@ def _key_recorded_apart() -> list[Patch]:
 def _key_not_looked_up() -> list[Patch]:
     configure_django()
     from raftlog.client import idempotent
-    from raftlog.state_machine import idempotency
-    from raftlog.state_machine.tables import IdempotencyKey
+    from raftlog.state_machine.commands import idempotency
+    from raftlog.state_machine.metadata.tables import IdempotencyKey
 
     def close(self: Any) -> None:
         IdempotencyKey.objects.using(self._alias).filter(pk=idempotency.row_id(self.scope, self.key)).delete()

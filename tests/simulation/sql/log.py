@@ -12,8 +12,8 @@ from raftlog.client.node_log import verdict_of
 from raftlog.client.transaction_log import Applier
 from raftlog.consensus.entries import RESERVE, SCHEMA, TRANSACTION
 from raftlog.runtime.ports import Outcome
-from raftlog.state_machine.certify import Verdict
-from raftlog.state_machine.write_set import WriteSet, reservation
+from raftlog.state_machine.transactions.certify import Verdict
+from raftlog.state_machine.transactions.write_set import WriteSet, reservation
 from tests.simulation.sql.worker import here
 
 NO_ID: Final = "simulated"

@@ -15,7 +15,7 @@ from raftlog.consensus.entries import EntryBatch
 from raftlog.runtime.ports import Outcome
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.batch import entries as entries_of
-from raftlog.state_machine.shapes import NODE_LOCAL_TABLES
+from raftlog.state_machine.transactions.table_schema import NODE_LOCAL_TABLES
 from tests.simulation.sql import commands
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import TransactionConflict, TransactionNotProposed, TransactionOutcomeUnknown
 from raftlog.client.idempotent import once
-from raftlog.state_machine import codec
-from raftlog.state_machine.idempotency import row_id
+from raftlog.state_machine.commands import codec
+from raftlog.state_machine.commands.idempotency import row_id
 from tests.simulation.sql.attempt import Attempt, Call, Ending
 from tests.simulation.sql.worker import here
 

@@ -16,11 +16,11 @@ from django.db import connections
 from raftlog.consensus.entries import CLIENT_KINDS, COMMAND, KEY, OPEN_SESSION, EntryBatch, Run
 from raftlog.runtime.ports import APPLIED, Outcome
 from raftlog.state_machine.batch import Entry
-from raftlog.state_machine.certify import Verdict, VerdictKind, decode_verdict
-from raftlog.state_machine.context import CommandContext
-from raftlog.state_machine.idempotency import row_id
-from raftlog.state_machine.idempotency_key import IdempotencyName
-from raftlog.state_machine.shapes import is_replicated
+from raftlog.state_machine.commands.context import CommandContext
+from raftlog.state_machine.commands.idempotency import row_id
+from raftlog.state_machine.commands.idempotency_key import IdempotencyName
+from raftlog.state_machine.transactions.certify import Verdict, VerdictKind, decode_verdict
+from raftlog.state_machine.transactions.table_schema import is_replicated
 from tests.simulation.safety import Violation
 from tests.simulation.sql import commands
 from tests.simulation.sql.attempt import Attempt, Call, Ending

@@ -8,8 +8,8 @@ from typing import Any
 
 from django.db.backends.sqlite3._functions import register
 
-from raftlog.state_machine.answers import answers
-from raftlog.state_machine.derived import NONE, read_derived
+from raftlog.state_machine.transactions.virtual_contents import answers
+from raftlog.state_machine.transactions.virtual_tables import NONE, read_derived
 
 # The tables of the change feed, which differ from node to node.
 NODE_LOCAL = ("raftlog_change", "raftlog_changefeed")

@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.runtime import clock
-from raftlog.state_machine.transactions import TransactionEntry
+from raftlog.state_machine.transactions.applier import TransactionEntry
 
 
 def skip_certification_of_reads() -> None:
@@ -47,7 +47,7 @@ def feed_apart() -> None:
     from django.db import transaction
 
     from raftlog.state_machine.apply import DatabaseStateMachine
-    from raftlog.state_machine.changes import FeedWriter
+    from raftlog.state_machine.metadata.changes import FeedWriter
 
     apply = DatabaseStateMachine._apply_some
     write = FeedWriter.write

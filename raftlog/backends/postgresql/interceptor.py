@@ -1,0 +1,328 @@
+"""Control decides what happens to each statement of one connection: read, capture, replay or refuse.
+
+The connection's thread runs this, with no lock.
+
+Rules: order of changes, key blocks, schema entries, host's write lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from typing import Any, NamedTuple
+
+import psycopg
+from psycopg import sql as psycopg_sql
+
+from raftlog.backends.postgresql.fast_insert import UntriedRows
+from raftlog.backends.postgresql.keys import TransactionKeys
+from raftlog.backends.postgresql.settings import own_names
+from raftlog.backends.postgresql.settings import read as read_settings
+from raftlog.backends.postgresql.setup import CANONICAL, EFFECTS_OF_CODE, NOT_CAPTURING, READ_ONLY
+from raftlog.backends.postgresql.statements import (
+    ADVISORY_REFUSAL,
+    LASTING_REFUSAL,
+    StatementInfo,
+    describe,
+    replayable,
+    savepoint_name,
+)
+from raftlog.backends.postgresql.transaction import Transaction
+from raftlog.backends.statements import Kind
+from raftlog.backends.transaction import State
+from raftlog.client.exceptions import NotReplicable
+from raftlog.client.retry import pause
+from raftlog.state_machine.transactions.write_set import SequenceSet, Statement
+
+
+class Call(NamedTuple):
+    """One statement of the application."""
+
+    sql: str
+    parameters: Any
+    info: StatementInfo
+    cursor: Any  # the application's
+    send: Callable[[str, Any], object]  # runs a text with parameters through that cursor, without asking Control
+
+
+class Control(Transaction):
+    """Every statement of one raw connection passes through here."""
+
+    def __init__(self, *arguments: Any, **keywords: Any) -> None:
+        super().__init__(*arguments, **keywords)
+        self.keys: TransactionKeys = TransactionKeys(self)
+        self.untried_rows = UntriedRows(self, self.keys)
+        # The session's own values of settings that differ while entries are applied. Changes: applying().
+        self._own_settings: dict[str, str] = {}
+        # Words that may name settings that the project has made in this session. It only grows.
+        self._setting_names: set[str] = set()
+
+    # Statements
+
+    def execute(self, query: Any, parameters: Any, cursor: Any, send: Callable[[str, Any], object]) -> None:
+        sql = self._text(query)
+        info = describe(sql)
+        if info.names_in_values and parameters:
+            info = describe(self._merged(sql, parameters))
+        if info.refusal and not self.applies:
+            raise NotReplicable(info.refusal)
+        if info.sets_context or info.word not in ("UPDATE", "INSERT"):  # for these, _run_code() does it
+            self._setting_names |= own_names(sql, parameters)
+        with self.request():
+            self._leave_entries()
+            self._handle(Call(sql, parameters, info, cursor, send))
+
+    def _leave_entries(self) -> None:
+        """Each statement of a command runs under the connection's own settings. So its savepoints have these, too."""
+        if self.applies and self.applier.is_entered is not False and self.state is State.OPEN:
+            self.applier.leave(self._own_settings)
+
+    def _handle(self, call: Call) -> None:
+        match call.info.kind:
+            case Kind.READ | Kind.SESSION | Kind.MAINTENANCE if self.in_autocommit:
+                self._read_alone(call)
+            case Kind.SCHEMA:
+                self.replay_in_entry(partial(self._replay, call), call.sql)
+            case Kind.BEGIN:
+                self.raise_if_dead()
+                if self.state is State.IDLE:
+                    self.state = State.BEGUN
+            case Kind.COMMIT:
+                self.commit()
+            case Kind.ROLLBACK:
+                self.check_end()
+                self.rollback()
+            case Kind.SAVEPOINT | Kind.RELEASE | Kind.ROLLBACK_TO:
+                self._savepoint(call)
+            case _ if self.in_autocommit:
+                self.alone(partial(self._inside, call), call.sql)
+            case _:
+                self._inside(call)
+
+    def _merged(self, sql: str, parameters: Any) -> str:
+        """The text with its parameters in it."""
+        return sql if parameters is None else psycopg.ClientCursor(self.connection).mogrify(sql, parameters)
+
+    def _text(self, query: str | bytes | psycopg_sql.Composable) -> str:
+        if isinstance(query, str):
+            return query
+        return query.decode() if isinstance(query, bytes) else query.as_string(self.connection)
+
+    def _read_alone(self, call: Call) -> None:
+        try:
+            call.send(call.sql, call.parameters)
+            if call.info.word in ("RESET", "DISCARD"):
+                self._cursor.execute(READ_ONLY)
+        except psycopg.errors.ReadOnlySqlTransaction:  # it calls a function that writes
+            self._handle(call._replace(info=replace(call.info, kind=Kind.CODE)))
+
+    def _inside(self, call: Call) -> None:
+        info = call.info
+        self.raise_if_dead()
+        if not self.applies and (info.kind in (Kind.WRITE, Kind.CODE) or info.has_targets):
+            self._before_write(info)
+        self.ensure_open()
+        if info.kind is Kind.SEVERAL:
+            self._run_several(call)
+        elif not self.applies and (info.kind is Kind.CODE or self._runs_own_code(info)):
+            self._run_code(call)
+        else:
+            self._run(call)
+
+    def _run_several(self, call: Call) -> None:
+        """Run the statements of one text one by one. At the end the cursor has all results, as without raftlog."""
+        cursor, results, texts = call.cursor, list[Any](), []
+
+        def send(sql: str, parameters: Any) -> None:
+            call.send(sql, parameters)
+            results.extend(cursor._results)
+            texts.append(cursor._query.query)
+
+        for part in describe(self._merged(call.sql, call.parameters)).parts:
+            self.execute(part, None, cursor, send)
+        cursor._results = results
+        cursor._select_current_result(0)
+        cursor._query.query = b";".join(texts)  # what Django logs
+
+    def _runs_own_code(self, info: StatementInfo) -> bool:
+        """Whether functions or triggers of the project's own may run. They may change the schema."""
+        if info.kind is not Kind.WRITE and not info.calls:
+            return False
+        functions, tables = self.schema.code()
+        return not info.calls.isdisjoint(functions) or (info.kind is Kind.WRITE and not info.words.isdisjoint(tables))
+
+    def _run_code(self, call: Call) -> None:
+        """The rows that the code writes are captured. If it changes the schema, the statement runs on every host."""
+        self._setting_names |= own_names(call.sql, call.parameters)
+        ((before, _),) = self.execute_internally(f"SAVEPOINT raftlog_code; {EFFECTS_OF_CODE}")
+        with self.schema.apart():
+            self._run(call)
+            ((after, locks),) = self.execute_internally(EFFECTS_OF_CODE)
+        if locks:
+            self.execute_internally("ROLLBACK TO raftlog_code; SELECT pg_advisory_unlock_all()")
+            raise NotReplicable(f"{call.info.word} took {ADVISORY_REFUSAL}")
+        if after != before:
+            self.execute_internally("ROLLBACK TO raftlog_code")
+            self.after_rollback_to_savepoint()
+            self.replay_in_entry(partial(self._replay, call), call.sql)
+        self.execute_internally("RELEASE raftlog_code")
+        self.context.is_opaque = True
+
+    def _run(self, call: Call) -> None:
+        info = call.info
+        if not self.applies:
+            if info.lasting_names is None:
+                raise NotReplicable(LASTING_REFUSAL)
+            self.observed.add(info, call.parameters)
+        self._try(call)
+        if info.restarts:
+            self.capture.note(None)
+        for name in info.sets:
+            self._note_sequence(name)
+        if info.sets_context:
+            self.context.set(call.sql, call.parameters, lasts=info.lasts)
+        for name in info.lasting_names or ():  # a second run of the statement may write, or give another value
+            (setting,) = self._cursor.execute("SELECT %s::text, current_setting(%s)", (name, name))
+            self.context.set("SELECT set_config(%s, %s, false)", setting, lasts=True)
+
+    def _before_write(self, info: StatementInfo) -> None:
+        if not self.capture.has_changes and not self.held:
+            was_settled = self.cluster.is_settled
+            is_exposed = not self._attempt and (info.has_targets or bool(self.observed) or self._draws_keys(info))
+            self.cluster.before_write(attempt=self._attempt, is_exposed=is_exposed)
+            if not was_settled and self.cluster.is_held and self.state is State.OPEN:
+                self.renew_snapshot()
+        elif info.word in ("INSERT", "COPY") and not self.cluster.is_settled and not self._attempt:
+            self.cluster.before_write(attempt=0, is_exposed=self._draws_keys(info))
+
+    def _draws_keys(self, info: StatementInfo) -> bool:
+        """Whether an INSERT may take keys from a sequence. Another host's sequence may give the same ones."""
+        if info.inserts_into is None:
+            return True
+        table, columns = info.inserts_into
+        shape = self.schema.find(table)
+        if shape is None:  # a view, a partitioned table
+            return True
+        return shape.is_opaque or bool(shape.autoincrement and shape.autoincrement.lower() not in columns)
+
+    def _try(self, call: Call) -> None:
+        try:
+            call.send(call.sql, call.parameters)
+        except psycopg.Error as error:
+            if not self.applies:
+                self._failed(error, call.info)
+            raise
+        self._check_size()
+
+    def _failed(self, error: psycopg.Error, info: StatementInfo) -> None:
+        """Note a failed statement. Raises a better error, if there is one. request() names conflicts."""
+        self._check_size()
+        if isinstance(error, psycopg.IntegrityError):
+            self.observed.failed(info)
+            self.collided()
+        if error.sqlstate == NOT_CAPTURING:
+            raise NotReplicable(str(error.diag.message_primary)) from None
+
+    def _check_size(self) -> None:
+        if self.capture.bytes > self.max_bytes and not self.applies:
+            self.die(self.too_large(self.capture.row_count(), self.capture.bytes))
+            self.raise_if_dead()
+
+    def _run_alone(self, run: Callable[[], None], attempt: int) -> None:
+        self._attempt = attempt
+        try:
+            with self.request():
+                run()
+            self.commit()
+        finally:
+            self.rollback()
+            self._attempt = 0
+
+    def _may_try_again(self, attempt: int) -> bool:
+        if self.connection.closed:
+            return False
+        pause(attempt)
+        return True
+
+    @contextmanager
+    def copying(self, query: Any) -> Iterator[None]:
+        """Stands around a COPY. Outside a transaction it runs once, since only the application has its data."""
+        info = describe(self._text(query))
+        if info.refusal:
+            raise NotReplicable(info.refusal)
+        is_alone = info.kind is Kind.WRITE and self.in_autocommit
+        with self.request():
+            if not self.in_autocommit or is_alone:
+                self.raise_if_dead()
+                self._leave_entries()
+                if info.kind is Kind.WRITE and not self.applies:
+                    self._before_write(info)
+                self.ensure_open()
+                self.observed.add(info, None)
+            try:
+                yield
+            except BaseException as error:
+                if is_alone:
+                    self.rollback()
+                if isinstance(error, psycopg.Error) and self.state is State.OPEN:
+                    self._failed(error, info)
+                raise
+            if is_alone:
+                self.commit()
+
+    def _note_sequence(self, name: str) -> None:
+        """A statement has set the sequence of a table's automatic keys. `name`: of the sequence, or of the table."""
+        found = self._cursor.execute(
+            "SELECT CASE c.relkind WHEN 'S' THEN d.refobjid ELSE c.oid END FROM pg_class c "
+            "LEFT JOIN pg_depend d ON d.objid = c.oid AND d.deptype IN ('a', 'i') AND d.refobjsubid > 0 "
+            "WHERE c.oid = to_regclass(%s)",
+            (name,),
+        ).fetchone()
+        shape = self.schema.table_by_oid(found[0]) if found and found[0] else None
+        if shape is None or not shape.sequence:
+            return
+        ((last, is_called),) = self.execute_internally(f"SELECT last_value, is_called FROM {shape.sequence}")
+        self.capture.note(SequenceSet(shape.name, last if is_called else (last - 1 or None)))
+
+    def _replay(self, call: Call) -> None:
+        """Run a statement that every host will run, too."""
+        self.raise_if_dead()
+        self.ensure_open()
+        text = replayable(self._merged(call.sql, call.parameters))
+        self.capture.before_statement()
+        settings = read_settings(self._cursor, self._setting_names)
+        with self.altering.statement():
+            self._try(call._replace(sql=text, parameters=None))
+        self.execute_internally("SELECT raftlog.install()")
+        self.capture.note(Statement(text, [], settings))
+
+    # Transaction control
+
+    def set_manual(self, manual: bool) -> None:
+        if not manual and self.manual and self.state is not State.IDLE:
+            self.commit()  # as psycopg2 did
+        self.manual = manual
+
+    def _savepoint(self, call: Call) -> None:
+        """SAVEPOINT, RELEASE or ROLLBACK TO."""
+        kind = call.info.kind
+        if self.state is State.DEAD and kind is not Kind.SAVEPOINT:
+            return  # the next statement raises the reason; an error here would be hidden by Django's own
+        self.raise_if_dead()
+        if self.held or (not self.in_autocommit and kind is not Kind.ROLLBACK_TO):
+            self.ensure_open()  # else PostgreSQL says that there is no transaction
+        self._try(call)
+        self.context.savepoint(kind, savepoint_name(call.sql))
+        if kind is Kind.ROLLBACK_TO:
+            self.after_rollback_to_savepoint()
+
+    # The apply connection
+
+    def applying(self) -> None:
+        """From now on this connection applies the log."""
+        self.applies = True
+        names = (*CANONICAL, "role")
+        (values,) = self.execute_internally("SELECT " + ", ".join(f"current_setting('{name}')" for name in names))
+        self._own_settings = dict(zip(names, values, strict=True))

@@ -1,0 +1,155 @@
+"""The reads of one transaction: its statements are noted as they run, and worked out only if it wrote.
+
+At the commit, PostgreSQL's own locks name every table that the transaction read, also through views, functions and
+foreign keys. A lookup by primary key, as Django writes it, counts as a read of that row. A rollback to a savepoint
+releases locks, but the reads have happened. For those, the words of the statements name the tables.
+
+The connection's thread runs this, with no lock. Rule: certification.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+from raftlog.backends.postgresql.statements import StatementInfo
+from raftlog.backends.postgresql.table_schema import Schema, Table
+from raftlog.backends.transaction import Reads
+from raftlog.state_machine.transactions.table_schema import OWN_TABLES_SQL
+
+ADVISORY: Final = "a"  # in the place of a relation's kind
+LOCKS: Final = f"""
+SELECT n.nspname, c.relname, coalesce(c.relkind, '{ADVISORY}'), l.mode
+FROM pg_locks l LEFT JOIN pg_class c ON c.oid = l.relation LEFT JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE l.pid = pg_backend_pid() AND (l.locktype = 'advisory' OR l.locktype = 'relation' AND c.relkind IN ('r', 'v', 'm')
+    AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog') AND c.relname NOT IN ({OWN_TABLES_SQL}))"""
+_READING: Final = ("AccessShareLock", "RowShareLock")
+# More lookups by key than this count as reads of the table.
+_MAX_LOOKUPS: Final = 4_096
+
+
+class Lock(NamedTuple):
+    """One row of LOCKS."""
+
+    schema: str
+    table: str
+    kind: str
+    mode: str
+
+
+class Observed:
+    """Tables and rows that the statements of one transaction have read. The lists and sets only grow."""
+
+    def __init__(self, schema: Schema) -> None:
+        self._schema = schema
+        self._lookups: list[tuple[StatementInfo, Sequence[Any]]] = []  # statements by one column, with its values.
+        # Words of the statements that are no lookups, and of those among them that read the rows that they write.
+        self._words: set[str] = set()
+        self._target_words: set[str] = set()
+        # Words of statements that insert given values, and read nothing.
+        self._inserting_words: set[str] = set()
+        # Words of statements whose locks a savepoint's rollback has released, and of those with FOR UPDATE.
+        self._lost_words: set[str] = set()
+        self._locking_words: set[str] = set()
+        self._lost_lookups = 0  # how many of the lookups came before the last such rollback
+        # Reads from before renew_snapshot().
+        self._kept = Reads()
+
+    def __bool__(self) -> bool:
+        return bool(self._lookups or self._words or self._inserting_words)
+
+    def add(self, info: StatementInfo, parameters: Any) -> None:
+        if info.by_column is not None and isinstance(parameters, Sequence) and len(self._lookups) < _MAX_LOOKUPS:
+            self._lookups.append((info, parameters[len(parameters) - info.values :]))
+        else:
+            self._add_words(info)
+
+    def _add_words(self, info: StatementInfo) -> None:
+        if info.gives_values:
+            self._inserting_words |= info.words
+            return
+        self._words |= info.words
+        if info.locks:
+            self._locking_words |= info.words
+        if info.has_targets:
+            self._target_words |= info.words
+
+    def inserted(self, shape: Table) -> None:
+        """Untried rows were written to this table, which reads nothing."""
+        self._inserting_words.add(shape.name)
+
+    def keep(self, reads: Reads) -> None:
+        """The transaction was begun again, so the locks of its earlier reads are gone."""
+        self._kept = reads
+
+    def rolled_back_to_savepoint(self) -> None:
+        self._lost_words |= self._words | self._inserting_words
+        self._lost_lookups = len(self._lookups)
+
+    def failed(self, info: StatementInfo) -> None:
+        """A statement met a row that was there already, and so the transaction has read it."""
+        self._lost_words |= info.words
+
+    def settle(self, locks: Sequence[Lock], *, targets_only: bool) -> Reads:
+        """Work out what the transaction has read. `locks`: all that it holds.
+
+        `targets_only`: only rows that it looked for to change or lock them. Snapshot isolation needs no others.
+        """
+        reads = Reads() if targets_only else Reads(set(self._kept.tables), dict(self._kept.rows))
+        keyed = self._settle_lookups(reads, targets_only)
+        names = {lock: self._schema.name(lock.schema, lock.table) for lock in locks if lock.kind == "r"}
+        is_opaque = (
+            len(names) < len(locks)
+            or not (self._words | self._inserting_words).isdisjoint(self._schema.functions())
+            or any(self._schema.table(name).is_opaque for lock, name in names.items() if lock.mode not in _READING)
+        )
+        for lock, name in names.items():
+            if lock.mode in _READING:
+                words = self._target_words if targets_only else self._words
+                counts = is_opaque or name not in keyed or lock.table in words
+                if targets_only:
+                    counts = counts and lock.mode == "RowShareLock"
+            else:  # it was written: was it also looked through?
+                seen = lock.table in self._target_words
+                is_named = lock.table in self._words or lock.table in self._inserting_words or name in keyed
+                counts = seen or not is_named
+            if counts:
+                reads.tables.add(name)
+        if self._lost_words and not targets_only:
+            reads.tables |= self._tables_named(self._lost_words)
+        if self._locking_words:
+            reads.locked_tables = self._tables_named(self._locking_words)
+        return reads
+
+    def _settle_lookups(self, reads: Reads, targets_only: bool) -> set[str]:
+        keyed = set()
+        for number, (info, values) in enumerate(self._lookups):
+            shape = self._lookup_table(info, values)
+            if shape is None:
+                self._add_words(info)
+                if number < self._lost_lookups:
+                    self._lost_words |= info.words
+                continue
+            keyed.add(shape.name)
+            if info.has_targets or not targets_only:
+                reads.rows.update({(shape.name, (str(value),)): shape for value in values})
+            if info.locks:
+                reads.locked_rows.update({(shape.name, (str(value),)): shape for value in values})
+        return keyed
+
+    def _lookup_table(self, info: StatementInfo, values: Sequence[Any]) -> Table | None:
+        """None: the statement may have read other rows than those with these keys."""
+        assert info.by_column is not None
+        if not info.calls.isdisjoint(self._schema.functions()):
+            return None
+        table, column = info.by_column
+        shape = self._schema.find(table)  # None: a view, a partitioned table
+        if shape is None or shape.is_opaque or len(shape.key) != 1 or shape.columns[shape.key[0]] != column:
+            return None
+        return shape if all(type(value) is shape.lookup_type for value in values) else None
+
+    def _tables_named(self, words: set[str]) -> set[str]:
+        names = self._schema.table_names()
+        if not words.isdisjoint(self._schema.functions() | self._schema.views()):
+            return set(names)
+        return {name for name in names if name.rpartition(".")[2] in words}

@@ -1,0 +1,435 @@
+"""The shapes of PostgreSQL's tables, from the catalog, as capture and certification need them.
+
+A table of the project's own schema goes by its name, one of another schema by `schema.table`. The image of a row is the
+text of its columns in their order, without generated columns. The whole image addresses a row of a table without a
+primary key. Thread-safety: a Schema belongs to one connection.
+
+Tests: test_statements.py and test_transaction.py in tests/backends/postgresql.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import cached_property
+from itertools import compress
+from typing import Any, Final, NamedTuple
+
+import msgspec
+import psycopg
+
+from raftlog.backends.postgresql.row_text import Image, fields, record
+from raftlog.state_machine.transactions.table_schema import OWN_TABLES_SQL, ForeignKey, TableShape, quoted
+
+# In these types, equal values have equal texts, so that a parameter names a row.
+_LOOKUP_TYPES: Final = {"int2": int, "int4": int, "int8": int, "varchar": str, "text": str}
+_BUILT_IN_VALUE: Final = re.compile(r"pg_catalog\.(?!_?reg)")
+
+_TABLE: Final = """
+SELECT c.oid, n.nspname, c.relname, coalesce(root.relname, ''), c.relrowsecurity OR EXISTS (
+        SELECT 1 FROM pg_trigger t WHERE t.tgrelid = c.oid AND NOT t.tgisinternal AND t.tgname NOT LIKE 'raftlog\\_%%')
+    OR EXISTS (SELECT 1 FROM pg_rewrite r WHERE r.ev_class = c.oid), c.relkind = 'm'
+FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+LEFT JOIN pg_class root ON c.relispartition AND root.oid = pg_partition_root(c.oid)
+WHERE c.relkind IN ('r', 'm') AND """
+# Nothing here depends on the session's search_path, so every host describes a table in the same way.
+_COLUMNS: Final = """
+SELECT a.attname, a.attnum, concat_ws(' ', tn.nspname, t.typname, a.atttypmod),
+    quote_ident(tn.nspname) || '.' || quote_ident(t.typname), t.typname, a.attgenerated <> '', a.attidentity,
+    a.attidentity <> '' OR starts_with(coalesce(pg_get_expr(d.adbin, d.adrelid), ''), 'nextval('),
+    coalesce(k.collisdeterministic, true),
+    coalesce((SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname)
+              FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind = 'S' AND c.oid IN (
+                  SELECT p.objid FROM pg_depend p WHERE p.refclassid = 'pg_class'::regclass AND p.deptype = 'i'
+                      AND p.refobjid = a.attrelid AND p.refobjsubid = a.attnum AND p.classid = 'pg_class'::regclass
+                  UNION ALL SELECT p.refobjid FROM pg_depend p WHERE p.classid = 'pg_attrdef'::regclass
+                      AND p.objid = d.oid AND p.refclassid = 'pg_class'::regclass)
+              LIMIT 1), '')
+FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid JOIN pg_namespace tn ON tn.oid = t.typnamespace
+LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
+LEFT JOIN pg_collation k ON k.oid = a.attcollation
+WHERE a.attrelid = %s AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum"""
+_INDEXES: Final = """
+SELECT i.indisprimary, i.indimmediate, i.indpred IS NOT NULL OR i.indexprs IS NOT NULL,
+    (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[], i.indisexclusion
+FROM pg_index i WHERE i.indrelid = %s AND (i.indisunique OR i.indisexclusion) ORDER BY i.indexrelid"""
+_FOREIGN_KEYS: Final = """
+SELECT cn.nspname, cc.relname, pn.nspname, pc.relname,
+    ARRAY(SELECT a.attname::text FROM unnest(c.conkey) WITH ORDINALITY k(n, i)
+          JOIN pg_attribute a ON a.attrelid = c.conrelid AND a.attnum = k.n ORDER BY k.i),
+    ARRAY(SELECT a.attname::text FROM unnest(c.confkey) WITH ORDINALITY k(n, i)
+          JOIN pg_attribute a ON a.attrelid = c.confrelid AND a.attnum = k.n ORDER BY k.i)
+FROM pg_constraint c
+JOIN pg_class cc ON cc.oid = c.conrelid JOIN pg_namespace cn ON cn.oid = cc.relnamespace
+JOIN pg_class pc ON pc.oid = c.confrelid JOIN pg_namespace pn ON pn.oid = pc.relnamespace
+WHERE c.contype = 'f' AND cc.relkind = 'r'
+    -- A key to a partitioned table has a copy for each partition. No row has to satisfy such a copy.
+    AND NOT EXISTS (SELECT FROM pg_constraint w WHERE w.oid = c.conparentid AND w.confrelid <> c.confrelid)
+ORDER BY c.oid"""
+REPLICATED: Final = f"""c.relkind = 'r' AND c.relpersistence = 'p' AND c.relname NOT IN ({OWN_TABLES_SQL})
+    AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')"""
+_NAMES: Final = f"""
+SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {REPLICATED}"""
+# Everything that belongs to a table: its file, columns, constraints, indexes and triggers. The labels of an enum are
+# part of it, since they change the text of rows. For composite types and names of objects, too much decides the text: a
+# table with such a column always counts as changed.
+_DEFINITIONS: Final = f"""
+SELECT n.nspname, c.relname, md5(concat(c.relfilenode, ';',
+    (SELECT string_agg(concat_ws(' ', a.attname, a.attnum, a.atttypid, a.atttypmod, a.attnotnull, a.attidentity,
+                                 a.attgenerated, a.attcollation, pg_get_expr(d.adbin, d.adrelid),
+                                 (SELECT string_agg(e.enumlabel, ' ' ORDER BY e.enumsortorder)
+                                  FROM pg_enum e WHERE e.enumtypid = b.oid),
+                                 CASE WHEN b.typtype = 'c' OR b.typname LIKE 'reg%' THEN clock_timestamp() END),
+                       ';' ORDER BY attnum)
+     FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
+     JOIN pg_type b ON b.oid = CASE WHEN t.typbasetype <> 0 THEN t.typbasetype WHEN t.typcategory = 'A' THEN t.typelem
+                                    ELSE t.oid END
+     LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
+     WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped),
+    (SELECT string_agg(k.conname || pg_get_constraintdef(k.oid), ';' ORDER BY k.oid)
+     FROM pg_constraint k WHERE k.conrelid = c.oid),
+    (SELECT string_agg(pg_get_indexdef(i.indexrelid), ';' ORDER BY i.indexrelid)
+     FROM pg_index i WHERE i.indrelid = c.oid),
+    (SELECT string_agg(pg_get_triggerdef(t.oid), ';' ORDER BY t.oid)
+     FROM pg_trigger t WHERE t.tgrelid = c.oid AND NOT t.tgisinternal)))
+FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE {REPLICATED.replace("= 'r'", "IN ('r', 'm')")}"""
+# The project's own functions. The text of a statement does not show the tables that they read.
+_FUNCTIONS: Final = """
+SELECT DISTINCT p.proname FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
+WHERE n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')
+    AND NOT EXISTS (SELECT 1 FROM pg_depend d WHERE d.objid = p.oid AND d.classid = 'pg_proc'::regclass
+                    AND d.deptype = 'e')"""
+
+# Functions that may write, with those of extensions.
+_VOLATILE: Final = """
+SELECT p.proname FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
+WHERE p.provolatile = 'v' AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')"""
+# Tables whose triggers or rules run on a write.
+_TRIGGERED: Final = """
+SELECT relname FROM pg_class WHERE oid IN (SELECT ev_class FROM pg_rewrite WHERE ev_type <> '1')
+    OR oid IN (SELECT tgrelid FROM pg_trigger WHERE NOT tgisinternal AND tgname NOT LIKE 'raftlog\\_%')"""
+
+
+class _Column(NamedTuple):
+    """One row of _COLUMNS."""
+
+    name: str
+    number: int
+    declared: str
+    cast: str
+    type_name: str
+    is_generated: bool
+    identity: str  # "a": PostgreSQL always generates the value
+    is_automatic: bool
+    is_deterministic: bool  # its collation
+    sequence: str
+
+
+@dataclass(frozen=True, eq=False)
+class Table(TableShape):
+    """A TableShape whose statements are PostgreSQL's."""
+
+    # Quoted, with its schema.
+    sql_name: str
+    # The type of each column, as in a cast.
+    types: tuple[str, ...]
+    # For each column in the text of a row: whether images have it. They leave generated columns out.
+    is_stored: tuple[bool, ...]
+    # Foreign keys that refer to it, or to the partitioned table that it is a part of.
+    referring: list[ForeignKey]
+    # It has the project's own triggers, rules or policies, so a statement on it may read anything.
+    is_opaque: bool
+    # Whether a value may be given for the automatic key.
+    takes_keys: bool
+    # The sequence of the automatic key, quoted, with its schema; "": none.
+    sequence: str
+    # A materialized view: its rows come from a query.
+    is_view: bool
+    # Positions of each deferrable unique constraint. PostgreSQL checks these by triggers, and none fires while an entry
+    # is applied. So apply.py checks them.
+    deferrable: tuple[tuple[int, ...], ...]
+    # A column may hold names of database objects (regclass, regconfig), whose text depends on the search_path.
+    may_name_objects: bool
+
+    def as_text(self, row: str = "raftlog_row") -> str:
+        """SQL for the text of a row, as the capture trigger writes it."""
+        return f"raftlog.row_text({row})" if self.may_name_objects else f"{row}::text"
+
+    def image(self, literal: str) -> Image:
+        """The image in the text of a whole row."""
+        return tuple(compress(fields(literal), self.is_stored))
+
+    def literal(self, image: Sequence[Any]) -> str:
+        """The text of a whole row with this image; generated columns are NULL in it."""
+        if len(self.columns) == len(self.is_stored):
+            return record(image)
+        values = iter(image)
+        return record(next(values) if is_stored else None for is_stored in self.is_stored)
+
+    # Statements. Keys come as one array of texts for each column, rows as one array of their texts.
+
+    def key_arrays(self, rows: Sequence[Sequence[Any]]) -> list[list[Any]]:
+        """`rows` begin with a key."""
+        return [[row[number] for row in rows] for number in range(len(self.key))]
+
+    def key_literal(self, row: Sequence[Any]) -> str:
+        """The one row of a table without a key."""
+        return record(row[: len(self.key)])
+
+    def select_by_key(self) -> str:
+        """Gives (number of the key from 1, text of its row); of a table without a key, one row if it exists."""
+        if self.hidden_key:
+            return f"SELECT 1 FROM ONLY {self.sql_name} AS raftlog_row WHERE {self.image_text} = %s LIMIT 1"
+        return (
+            f"SELECT given.number, {self.as_text()} FROM {self._keys_given} "
+            f"JOIN ONLY {self.sql_name} AS raftlog_row ON {self._key_matches('raftlog_row')}"
+        )
+
+    def insert(self) -> str:
+        listed = ", ".join(map(quoted, self.columns))
+        values = ", ".join(f"given.{quoted(name)}" for name in self.columns)
+        return f"INSERT INTO {self.sql_name} ({listed}) OVERRIDING SYSTEM VALUE SELECT {values} FROM {self._rows_given}"
+
+    def update_from_rows(self, changed: Sequence[int]) -> str:
+        """Rows whose keys stay."""
+        key = " AND ".join(f"target.{name} = given.{name}" for name in self.names(self.key))
+        return f"{self._update(changed)} FROM {self._rows_given} WHERE {key}"
+
+    def update_key(self, changed: Sequence[int]) -> str:
+        """One row: its new text, then its old key."""
+        keys = self._keys_given.replace("AS given", "AS old_key")
+        key = self._key_matches("target").replace("given.", "old_key.")
+        return f"{self._update(changed)} FROM {self._rows_given}, {keys} WHERE {key}"
+
+    def update_one(self, changed: Sequence[int]) -> str:
+        """One row of a table without a key: its new text, then its old image."""
+        return f"{self._update(changed)} FROM {self._rows_given} WHERE target.ctid = {self._one}"
+
+    def delete_by_key(self) -> str:
+        if self.hidden_key:
+            return f"DELETE FROM ONLY {self.sql_name} WHERE ctid = {self._one}"
+        return (
+            f"DELETE FROM ONLY {self.sql_name} AS target USING {self._keys_given} WHERE {self._key_matches('target')}"
+        )
+
+    def duplicates(self, positions: Sequence[int]) -> str:
+        """Gives a row if one of the rows with these keys has the same values in these columns as another row."""
+        columns = ", ".join(self.names(positions))
+        written = f"SELECT {columns} FROM {self.sql_name}"
+        if not self.hidden_key:
+            listed = ", ".join(self.names(positions, "r."))
+            written = f"SELECT {listed} FROM {self.sql_name} AS r JOIN {self._keys_given} ON {self._key_matches('r')}"
+        return (
+            f"SELECT 1 FROM {self.sql_name} AS a JOIN (SELECT DISTINCT * FROM ({written}) AS w) AS b USING ({columns}) "
+            f"GROUP BY {columns} HAVING count(*) > 1 LIMIT 1"
+        )
+
+    def names(self, positions: Sequence[int], prefix: str = "") -> list[str]:
+        return [prefix + quoted(self.columns[position]) for position in positions]
+
+    def _update(self, changed: Sequence[int]) -> str:
+        assignments = ", ".join(f"{name} = given.{name}" for name in self.names(changed))
+        return f"UPDATE ONLY {self.sql_name} AS target SET {assignments}"
+
+    @cached_property
+    def _keys_given(self) -> str:
+        arrays = ", ".join(f"%s::text[]::{self.types[position]}[]" for position in self.key)
+        names = ", ".join(f"k{number}" for number in range(len(self.key)))
+        return f"unnest({arrays}) WITH ORDINALITY AS given ({names}, number)"
+
+    def _key_matches(self, alias: str) -> str:
+        return " AND ".join(f"{alias}.{name} = given.k{number}" for number, name in enumerate(self.names(self.key)))
+
+    @cached_property
+    def _rows_given(self) -> str:
+        return f"unnest(%s::text[]::{self.sql_name}[]) AS given"
+
+    @cached_property
+    def image_text(self) -> str:
+        return self.as_text(f"ROW({', '.join(self.names(range(len(self.columns)), 'raftlog_row.'))})")
+
+    @cached_property
+    def _one(self) -> str:
+        return f"(SELECT ctid FROM ONLY {self.sql_name} AS raftlog_row WHERE {self.image_text} = %s LIMIT 1)"
+
+
+@dataclass
+class Catalog:
+    """The tables after one entry that changed the schema. Each part is read when it is first needed.
+
+    Connections share it (known.py): dictionaries only grow, and two threads that read a part find the same.
+    """
+
+    by_oid: dict[int, Table] = field(default_factory=dict)
+    by_name: dict[str, Table] = field(default_factory=dict)
+    foreign_keys: list[ForeignKey] | None = None
+    names: dict[str, frozenset[str]] = field(default_factory=dict)  # a query -> the names that it gave
+
+
+class Schema:
+    """The tables as one connection sees them: after entry `version`, the last one that changed the schema."""
+
+    def __init__(self, cursor: psycopg.Cursor, schema: str) -> None:
+        self._cursor = cursor
+        self.project_schema = schema
+        self.default_path = f"{{{schema}}}"  # under which entries are applied, in the form of SearchPath.schemas
+        # -1: not known, or this transaction has changed the schema. Changes: refresh_to(), share(), forget().
+        self.version = -1
+        self._catalog = Catalog()  # the tables at `version`; inside apart(), a private copy
+
+    def refresh_to(self, version: int) -> None:
+        if version != self.version:
+            self.forget()
+            self.version = version
+
+    def share(self, version: int, catalog: Catalog) -> None:
+        """From now on use a catalog together with other connections, until forget()."""
+        self.version, self._catalog = version, catalog
+
+    @contextmanager
+    def apart(self) -> Iterator[None]:
+        """Inside, other connections get nothing that is read: the project's own code may be changing the schema."""
+        shared = self._catalog
+        self._catalog = Catalog(dict(shared.by_oid), dict(shared.by_name), shared.foreign_keys, dict(shared.names))
+        try:
+            yield
+        finally:
+            self._catalog = shared
+
+    def forget(self) -> None:
+        self.version, self._catalog = -1, Catalog()
+
+    def name(self, schema: str, table: str) -> str:
+        return table if schema == self.project_schema else f"{schema}.{table}"
+
+    def sql_name(self, name: str) -> str:
+        return ".".join(map(quoted, self._split(name)))
+
+    def table(self, name: str) -> Table:
+        """Raises KeyError where there is none of this name."""
+        shape = self._catalog.by_name.get(name)
+        return shape or self._load("n.nspname = %s AND c.relname = %s", *self._split(name))
+
+    def table_by_oid(self, oid: int) -> Table:
+        return self._catalog.by_oid.get(oid) or self._load("c.oid = %s", oid)
+
+    def find(self, name: str) -> Table | None:
+        try:
+            return self.table(name)
+        except KeyError:
+            return None
+
+    def names_of(self, oids: Iterable[Any]) -> set[str]:
+        """The names of those tables that are still there."""
+        return {self.name(*row) for row in self._rows(f"{_NAMES} AND c.oid = ANY(%s::oid[])", list(oids))}
+
+    def _split(self, name: str) -> tuple[str, str]:
+        schema, _, table = name.rpartition(".")
+        return schema or self.project_schema, table
+
+    def table_names(self) -> list[str]:
+        """Replicated tables, sorted."""
+        return sorted(self.name(*row) for row in self._rows(_NAMES))
+
+    def definitions(self) -> dict[str, str]:
+        """Table -> everything in the schema that belongs to it."""
+        return {self.name(schema, table): text for schema, table, text in self._rows(_DEFINITIONS)}
+
+    def functions(self) -> frozenset[str]:
+        """Names of the project's own functions."""
+        return self._names(_FUNCTIONS)
+
+    def code(self) -> tuple[frozenset[str], frozenset[str]]:
+        """Names of functions that may write, and of tables with triggers or rules: not PostgreSQL's, nor raftlog's."""
+        return self._names(_VOLATILE), self._names(_TRIGGERED)
+
+    def _names(self, sql: str) -> frozenset[str]:
+        if sql not in self._catalog.names:
+            self._catalog.names[sql] = frozenset(name for (name,) in self._rows(sql))
+        return self._catalog.names[sql]
+
+    def views(self) -> frozenset[str]:
+        return frozenset(name for (name,) in self._rows("SELECT relname FROM pg_class WHERE relkind IN ('v', 'm')"))
+
+    def referring_to(self, parent: str) -> list[ForeignKey]:
+        return self.table(parent).referring
+
+    def _foreign_keys(self) -> list[ForeignKey]:
+        if self._catalog.foreign_keys is None:
+            self._catalog.foreign_keys = [
+                ForeignKey(self.name(*names[:2]), tuple(columns), self.name(*names[2:]), tuple(to), is_plain=True)
+                for *names, columns, to in self._rows(_FOREIGN_KEYS)
+            ]
+        return self._catalog.foreign_keys
+
+    def _rows(self, sql: str, *parameters: object) -> list[Any]:
+        return self._cursor.execute(sql.encode(), parameters or None).fetchall()
+
+    def _load(self, where: str, *parameters: object) -> Table:
+        found = self._rows(_TABLE + where, *parameters)
+        if not found:
+            raise KeyError(parameters[-1])
+        oid, schema, table, root, is_opaque, is_view = found[0]
+        rows = [_Column(*row) for row in self._rows(_COLUMNS, oid)]
+        stored = [row for row in rows if not row.is_generated]
+        positions = {row.name: position for position, row in enumerate(stored)}
+        by_number = {row.number: position for position, row in enumerate(stored)}
+        key, unique, deferrable = self._indexes(oid, by_number, len(stored))
+        if any(stored[position].type_name.startswith("_") for position in key):  # an array has no array type of its own
+            key = ()
+        if not key:
+            unique = frozenset(positions.values())
+        name, references = self.name(schema, table), self._foreign_keys()
+        parents = (name, self.name(schema, root)) if root else (name,)
+        is_one_column = len(key) == 1 and stored[key[0]].is_deterministic
+        automatic = [row for row in stored if row.is_automatic]
+        described = [name, [row.name for row in rows], [row.declared for row in rows], list(key)]
+        shape = Table(
+            name=name,
+            columns=tuple(positions),
+            key=key or tuple(range(len(stored))),
+            hidden_key=not key,
+            unique=unique,
+            foreign_keys=tuple(one for one in references if one.table == name and positions.keys() >= set(one.columns)),
+            autoincrement=automatic[0].name if automatic else "",
+            lookup_type=_LOOKUP_TYPES.get(stored[key[0]].type_name) if is_one_column else None,
+            digest=hashlib.blake2b(msgspec.msgpack.encode(described), digest_size=8).digest(),
+            positions=positions,
+            lookups=(),
+            sql_name=f"{quoted(schema)}.{quoted(table)}",
+            types=tuple(row.cast for row in stored),
+            is_stored=tuple(not row.is_generated for row in rows),
+            referring=[one for parent in parents for one in references if one.parent == parent],
+            is_opaque=is_opaque,
+            takes_keys=bool(automatic) and automatic[0].identity != "a",
+            sequence=automatic[0].sequence if automatic else "",
+            is_view=is_view,
+            deferrable=deferrable,
+            may_name_objects=not all(_BUILT_IN_VALUE.match(row.cast) for row in stored),
+        )
+        shape = self._catalog.by_oid.setdefault(oid, shape)
+        self._catalog.by_name[name] = shape
+        return shape
+
+    def _indexes(
+        self, oid: int, by_number: dict[int, int], width: int
+    ) -> tuple[tuple[int, ...], frozenset[int], tuple[tuple[int, ...], ...]]:
+        """Positions of the key, of all columns that make a row unique, and of the deferrable constraints."""
+        key: tuple[int, ...] = ()
+        unique: set[int] = set()
+        deferrable = []
+        for is_primary, is_immediate, is_partial, numbers, is_exclusion in self._rows(_INDEXES, oid):
+            positions = tuple(by_number[number] for number in numbers if number in by_number)
+            if is_partial or is_exclusion or len(positions) < len(numbers):
+                unique.update(range(width))
+                continue
+            unique.update(positions)
+            if is_primary:
+                key = positions
+            if not is_immediate:
+                deferrable.append(positions)
+        return key, frozenset(unique), tuple(deferrable)

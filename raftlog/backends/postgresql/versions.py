@@ -1,0 +1,78 @@
+"""The marks of certification (state_machine/transactions/versions.py) in PostgreSQL, and the counters of automatic keys.
+
+One connection at a time applies entries: that of the node's state-machine thread, or the holder of the advisory lock
+where entries are applied inline.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import psycopg
+from psycopg.sql import SQL
+
+from raftlog.state_machine.transactions import versions as marks
+from raftlog.state_machine.transactions.table_schema import quoted
+
+# Table -> its columns with their types. The first one is the key.
+_COLUMNS: Final = {
+    "raftlog_tables": {"name": "text", **dict.fromkeys(marks.TableMarks._fields, "bigint"), "fingerprint": "bytea"},
+    "raftlog_slots": {"slot": "int", "changed": "bigint"},
+}
+# A command may have set a role that can only read the counters.
+_SET_COUNTER: Final = SQL("""
+SELECT set_config('raftlog.role', current_setting('role'), true); SET LOCAL role = none;
+INSERT INTO {}raftlog_counters VALUES ({}, {}) ON CONFLICT (name) DO UPDATE SET value = excluded.value;
+SELECT set_config('role', current_setting('raftlog.role'), true)""")
+_MOVE_SEQUENCES: Final = """
+SELECT setval(q.seqrelid::regclass, given.value)
+FROM unnest(%s::text[], %s::bigint[]) AS given (name, value) JOIN pg_sequence q ON q.seqrelid = to_regclass(given.name)
+WHERE given.value BETWEEN q.seqmin AND q.seqmax AND coalesce(pg_sequence_last_value(q.seqrelid), 0) < given.value"""
+
+
+class Marks(marks.Marks):
+    """`schema` holds raftlog's tables. Each statement names it, since a session may look for names elsewhere."""
+
+    vendor = "postgresql"
+    placeholder = "%s"
+
+    def __init__(self, cursor: psycopg.Cursor, schema: str) -> None:
+        super().__init__(cursor)
+        self.own = f"{quoted(schema)}."
+
+    def forget(self) -> None:
+        super().forget()
+        # Sequence -> the key that it must have passed at the commit. Changes: move_sequence(), forget().
+        self._sequences: dict[str, int] = {}
+
+    def counter(self, name: str) -> int:
+        """The last automatic key that was given out for table `name`; 0: none."""
+        return int(self._rows("SELECT max(value) FROM {}raftlog_counters WHERE name = %s", name)[0][0] or 0)
+
+    def set_counter(self, name: str, value: int) -> None:
+        """It is written at once, so that a savepoint undoes it with the rows."""
+        self._cursor.execute(_SET_COUNTER.format(SQL(self.own), name, value), prepare=False)
+
+    def move_sequence(self, sequence: str, value: int) -> None:
+        """Before the commit, the sequence must pass `value`. No verdict depends on sequences."""
+        if sequence:
+            self._sequences[sequence] = max(self._sequences.get(sequence, 0), value)
+
+    def close(self, index: int) -> bytes:
+        recent = self.open()
+        newest = max(recent.last_data, recent.last_schema)
+        sql = f"SELECT ARRAY({_MOVE_SEQUENCES}), setval('raftlog.newest', %s)"
+        self._cursor.execute(sql, (list(self._sequences), list(self._sequences.values()), newest))
+        return super().close(index)
+
+    def _stored_slot(self, slots: Sequence[int]) -> Any:
+        return self._rows("SELECT max(changed) FROM {}raftlog_slots WHERE slot = ANY(%s)", list(slots))[0][0]
+
+    def _store(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
+        if rows:
+            key, *others = _COLUMNS[table]
+            arrays = ", ".join(f"%s::{kind}[]" for kind in _COLUMNS[table].values())
+            sql = f"INSERT INTO {self.own}{table} SELECT * FROM unnest({arrays}) ON CONFLICT ({key}) DO UPDATE SET "
+            sql += ", ".join(f"{column} = excluded.{column}" for column in others)
+            self._cursor.execute(sql, [list(column) for column in zip(*rows, strict=True)])

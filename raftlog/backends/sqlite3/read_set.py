@@ -1,0 +1,126 @@
+"""The reads of one transaction: its statements are noted as they run, and worked out only if it writes.
+
+Rule: certification.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from raftlog.backends.sqlite3.capture import changed_rows, shape_of
+from raftlog.backends.sqlite3.statements import EVERYTHING, Equality, StatementInfo
+from raftlog.backends.statements import Kind
+from raftlog.backends.transaction import Reads
+from raftlog.state_machine.transactions.table_schema import MANY_VALUES, Schema, TableShape, is_replicated
+from raftlog.state_machine.transactions.write_set import Captured
+
+# After so many runs of statements their reads are worked out, so that a long reader needs little memory.
+_KEPT: Final = 512
+
+Rows = dict[tuple[str, tuple[Any, ...]], Any]
+
+
+class Observed:
+    """Tables and rows that the statements of one transaction have read. Callers hold the connection's lock."""
+
+    def __init__(self, schema: Schema) -> None:
+        self._schema = schema
+        # Runs of statements that are still to be worked out: (statement, parameters, whether it is a target, a lock).
+        self._runs: list[tuple[StatementInfo, Any, bool, bool]] = []
+        # A select_for_update() query is running. Its reads count under snapshot isolation, too. Changes: Control.
+        self.locks = False
+        self._reads = Reads()  # all reads that are worked out; a rollback to a savepoint takes none back.
+        # The reads of writing statements and select_for_update() alone: all that counts under snapshot isolation.
+        self._targets = Reads()
+
+    def __bool__(self) -> bool:
+        return bool(self._runs or self._reads.tables or self._reads.rows)
+
+    def add(self, info: StatementInfo, parameters: Any) -> None:
+        self._runs.append((info, parameters, self.locks or info.kind is Kind.WRITE, self.locks))
+        if len(self._runs) >= _KEPT:
+            self.settle()
+
+    def settle(self, *, targets_only: bool = False) -> Reads:
+        """All that was read so far; `targets_only`: what counts under snapshot isolation."""
+        runs, self._runs = self._runs, []
+        for info, parameters, is_target, is_lock in runs:
+            # At apply such a table would drop a row unseen, if another entry took its unique value. So it is read.
+            resolving = {name for name in info.writes if (shape := shape_of(self._schema, name)) and shape.resolves}
+            tables = info.tables_read() | resolving
+            found = None if resolving else self._found_by_key(info, parameters, tables)
+            if is_lock:
+                self._lock(found, tables)
+            for reads in (self._reads, self._targets) if is_target else (self._reads,):
+                if found is None:
+                    reads.tables |= tables
+                else:
+                    reads.rows.update(found)
+        for reads in (self._reads, self._targets):
+            reads.tables = self._replicated(reads.tables)
+        return self._targets if targets_only else self._reads
+
+    def _lock(self, found: Rows | None, tables: set[str]) -> None:
+        """Rows that were found otherwise than by their keys cannot be named: their table is locked."""
+        if found is None or any(key == MANY_VALUES for _, key in found):
+            self._targets.locked_tables |= self._replicated(tables)
+        else:
+            self._targets.locked_rows.update(found)
+
+    def _replicated(self, tables: set[str]) -> set[str]:
+        if EVERYTHING in tables:
+            return {*self._schema.table_names(), *self._schema.derived.modules}
+        return set(filter(is_replicated, self._schema.derived.read_with(tables)))
+
+    def failed(self, info: StatementInfo) -> None:
+        """A statement met a row that was there already, and so the transaction has read it."""
+        for reads in (self._reads, self._targets):
+            reads.tables |= info.reads | info.writes
+
+    def undone(self, changes: Iterable[Captured], shapes: Mapping[int, TableShape]) -> None:
+        """A savepoint takes these changes back.
+
+        The transaction has read that a key or unique value was free, and that foreign keys let the changes pass.
+        """
+        tables = self._reads.tables
+        for shape, old, new in changed_rows(changes, shapes):
+            if old is None and new is not None and shape.unique.issubset(shape.key):
+                self._reads.rows[shape.name, shape.key_of(new)] = shape
+            elif new is not None:
+                tables.add(shape.name)
+            if new is not None:
+                tables.update(key.parent for key in shape.foreign_keys)
+            if old is not None:
+                tables.update(key.table for key in self._schema.referring_to(shape.name))
+
+    def _found_by_key(self, info: StatementInfo, parameters: Any, tables: set[str]) -> Rows | None:
+        """The rows that a run has looked at; None: it may have looked at every row of `tables`."""
+        if info.by_column is None or isinstance(parameters, Mapping) or not isinstance(parameters, Sequence):
+            return None
+        table, equalities = info.by_column
+        shape = shape_of(self._schema, table) if tables == {table} else None
+        if shape is None:
+            return None
+        keys = _keys_of(shape, equalities, parameters)
+        return None if keys is None else dict.fromkeys(((shape.name, key) for key in keys), shape)
+
+
+def _keys_of(
+    shape: TableShape, equalities: Sequence[Equality], parameters: Sequence[Any]
+) -> list[tuple[Any, ...]] | None:
+    """Keys of the rows that meet one of the conditions; else values of a column by which rows are looked up.
+
+    See shapes.Lookup. None: the conditions name neither.
+    """
+    key_column = shape.columns[shape.key[0]] if len(shape.key) == 1 else ""
+    for equality in equalities:
+        values = parameters[equality.start : equality.stop]
+        if equality.column == key_column and all(type(value) is shape.lookup_type for value in values):
+            return [(value,) for value in values]
+    for equality in equalities:
+        values = parameters[equality.start : equality.stop]
+        for lookup in shape.lookups:
+            if lookup.column == equality.column and all(type(value) is lookup.type for value in values):
+                return [MANY_VALUES, *((lookup.column, value) for value in values)]
+    return None

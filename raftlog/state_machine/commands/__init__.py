@@ -1,0 +1,1 @@
+"""Commands: their registry, encoding, context, and how one is run."""

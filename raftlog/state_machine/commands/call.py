@@ -1,0 +1,114 @@
+"""Finds and runs the function of one command, in the thread that applies. Its value or exception becomes the result."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+from django.db import IntegrityError
+from django.db.transaction import TransactionManagementError
+from django.db.utils import Error as DjangoDatabaseError
+
+from raftlog.consensus.entries import HEADER_BYTES
+from raftlog.exceptions import ApplyStopped, NotMigrated, UnknownEntry
+from raftlog.runtime.ports import APPLIED, FAILED
+from raftlog.state_machine.batch import Entry
+from raftlog.state_machine.commands import codec, idempotency
+from raftlog.state_machine.commands.codec import CommandBody
+from raftlog.state_machine.commands.context import CommandContext
+from raftlog.state_machine.commands.registry import CommandFunction, Registry
+from raftlog.state_machine.connection import ENDS_BATCH, ApplyConnection
+from raftlog.state_machine.failures import Blame, blame, encode_failure, is_refusal, lacks_schema
+from raftlog.state_machine.metadata.sessions import Result
+from raftlog.state_machine.metadata.tables import IdempotencyKey, require_table
+from raftlog.state_machine.port import Mode, RunAgain
+from raftlog.state_machine.transactions.certify import Unexplained
+
+MAX_RESULT_BYTES: Final = 1 << 20  # a constant of the code, since it decides a verdict
+
+
+def find_command(commands: Registry, entry: Entry) -> tuple[CommandFunction, CommandBody]:
+    """The function that an entry names, and the body of the entry. Raises UnknownEntry, ApplyStopped."""
+    try:
+        body = codec.decode_command(memoryview(entry.payload)[HEADER_BYTES:])
+    except msgspec.DecodeError as error:
+        raise ApplyStopped(
+            f"entry {entry.index} holds no command that can be decoded: {error}. Install the version of "
+            "raftlog that the other hosts have, and start the node again"
+        ) from error
+    name, version, arguments = body.name, body.version, body.arguments
+    command = commands.get(name, version)
+    if command is None:
+        known = [v for n, v in commands.known() if n == name]
+        have = f"it knows version {', '.join(map(str, known))}" if known else "it knows none of that name"
+        raise UnknownEntry(
+            f"entry {entry.index} is the command {name!r} version {version}, which this node does not know: {have}. "
+            "Install the code that has it and start the node again"
+        )
+    if not command.arguments.accepts(arguments.keys()):
+        raise UnknownEntry(
+            f"entry {entry.index}: {command!r} does not take the arguments {sorted(arguments)}. The process that "
+            "proposed it has other code. Raise @command(version=…) with each change"
+        )
+    return command, body
+
+
+def run(alias: str, command: CommandFunction, context: CommandContext, body: CommandBody) -> Result:
+    """Run the command, unless it was run under the same idempotency key before. Raises what the function raises."""
+    keyed = body.keyed
+    recorded = None
+    if keyed is not None:
+        require_table(IdempotencyKey, "idempotency keys", alias)
+        recorded = idempotency.find(alias, keyed, context.log_time)
+        if recorded is not None and not recorded.has_expired:
+            return Result(APPLIED, recorded.at, recorded.result)
+    value = command.function(context, **body.arguments)
+    try:
+        encoded = codec.encode(value)
+    except codec.CannotEncode as error:
+        raise TypeError(f"{command.name} returned a value that cannot be replicated: {error}") from None
+    if len(encoded) > MAX_RESULT_BYTES:
+        raise ValueError(f"{command.name} returned {len(encoded)} bytes, the limit is {MAX_RESULT_BYTES}; return less")
+    if keyed is not None:
+        idempotency.record_command(alias, keyed, recorded, context.index, context.log_time, encoded)
+    return Result(APPLIED, context.index, encoded)
+
+
+def judge(
+    database: ApplyConnection, command: CommandFunction, entry: Entry, mode: Mode, error: BaseException
+) -> tuple[Result, Unexplained | None]:
+    """The recorded failure of a command that raised `error`. Its changes are undone already, except in Mode.TOGETHER.
+
+    The second value is set if the failure may be particular to this host, so that a majority has to confirm it.
+
+    Raises:
+        RunAgain: the failure can be judged in another mode only.
+        ApplyStopped: this node alone cannot run the command.
+        A database error: the database is unavailable, or a trigger has rolled the transaction back.
+    """
+    met = database.failure
+    if met is not None:  # it counts even if the command has caught it
+        # On Django's own engines each host migrates by itself, so apply waits for the migration.
+        if isinstance(met, IntegrityError) or not is_refusal(met) or (lacks_schema(met) and not database.port.captures):
+            raise met  # with its own cause, which tells what kind of failure it is
+        error, database.failure = met, None  # the next entry of the transaction must not be blamed for it
+    elif getattr(error.__cause__ or error, "sqlite_errorname", "") == "SQLITE_AUTH":  # see ApplyConnection.open()
+        error = TransactionManagementError(ENDS_BATCH)
+    whose = blame(error, command.raises, database.driver_error)
+    text = f"command {command.name!r}: {type(error).__name__}: {error}"
+    if whose is Blame.INFRASTRUCTURE:
+        if isinstance(error, DjangoDatabaseError):
+            raise error
+        raise DjangoDatabaseError(f"{type(error).__name__}: {error}") from error
+    if mode is Mode.TOGETHER:
+        raise RunAgain(Mode.GUARDED) from error
+    if isinstance(error, RunAgain):
+        raise error
+    if whose is Blame.NODE:
+        raise ApplyStopped(f"entry {entry.index}, {text}. Fix that on this host, and start the node again") from error
+    if met is not None and lacks_schema(met):  # apply cannot wait for the migration, which is a later entry of the log
+        error = NotMigrated(
+            f"the command {command.name!r} uses what the replicated database lacks: {met}; run `manage.py migrate`"
+        )
+    cause = Unexplained("", None, text, is_refusal=True) if whose is Blame.UNCERTAIN else None
+    return Result(FAILED, entry.index, encode_failure(error, command.raises)), cause

@@ -1,0 +1,223 @@
+"""The change feed in the database: what each entry changed, written in the transaction of the entry itself.
+
+Each transaction of apply adds one row to `raftlog_change`, if it changed anything. So the feed costs one statement a
+batch. `raftlog_changefeed` says after which index the feed is complete. Both tables belong to this node: they are in no
+snapshot and no fingerprint.
+
+Snapshots, pruning, and a time without the feed leave gaps. The transaction that makes a gap also moves `began_after`,
+so that readers notice it.
+
+The feed has the keys of rows and the names of changed columns, but no values. Readers find those in the row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from django.db import transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from raftlog.state_machine.metadata.applied import DIALECTS
+from raftlog.state_machine.transactions.table_schema import TableShape
+from raftlog.state_machine.transactions.write_set import DELETE, INSERT, UPDATE, is_same
+
+# Operations on a table, beside INSERT, UPDATE and DELETE of its rows.
+TABLE: Final = 3  # rows of it changed, too many to name, or without a key
+SCHEMA: Final = 4  # it was made, altered, renamed or dropped
+NAMES: Final = {INSERT: "insert", UPDATE: "update", DELETE: "delete", TABLE: "table", SCHEMA: "schema"}
+
+# An entry with more changed rows, or more bytes of keys and names, says only which tables it changed.
+MAX_ROWS: Final = 1_000
+MAX_ENTRY_BYTES: Final = 64 << 10
+FEW_ROWS: Final = 32  # up to here the bytes are not counted
+
+# A feed with more bytes is pruned to half of this, whatever the number of its entries.
+MAX_FEED_BYTES: Final = 64 << 20
+PRUNED_PART: Final = 16  # the feed is pruned when it exceeds its bound by this part of it
+
+FEED_TABLES: Final = (
+    "CREATE TABLE IF NOT EXISTS raftlog_change (last_index {key} NOT NULL PRIMARY KEY, changes {bytes} NOT NULL)",
+    "CREATE TABLE IF NOT EXISTS raftlog_changefeed (id smallint NOT NULL PRIMARY KEY CHECK (id = 1), "
+    "began_after bigint NOT NULL)",
+)
+# One statement sees one state of the database, on both vendors.
+_READ: Final = """
+SELECT a.cluster_id, a.applied_index, f.began_after, c.last_index, c.changes
+FROM raftlog_appliedindex a
+LEFT JOIN raftlog_changefeed f ON f.id = 1
+LEFT JOIN (SELECT last_index, changes FROM raftlog_change WHERE last_index > %s ORDER BY last_index LIMIT %s) c ON 1 = 1
+WHERE a.id = 1 ORDER BY c.last_index"""
+
+
+class Group(msgspec.Struct, array_like=True, gc=False):
+    """Rows of one table to which one entry did the same. `columns` of an update; `keys` of rows, as stored."""
+
+    operation: int
+    table: str
+    columns: list[str]
+    keys: list[tuple[Any, ...]]
+
+
+class EntryChanges(msgspec.Struct, array_like=True, gc=False):
+    """The changes of one entry. `session`: of the process that proposed it. `command`: "" for a transaction."""
+
+    index: int
+    session: bytes
+    command: str
+    groups: list[Group]
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decoder = msgspec.msgpack.Decoder(list[EntryChanges])
+
+
+class Gatherer:
+    """Collects what one entry changes, in order. It belongs to one TransactionEntry, and to its thread."""
+
+    def __init__(self) -> None:
+        self.groups: list[Group] = []  # in the order of the changes. Changes: add(), finish()
+        self.rows = 0  # how many keys `groups` has. Changes: add()
+
+    def add(self, operation: int, shape: TableShape, keys: list[tuple[Any, ...]], columns: Sequence[int] = ()) -> None:
+        if shape.hidden_key:  # nobody can find a row by it
+            operation, keys, columns = TABLE, [], ()
+        names = [shape.columns[position] for position in columns] if columns else []
+        self.rows += len(keys)
+        if self.groups:  # most entries change one row
+            last = self.groups[-1]
+            if last.operation == operation and last.table == shape.name and last.columns == names:
+                last.keys += keys
+                return
+        self.groups.append(Group(operation, shape.name, names, keys))
+
+    def update(self, shape: TableShape, old: Sequence[Any], new: Sequence[Any], columns: Sequence[int]) -> None:
+        """Add an update of `columns`. A change of the key counts as a delete and an insert."""
+        before, after = shape.key_of(old), shape.key_of(new)
+        if before == after:
+            self.add(UPDATE, shape, [before], columns)
+        else:
+            self.add(DELETE, shape, [before])
+            self.add(INSERT, shape, [after])
+
+    def captured(self, shape: TableShape, operation: int, values: Sequence[Any]) -> None:
+        """Add a change in the form that capture gives: see write_set.RowChange."""
+        if operation != UPDATE:
+            self.add(operation, shape, [shape.key_of(values)])
+            return
+        width = len(shape.columns)
+        old, new = values[:width], values[width:]
+        changed = [position for position in range(width) if not is_same(old[position], new[position])]
+        if changed:
+            self.update(shape, old, new, changed)
+
+    def finish(self, altered: Collection[str]) -> list[Group]:
+        """`altered`: tables whose schema the entry changed."""
+        if altered:
+            self.groups.extend(Group(SCHEMA, table, [], []) for table in sorted(altered))
+        if self.rows > MAX_ROWS or (self.rows > FEW_ROWS and len(_encode(self.groups)) > MAX_ENTRY_BYTES):
+            # In brief: only which tables changed.
+            changed = dict.fromkeys((SCHEMA if each.operation == SCHEMA else TABLE, each.table) for each in self.groups)
+            return [Group(operation, table, [], []) for operation, table in changed]
+        return self.groups
+
+
+class FeedWriter:
+    """Writes the feed of one database. Only the thread that applies uses it, so it has no lock.
+
+    bound: about how many entries the feed goes back. 0: there is no feed. Apply sets 0 for Django's own engines.
+    """
+
+    def __init__(self, bound: int) -> None:
+        self.bound = bound
+        self._bytes = 0  # about the size of raftlog_change: a rollback is not noticed. Changes: write(), _count()
+        self._prune_at = 0  # the index at which the feed is pruned next. Changes: _count()
+
+    def begin(self, connection: BaseDatabaseWrapper, applied_index: int) -> None:
+        """Continue the feed of the database, or begin one after `applied_index`. Opens a transaction.
+
+        With a bound of 0 the feed is off, and its old rows are removed.
+        """
+        with transaction.atomic(using=connection.alias), connection.cursor() as cursor:
+            for statement in FEED_TABLES:
+                cursor.execute(statement.format(**DIALECTS[connection.vendor]))
+            if not self.bound:
+                cursor.execute("DELETE FROM raftlog_changefeed")
+                cursor.execute("DELETE FROM raftlog_change")
+                return
+            cursor.execute("SELECT count(*) FROM raftlog_changefeed")
+            if not cursor.fetchone()[0]:
+                self.start_anew(cursor, applied_index)
+            self._count(cursor, applied_index)
+
+    def start_anew(self, cursor: Any, index: int) -> None:
+        """Empty the feed, since the entries after `index` do not follow from it. In the caller's transaction."""
+        if self.bound:
+            cursor.execute("DELETE FROM raftlog_changefeed")
+            cursor.execute("DELETE FROM raftlog_change")
+            cursor.execute("INSERT INTO raftlog_changefeed VALUES (1, %s)", [index])
+
+    def write(self, cursor: Any, last_index: int, entries: Sequence[EntryChanges]) -> None:
+        """Add the changes of a transaction of apply, up to entry `last_index`. Prunes the feed if that is due."""
+        if not entries or not self.bound:
+            return
+        changes = _encode(entries)
+        self._bytes += len(changes)
+        if last_index >= self._prune_at or self._bytes > MAX_FEED_BYTES:
+            self._prune(cursor, last_index)
+            self._bytes += len(changes)
+        cursor.execute("INSERT INTO raftlog_change VALUES (%s, %s)", (last_index, changes))
+
+    def _prune(self, cursor: Any, last_index: int) -> None:
+        upto = last_index - self.bound
+        if self._bytes > MAX_FEED_BYTES:
+            upto = max(upto, self._half_of_the_bytes(cursor))
+        cursor.execute("SELECT max(last_index) FROM raftlog_change WHERE last_index <= %s", [upto])
+        (last_pruned,) = cursor.fetchone()
+        if last_pruned is not None:
+            cursor.execute("UPDATE raftlog_changefeed SET began_after = %s", [last_pruned])
+            cursor.execute("DELETE FROM raftlog_change WHERE last_index <= %s", [last_pruned])
+        self._count(cursor, last_index)
+
+    def _half_of_the_bytes(self, cursor: Any) -> int:
+        cursor.execute("SELECT last_index, length(changes) FROM raftlog_change ORDER BY last_index DESC")
+        total = 0
+        for last_index, size in cursor.fetchall():
+            total += size
+            if total > MAX_FEED_BYTES // 2:
+                return int(last_index)
+        return 0
+
+    def _count(self, cursor: Any, last_index: int) -> None:
+        cursor.execute("SELECT coalesce(sum(length(changes)), 0) FROM raftlog_change")
+        self._bytes = int(cursor.fetchone()[0])
+        self._prune_at = last_index + max(self.bound // PRUNED_PART, 1)
+
+
+class Stretch(NamedTuple):
+    """Part of a feed. `upto`: it has all changes up to this index.
+
+    `began_after`: the feed is complete after this index. None: there is no feed.
+    """
+
+    cluster_id: str
+    applied_index: int
+    began_after: int | None
+    upto: int
+    entries: list[EntryChanges]
+
+
+def read_feed(connection: BaseDatabaseWrapper, after: int, limit: int) -> Stretch:
+    """The changes of entries after index `after`: of at most `limit` transactions of apply, in log order.
+
+    Raises what the driver raises, in Django's classes: where the database is not there, or never was a node's.
+    """
+    with connection.cursor() as cursor:
+        cursor.execute(_READ, [after, limit])
+        rows = cursor.fetchall()
+    cluster_id, applied_index, began_after = rows[0][:3] if rows else ("", 0, None)
+    found = [(last_index, changes) for *_, last_index, changes in rows if last_index is not None]
+    entries = [entry for _, changes in found for entry in _decoder.decode(bytes(changes)) if entry.index > after]
+    upto = found[-1][0] if len(found) == limit else applied_index
+    return Stretch(cluster_id, applied_index, began_after, upto, entries)

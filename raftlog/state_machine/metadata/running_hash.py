@@ -1,0 +1,134 @@
+"""The running hash: one value for all entries that a node has applied, kept in the books (rule: fingerprints).
+
+    value(i) = BLAKE2b-128(msgpack [value(i - 1), index, status, essence, differences])
+
+Commands, transactions and schema changes change it. Other entries and repeats do not. `essence` is the result of the
+entry. For a failure it is the kind without the text, since texts differ between versions of a library. `differences`
+says by how much the entry moved the sum of each table.
+
+The value moves in the transaction of the entry, and does not depend on batches. So two nodes that have different values
+at one index have got different rows or results.
+"""
+
+from __future__ import annotations
+
+import threading
+from bisect import bisect_right
+from collections.abc import Callable
+from hashlib import blake2b
+from typing import Final
+
+import msgspec
+
+from raftlog.consensus.entries import WRITE_SET_KINDS
+from raftlog.runtime.ports import APPLIED
+from raftlog.state_machine.transactions.certify import decode_verdict
+from raftlog.state_machine.transactions.write_set import HASH_BYTES
+
+# A node remembers the values of at least so many entries: a few seconds at full speed, a few megabytes.
+REMEMBERED: Final = 16_384
+
+_encode = msgspec.msgpack.Encoder().encode
+_failure_decoder = msgspec.msgpack.Decoder(tuple[str, str])
+_differences_decoder = msgspec.msgpack.Decoder(list[tuple[str, bytes]])
+
+
+def essence(kind: int, status: int, result: bytes) -> bytes:
+    """The part of an entry's result that must be alike on all nodes."""
+    if status == APPLIED:
+        return result
+    if kind not in WRITE_SET_KINDS:
+        return _failure_decoder.decode(result)[0].encode()
+    return bytes([decode_verdict(result).kind])
+
+
+def extend(value: bytes, index: int, status: int, essence: bytes, differences: bytes) -> bytes:
+    """The running hash after an entry, from the one before it."""
+    return blake2b(_encode((value, index, status, essence, differences)), digest_size=HASH_BYTES).digest()
+
+
+def encode_differences(differences: dict[str, bytes]) -> bytes:
+    """Encode by how much the sum of each table moved. b"": none did."""
+    return _encode(sorted(differences.items())) if differences else b""
+
+
+def decode_differences(differences: bytes) -> dict[str, bytes]:
+    return dict(_differences_decoder.decode(differences)) if differences else {}
+
+
+class Link(msgspec.Struct, frozen=True, gc=False):
+    """The running hash after one entry, and the differences that led to it."""
+
+    index: int
+    value: bytes
+    differences: bytes
+    has_failed: bool = False
+
+
+class History:
+    """The running hash at each index from `first_index` to `last_index`. One thread extends it, any thread reads it."""
+
+    def __init__(self, index: int, value: bytes) -> None:
+        self._lock = threading.Lock()  # held for each change, and to read `_links`; the indices are read without it
+        self.first_index = self.last_index = index
+        self._links = [Link(index, value, b"")]  # by rising index; the first one is at first_index
+
+    def extend(self, links: list[Link], last_index: int) -> None:
+        """Entries up to `last_index` were applied. `links`: those that moved the value."""
+        with self._lock:
+            self._links += links
+            self.last_index = last_index
+            surplus = len(self._links) - 2 * REMEMBERED
+            if surplus > 0:
+                del self._links[: surplus + REMEMBERED]
+                self.first_index = self._links[0].index
+
+    def value_at(self, index: int) -> bytes | None:
+        """None: the index is not remembered any more, or not applied yet."""
+        link = self._link_at(index)
+        return None if link is None else link.value
+
+    def differences_at(self, index: int) -> dict[str, bytes]:
+        """By how much entry `index` moved the sum of each table. {}: it changed none, or is not remembered."""
+        link = self._link_at(index)
+        return {} if link is None or link.index != index else decode_differences(link.differences)
+
+    def has_failed_at(self, index: int) -> bool:
+        """Whether entry `index` failed here. False: it was applied, or is not remembered."""
+        link = self._link_at(index)
+        return link is not None and link.index == index and link.has_failed
+
+    def links_from(self, index: int) -> list[Link]:
+        """The remembered entries from `index` on that moved the value."""
+        with self._lock:
+            return self._links[max(bisect_right(self._links, index - 1, key=lambda link: link.index), 1) :]
+
+    def _link_at(self, index: int) -> Link | None:
+        with self._lock:
+            if not self.first_index <= index <= self.last_index:
+                return None
+            return self._links[bisect_right(self._links, index, key=lambda link: link.index) - 1]
+
+
+def first_difference(
+    ours: Callable[[int], bytes | None], theirs: Callable[[int], bytes | None], differing: int, first_index: int = 1
+) -> tuple[int, bool]:
+    """The first index at which two histories differ, and whether it is exact. They are known to differ at `differing`.
+
+    An index that is not exact is the oldest that both nodes remember.
+
+    This is a binary search. Each value follows from all values before it, so two histories that differ once differ from
+    there on. A function returns None for an index that its node does not remember. The search then goes on after it.
+    """
+    low, exact = first_index - 1, False  # not known to be alike
+    high = differing
+    while high - low > 1:
+        middle = (low + high) // 2
+        there, here = theirs(middle), ours(middle)
+        if there is None or here is None:
+            low, exact = middle, False
+        elif there == here:
+            low, exact = middle, True
+        else:
+            high = middle
+    return high, exact

@@ -1,0 +1,142 @@
+"""raftlog's own tables in the replicated database, as Django sees them: two models, and how a node makes the tables.
+
+Migrations do not touch the books (applied.py). Each node makes them when it starts, and their row has their version.
+IdempotencyKey is an ordinary model. The functions use the calling thread's connection.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.db import connections, models, router, transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from raftlog.exceptions import ApplyStopped
+from raftlog.state_machine.metadata.applied import DIALECTS, ROW, SCHEMA_VERSION
+from raftlog.state_machine.metadata.sessions import SESSION_TABLES
+from raftlog.state_machine.port import port_of
+from raftlog.state_machine.questions import has_table
+
+
+class NoRows(models.Manager[Any]):
+    """Hides the rows from code that goes through all models, such as `dumpdata`. raftlog reads them by `objects`.
+
+    A fixture of this table would overwrite the applied index of the database into which it is loaded. And `dumpdata`
+    would fail if no node has made the tables.
+    """
+
+    def get_queryset(self) -> models.QuerySet[Any]:
+        return super().get_queryset().none()
+
+
+class AppliedIndex(models.Model):
+    """One row: the point of the log at which this database stands. Changes: in every transaction of apply."""
+
+    # Always 1. Replicated.
+    id: models.SmallIntegerField[int, int] = models.SmallIntegerField(primary_key=True)
+    # Version of raftlog's tables. It never changes: a node refuses tables of another version.
+    schema_version: models.IntegerField[int, int] = models.IntegerField()
+    # The cluster whose log this is, 32 hex digits; "" before the first configuration entry. Replicated.
+    cluster_id: models.CharField[str, str] = models.CharField(max_length=32)
+    # Index of the last entry applied, and its term; 0 before the first. Replicated.
+    applied_index: models.BigIntegerField[int, int] = models.BigIntegerField()
+    applied_term: models.BigIntegerField[int, int] = models.BigIntegerField()
+    # Log time of that entry, microseconds since the epoch. Replicated.
+    log_time: models.BigIntegerField[int, int] = models.BigIntegerField()
+    # The running hash at that entry (running_hash.py), and the index after which it was begun. Replicated.
+    fingerprint: models.BinaryField[bytes, bytes] = models.BinaryField()
+    fingerprint_since: models.BigIntegerField[int, int] = models.BigIntegerField()
+    # How this database differs from that of the cluster's majority; "": no difference is known. Node-local.
+    diverged: models.TextField[str, str] = models.TextField()
+
+    # The first one is the default, and that of `dumpdata`; `dumpdata --all` asks the base manager.
+    no_rows = NoRows()
+    objects: models.Manager[Any] = models.Manager()
+
+    class Meta:
+        app_label = "raftlog"
+        managed = False
+        base_manager_name = "no_rows"
+        verbose_name_plural = "applied index"
+
+    def __str__(self) -> str:
+        return f"index {self.applied_index} of term {self.applied_term}"
+
+
+class IdempotencyKey(models.Model):
+    """An operation that was done under an idempotency key. A repeat gets the same result (idempotency.py).
+
+    It is an ordinary replicated table, made by a migration, since transactions insert rows too.
+    """
+
+    # 32 hex digits that stand for scope and key.
+    id: models.CharField[str, str] = models.CharField(primary_key=True, max_length=32)
+    # Scope and key, as the caller gave them.
+    scope: models.CharField[str, str] = models.CharField(max_length=200)
+    key: models.CharField[str, str] = models.CharField(max_length=200)
+    # Digest of the operation and its arguments. Another operation must not use the same key.
+    digest: models.BinaryField[bytes, bytes] = models.BinaryField(max_length=16)
+    # Index of the command's entry; 0 for a transaction, which does not know its own.
+    index: models.BigIntegerField[int, int] = models.BigIntegerField(db_column="entry_index")
+    # Log time, microseconds since the epoch: of the command, or of the state that the transaction saw.
+    log_time: models.BigIntegerField[int, int] = models.BigIntegerField(db_index=True)
+    # The result of the operation, encoded.
+    result: models.BinaryField[bytes, bytes] = models.BinaryField()
+
+    class Meta:
+        app_label = "raftlog"
+
+    def __str__(self) -> str:
+        return f"{self.scope} {self.key}".strip()
+
+
+def ensure_tables(alias: str) -> None:
+    """Make raftlog's tables where they are missing, in a transaction.
+
+    Raises ApplyStopped if another version of raftlog made them, or if the vendor cannot be replicated.
+    """
+    connection = connections[alias]
+    if connection.vendor not in DIALECTS:
+        raise ApplyStopped(
+            f"DATABASES[{alias!r}] is {connection.vendor}, which cannot be replicated: set its ENGINE to "
+            "raftlog.backends.sqlite3 or raftlog.backends.postgresql"
+        )
+    with transaction.atomic(using=alias), connection.cursor() as cursor:
+        for statement in (*ROW, *SESSION_TABLES):
+            cursor.execute(statement.format(**DIALECTS[connection.vendor]))
+        cursor.execute("SELECT schema_version FROM raftlog_appliedindex")
+        if (row := cursor.fetchone())[0] != SCHEMA_VERSION:
+            raise ApplyStopped(
+                f"raftlog's tables in DATABASES[{alias!r}] have version {row[0]}, this raftlog knows {SCHEMA_VERSION}; "
+                "install the version of raftlog that made them"
+            )
+
+
+def has_tables(connection: BaseDatabaseWrapper) -> bool:
+    """Whether a node has made raftlog's tables in this database."""
+    return has_table(connection, "raftlog_clientsession")
+
+
+def require_table(model: type[models.Model], what: str, alias: str = "") -> None:
+    """Let a command fail if the table is missing. Raises LookupError, on every node alike, since the schema is
+    replicated.
+
+    Apply cannot wait for the table, which only a later entry can make. With an ENGINE of Django's own each host has its
+    own schema. There apply does wait.
+    """
+    connection = connections[alias or router.db_for_write(model)]
+    if port_of(connection).captures and not has_table(connection, model._meta.db_table):
+        raise LookupError(f"there is no table for {what} in the replicated database: run `manage.py migrate`")
+
+
+def read_diverged(connection: BaseDatabaseWrapper) -> str:
+    """How this database differs from the majority's; "": no difference is known."""
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT diverged FROM raftlog_appliedindex WHERE id = 1")
+        return str(cursor.fetchone()[0])
+
+
+def write_diverged(connection: BaseDatabaseWrapper, text: str) -> None:
+    """Remember the difference across restarts. It is kept in the database, so a new database begins without it."""
+    with transaction.atomic(using=connection.alias), connection.cursor() as cursor:
+        cursor.execute("UPDATE raftlog_appliedindex SET diverged = %s WHERE id = 1", [text])

@@ -1,0 +1,1 @@
+"""Transactions and schema changes: write sets, certification, and how they are applied."""

@@ -1,0 +1,200 @@
+"""Certification: does a transaction still hold at its place in the log? Every node decides alike.
+
+It compares two kinds of evidence. Marks tell which entry last changed a table or a row (versions.py). Hashes of the rows,
+as the transaction saw them, guard against a database that has diverged.
+
+Foreign keys are checked by key, entry by entry. SQLite's own check waits for the commit of the whole batch. It would
+give an entry a verdict that depends on its neighbours.
+
+All of this runs in the connection's thread, inside its transaction.
+Rules: verdicts, reads before writes, certification.
+"""
+
+from __future__ import annotations
+
+import enum
+import sqlite3
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from raftlog.state_machine.transactions.table_schema import ForeignKey, Schema, TableShape, quoted
+from raftlog.state_machine.transactions.version_buckets import slots_of
+from raftlog.state_machine.transactions.versions import Marks
+
+_encode = msgspec.msgpack.Encoder().encode
+_verdict_decoder = msgspec.msgpack.Decoder(tuple[int, str, int, int])
+
+
+class VerdictKind(enum.IntEnum):
+    """How an entry ended, alike on every node."""
+
+    APPLIED = 0
+    CONFLICT = 1
+    UNIQUE_CONFLICT = 2
+    INTEGRITY = 3
+    # The database rejected a statement or a row; `reason` begins with the name of Django's class of the exception.
+    REFUSED = 4
+
+
+class Verdict(NamedTuple):
+    """`reason` is for people: it names table and key. `first_key`, `key_epoch`: of a block that was reserved."""
+
+    kind: VerdictKind
+    reason: str = ""
+    first_key: int = 0
+    key_epoch: int = 0
+
+
+APPLIED: Final = Verdict(VerdictKind.APPLIED)
+
+
+def encode_verdict(verdict: Verdict) -> bytes:
+    """The verdict as the result of an entry, which its session keeps for a repeat."""
+    return _encode((int(verdict.kind), *verdict[1:]))
+
+
+def decode_verdict(result: bytes) -> Verdict:
+    kind, reason, first_key, key_epoch = _verdict_decoder.decode(result)
+    return Verdict(VerdictKind(kind), reason, first_key, key_epoch)
+
+
+class Unexplained(NamedTuple):
+    """An entry was refused, although no entry since its base has changed the tables that it uses.
+
+    Either a database has diverged (rule: fingerprints), or `is_refusal` is set: this host met an error that the others
+    may or may not meet, such as a missing function (rule: always a verdict).
+    """
+
+    table: str
+    key: tuple[Any, ...] | None
+    reason: str
+    is_refusal: bool = False
+
+
+class Refused(Exception):
+    """Ends an entry with a verdict. The applier catches it. `row`: (table, key) of a row that has changed."""
+
+    def __init__(self, kind: VerdictKind, reason: str, row: tuple[str, tuple[Any, ...]] | None = None) -> None:
+        self.verdict = Verdict(kind, reason)
+        self.row = row
+        super().__init__(reason)
+
+
+def check_unchanged_since(
+    marks: Marks,
+    base: int,
+    read_tables: Iterable[str],
+    rows: Iterable[tuple[str, tuple[Any, ...]]],
+    written: Iterable[str],
+) -> None:
+    """Raise Refused if a table that was read, the schema of one that was written, or a row changed after `base`."""
+    for name in read_tables:
+        found = marks.table(name)
+        if max(found.changed, found.schema_changed) > base:
+            raise Refused(VerdictKind.CONFLICT, f"table {name}, which it read, changed after entry {base}")
+    for name in written if marks.positions().last_schema > base else ():
+        if marks.table(name).schema_changed > base:
+            raise Refused(VerdictKind.CONFLICT, f"the schema of table {name} changed after entry {base}")
+    slots = set()
+    for name, keys in _by_table(rows).items():
+        found = marks.table(name)
+        if max(found.all_rows, found.schema_changed) > base:
+            raise Refused(VerdictKind.CONFLICT, f"many rows of table {name} changed after entry {base}")
+        slots |= slots_of(name, keys)
+    if slots and marks.newest_slot(sorted(slots)) > base:
+        raise Refused(VerdictKind.CONFLICT, f"a row that it read or wrote changed after entry {base}")
+
+
+def _by_table(rows: Iterable[tuple[str, tuple[Any, ...]]]) -> dict[str, list[tuple[Any, ...]]]:
+    found: dict[str, list[tuple[Any, ...]]] = {}
+    for name, key in rows:
+        found.setdefault(name, []).append(key)
+    return found
+
+
+class ForeignKeyCheck:
+    """Collects the references that an entry may have broken, and checks them at its end. One entry owns it.
+
+    A reference dangles if a child has its values and no parent does. Both a written child and a removed parent are a
+    reason to check.
+    """
+
+    def __init__(self, cursor: sqlite3.Cursor, schema: Schema) -> None:
+        self._cursor = cursor
+        self._schema = schema
+        # The references to check, in the order of the changes. Changes: _suspect(), before_statement().
+        self._suspects: dict[tuple[ForeignKey, tuple[Any, ...]], None] = {}
+        self._referring: dict[str, list[ForeignKey]] = {}  # answers of referring_to(), until forget()
+        self._may_be_renamed = False  # whether a schema statement has run. Changes: before_statement()
+
+    def forget(self) -> None:
+        self._referring.clear()
+
+    def written(self, shape: TableShape, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
+        """A row now has this image; `changed`: the positions that differ from before (None: it is new)."""
+        for key in shape.foreign_keys:
+            positions = [shape.positions[column] for column in key.columns]
+            if changed is None or not set(positions).isdisjoint(changed):
+                self._suspect(key, [image[position] for position in positions])
+
+    def removed(self, shape: TableShape, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
+        """A row had this image; `changed`: the positions in which it differs now (None: it is gone)."""
+        for key in self.referring_to(shape.name):
+            positions = [shape.positions[column] for column in key.parent_columns if column in shape.positions]
+            if len(positions) != len(key.parent_columns):
+                continue
+            if changed is None or not set(positions).isdisjoint(changed):
+                self._suspect(key, [image[position] for position in positions])
+
+    def referring_to(self, table: str) -> list[ForeignKey]:
+        found = self._referring.get(table)
+        if found is None:
+            found = self._referring[table] = self._schema.referring_to(table)
+        return found
+
+    def _suspect(self, key: ForeignKey, values: list[Any]) -> None:
+        if values and None not in values:
+            self._suspects[key, tuple(values)] = None
+
+    def dangling(self) -> str:
+        """Words for the first reference that dangles, "" if none does."""
+        for key, values in self._suspects:
+            if self._dangles(key, values):
+                to = f"{key.parent}({', '.join(key.parent_columns)})"
+                return f"{key.table}({', '.join(key.columns)}) refers to {values!r}, which is not in {to}"
+        return ""
+
+    def before_statement(self) -> None:
+        """Before a schema statement: drop all references that hold, since the statement may rename their tables."""
+        self._suspects = {suspect: None for suspect in self._suspects if self._dangles(*suspect)}
+        self._may_be_renamed = True
+
+    def _dangles(self, key: ForeignKey, values: tuple[Any, ...]) -> bool:
+        if self._may_be_renamed:
+            tables = {name.lower() for name in self._schema.table_names()}
+            if not {key.parent.lower(), key.table.lower()} <= tables:
+                return True  # the table was renamed or dropped while the reference dangled
+        cursor = self._cursor
+        return not has_row(cursor, key.parent, key.parent_columns, values) and has_row(
+            cursor, key.table, key.columns, values
+        )
+
+
+def has_row(cursor: sqlite3.Cursor, table: str, columns: Sequence[str], values: tuple[Any, ...]) -> bool:
+    """Whether a row has these values."""
+    where = " AND ".join(f"{quoted(column)} = ?" for column in columns)
+    return bool(cursor.execute(f"SELECT 1 FROM main.{quoted(table)} WHERE {where} LIMIT 1", values).fetchall())
+
+
+def tables_met(schema: Schema, tables: Iterable[str]) -> set[str]:
+    """These tables, those that they refer to, and those that refer to them, in lower case."""
+    written = {name.lower() for name in tables}
+    met = set(written)
+    for name in schema.table_names():
+        for key in schema.referring_to(name):
+            both = {key.table.lower(), key.parent.lower()}
+            if written & both:
+                met |= both
+    return met

@@ -1,0 +1,415 @@
+"""One transaction or schema change on its way into a SQLite database: certified, then applied step by step.
+
+An applier makes one for each entry, in its own thread, and undoes the changes if run() raises. A subclass serves
+PostgreSQL (backends/postgresql/apply.py). Rule: order of changes.
+
+A Refused names no remedy: it becomes a verdict, from which the origin's backend makes the application's error.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from raftlog.exceptions import InvalidEntry
+from raftlog.state_machine.metadata.changes import Gatherer, Group
+from raftlog.state_machine.metadata.running_hash import encode_differences
+from raftlog.state_machine.transactions.altered import adopt
+from raftlog.state_machine.transactions.certify import (
+    APPLIED,
+    ForeignKeyCheck,
+    Refused,
+    Unexplained,
+    Verdict,
+    VerdictKind,
+    check_unchanged_since,
+    tables_met,
+)
+from raftlog.state_machine.transactions.fingerprint import EMPTY, as_sum, row_number, sum_of
+from raftlog.state_machine.transactions.sqlite_settings import pragmas_set, switch_triggers
+from raftlog.state_machine.transactions.table_schema import Schema, TableShape, quoted
+from raftlog.state_machine.transactions.version_buckets import slots_of
+from raftlog.state_machine.transactions.versions import MAX_MARKED_ROWS, NO_MARKS, Marks, TableMarks, WrittenValues
+from raftlog.state_machine.transactions.virtual_tables import Copies, Copy
+from raftlog.state_machine.transactions.write_set import (
+    DELETE,
+    INSERT,
+    UPDATE,
+    Altered,
+    Captured,
+    Deletes,
+    Derive,
+    Inserts,
+    Reserve,
+    SearchPath,
+    SequenceSet,
+    Statement,
+    Updates,
+    WriteSet,
+    row_hash,
+)
+
+_LAST_KEY: Final = 2**63 - 1
+# Kind of step -> the method that applies it.
+_STEPS: Final[dict[type, str]] = {Inserts: "insert", Updates: "update", Deletes: "delete", Statement: "statement"}
+_STEPS.update({Derive: "derive", SequenceSet: "sequence", Reserve: "reserve", SearchPath: "search_path"})
+
+
+class TransactionEntry:
+    """One entry on its way into the database. Only its own methods change it. `applier`: a BaseApplier."""
+
+    reference_check = ForeignKeyCheck
+
+    def __init__(self, applier: Any, index: int, write_set: WriteSet) -> None:
+        self.applier = applier
+        self.index = index
+        self.write_set = write_set
+        self.is_schema = write_set.is_schema
+        self.schema: Schema = applier.schema
+        self.marks: Marks = applier.marks
+        self.cursor: sqlite3.Cursor = applier.cursor
+        # TEMP triggers in place of the schema's own. None: the schema's own are on. Changes: switch_triggers().
+        self.copies: Copies | None = None
+        self.references = self.reference_check(self.cursor, self.schema)
+        self.checks_references = not write_set.foreign_keys_off
+        # Table -> by how much the entry moves its fingerprint. Table -> keys of the rows that it wrote.
+        self.differences: dict[str, int] = {}
+        self.written: dict[str, set[tuple[Any, ...]]] = {}
+        self.values = WrittenValues()
+        # The result, unless a step raises Refused. Changes: reserve(), which adds the keys.
+        self.verdict = APPLIED
+        # Tables whose counter of automatic keys was set back. Changes: sequence().
+        self.set_back: set[str] = set()
+        # Table -> its fingerprint, for altered tables, computed from all rows. Changes: record_schema().
+        self.counted: dict[str, bytes] = {}
+        # Altered tables that do not have the rows of the origin, although the entry carries them. Changes: the same.
+        self.unlike_origin: list[str] = []
+        # Whether certify() let the entry pass, so that a later refusal is about the rows.
+        self.is_certified = False
+        self.changes = Gatherer()  # for the change feed
+        # Whether old rows must be as the transaction saw them. In a schema entry, rows may differ until they are
+        # compared with those of the origin. There certify() has seen that nothing else has changed since its base.
+        self.compares_old = not self.is_schema
+
+    def run(self) -> Verdict:
+        self.certify()
+        self.is_certified = True
+        counters = self.counters() if self.is_schema else {}
+        try:
+            for step in self.write_set.steps:
+                self.switch_triggers(on=isinstance(step, Statement))
+                getattr(self, _STEPS[type(step)])(step)
+            if self.checks_references and (words := self.references.dangling()):
+                raise Refused(VerdictKind.INTEGRITY if self.is_schema else VerdictKind.CONFLICT, words)
+            self.record()
+            if self.is_schema:
+                self.switch_triggers(on=False)  # the rows of the origin include the changes of its triggers
+                self.record_schema(counters)
+        finally:
+            self.switch_triggers(on=True)
+        return self.verdict
+
+    def switch_triggers(self, *, on: bool) -> None:
+        """Switch the schema's own triggers. They are on for statements only. A change expires prepared statements."""
+        if on and self.copies:
+            self.copies.drop()
+            switch_triggers(self.cursor.connection, on=True)
+            self.copies = None
+        elif not on and not self.copies and self._has_triggers():
+            switch_triggers(self.cursor.connection, on=False)
+            self.copies = Copies(self.cursor)
+            self.copies.make(self.schema.derived, self._may_fire)
+
+    def _has_triggers(self) -> bool:
+        """Whether triggers would write rows that the entry has."""
+        if self.is_schema:
+            return self.schema.has_triggers()
+        triggered = self.schema.triggered
+        return bool(triggered) and any(name in triggered for name, _ in self.write_set.tables)
+
+    def _may_fire(self, copy: Copy) -> bool:
+        if self.is_schema:
+            return True
+        kind = {"INSERT": Inserts, "UPDATE": Updates, "DELETE": Deletes}[copy.event]
+        tables = self.write_set.tables
+        return any(type(step) is kind and tables[step.table][0] == copy.table for step in self.write_set.steps)
+
+    # Certification by index
+
+    def certify(self) -> None:
+        write_set, base = self.write_set, self.write_set.base
+        if base >= self.index:
+            raise InvalidEntry(f"entry {self.index} says that it is based on entry {base}. Report this as a bug")
+        recent = self.marks.positions()
+        if max(recent.last_data, recent.last_schema) <= base:
+            return  # nothing has changed since its base
+        if self.is_schema:
+            raise Refused(VerdictKind.CONFLICT, f"rows or schema changed after entry {base}, on which it is based")
+        rows = [(write_set.tables[number][0], tuple(key)) for number, *key in write_set.read_rows]
+        for step in write_set.steps:
+            if isinstance(step, (Updates, Deletes)):
+                name, shape = self.shape(step.table)
+                width = len(shape.key)
+                rows += [(name, tuple(row[:width])) for row in step.rows if row[width]]
+        if rows or write_set.read_tables or recent.last_schema > base:
+            check_unchanged_since(self.marks, base, write_set.read_tables, rows, dict(write_set.tables))
+
+    def table(self, name: str) -> Any:
+        try:
+            return self.schema.table(name)
+        except KeyError:
+            raise Refused(VerdictKind.CONFLICT, f"table {name} is gone") from None
+
+    def shape(self, number: int) -> tuple[str, TableShape]:
+        name, digest = self.write_set.tables[number]
+        shape = self.table(name)
+        if shape.digest != digest:
+            raise Refused(VerdictKind.CONFLICT, f"table {name} has other columns than when the transaction ran")
+        return name, shape
+
+    # The steps
+
+    def insert(self, step: Inserts) -> None:
+        name, shape = self.shape(step.table)
+        rows = step.rows
+        self.insert_rows(shape, rows)
+        written = list(map(shape.key_of, rows))
+        self.written.setdefault(name, set()).update(written)
+        self.changes.add(INSERT, shape, written)
+        self.values.add(shape, rows)
+        self._fold(name, sum(map(row_number, rows)))
+        if shape.foreign_keys and self.checks_references:
+            for image in rows:
+                self.references.written(shape, image)
+
+    def insert_rows(self, shape: Any, rows: list[list[Any]]) -> None:
+        self.cursor.executemany(shape.insert(), rows)
+
+    def update(self, step: Updates) -> None:
+        name, shape = self.shape(step.table)
+        width, changed = len(shape.key), step.columns
+        sql = shape.update_by_key(changed) if changed else ""
+        keys = self.written.setdefault(name, set())
+        refers = self.checks_references and not set(changed).isdisjoint(self._positions_in_references(shape))
+        difference = 0
+        images: list[Sequence[Any]] = []
+        for row in step.rows:
+            key, values = row[:width], row[width + 1 :]
+            old = self._old_image(shape, key, row[width])
+            keys.add(tuple(key))
+            if not changed:
+                continue
+            self.cursor.execute(sql, [*values, *key])
+            new = list(old)
+            for position, value in zip(changed, values, strict=True):
+                new[position] = value
+            keys.add(shape.key_of(new))
+            images += (old, new)
+            self.changes.update(shape, old, new, changed)
+            difference += row_number(new) - row_number(old)
+            if refers:
+                self.references.removed(shape, old, changed)
+                self.references.written(shape, new, changed)
+        if changed:
+            self._fold(name, difference)
+            self.values.add(shape, images)
+
+    def _positions_in_references(self, shape: TableShape) -> set[int]:
+        columns = {column for key in shape.foreign_keys for column in key.columns}
+        columns.update(column for key in self.references.referring_to(shape.name) for column in key.parent_columns)
+        return {shape.positions[column] for column in columns if column in shape.positions}
+
+    def delete(self, step: Deletes) -> None:
+        name, shape = self.shape(step.table)
+        width = len(shape.key)
+        keys = self.written.setdefault(name, set())
+        refers = self.checks_references and bool(self.references.referring_to(name))
+        doomed, images, difference = [], [], 0
+        for row in step.rows:
+            key = row[:width]
+            old = self._old_image(shape, key, row[width])
+            difference -= row_number(old)
+            doomed.append(key)
+            images.append(old)
+            if refers:
+                self.references.removed(shape, old)
+        self.cursor.executemany(shape.delete_by_key(), doomed)
+        keys.update(map(tuple[Any, ...], doomed))
+        self.changes.add(DELETE, shape, [tuple(key) for key in doomed])
+        self.values.add(shape, images)
+        self._fold(name, difference)
+
+    def _old_image(self, shape: TableShape, key: list[Any], before: bytes) -> tuple[Any, ...]:
+        found = self.cursor.execute(shape.select_by_key(), key).fetchall()
+        if len(found) != 1:
+            row = (shape.name, tuple(key)) if before else None
+            raise Refused(VerdictKind.CONFLICT, f"row {key!r} of table {shape.name} is gone", row)
+        if self.compares_old and before and row_hash(found[0]) != before:
+            words = f"row {key!r} of table {shape.name} is not as the transaction saw it"
+            raise Refused(VerdictKind.CONFLICT, words, (shape.name, tuple(key)))
+        image: tuple[Any, ...] = found[0]
+        return image
+
+    def statement(self, step: Statement) -> None:
+        self.references.before_statement()
+        with pragmas_set(self.cursor, step.settings):
+            self.cursor.execute(step.sql, step.parameters).fetchall()  # functions of each row may write
+        self.schema.forget()
+        self.references.forget()
+
+    def derive(self, step: Derive) -> None:
+        with pragmas_set(self.cursor, step.settings):
+            for parameters in step.runs:
+                self.cursor.execute(step.sql, parameters).fetchall()
+        self.derived(step)
+
+    def derived(self, step: Derive) -> None:
+        """Note that a derived table has changed, for those who read it."""
+        self.written.setdefault(step.table, set())
+        self._fold(step.table, 0)
+
+    def sequence(self, step: SequenceSet) -> None:
+        before = self.counter(step.table)
+        self.set_counter(step.table, step.value)
+        if step.value is None or step.value < before:
+            self.set_back.add(step.table)
+
+    def reserve(self, step: Reserve) -> None:
+        first = self.first_free_key(self.table(step.table))
+        if first is None:
+            raise Refused(VerdictKind.CONFLICT, f"table {step.table} has no counter of automatic keys")
+        if first + step.count >= _LAST_KEY:
+            raise Refused(VerdictKind.INTEGRITY, f"table {step.table} has no {step.count} automatic keys left")
+        self.set_counter(step.table, first + step.count - 1)
+        self.verdict = Verdict(VerdictKind.APPLIED, "", first, self.marks.table(step.table).key_epoch)
+
+    def first_free_key(self, shape: Any) -> int | None:
+        """None: the table has no counter of automatic keys."""
+        if not shape.autoincrement:
+            return None
+        sql = f"SELECT max({quoted(shape.autoincrement)}) FROM main.{quoted(shape.name)}"
+        (highest,) = self.cursor.execute(sql).fetchone()
+        return max(self.counter(shape.name), highest or 0) + 1
+
+    def counters(self) -> dict[str, int]:
+        found = self.cursor.execute("SELECT 1 FROM main.sqlite_master WHERE name = 'sqlite_sequence'").fetchall()
+        return dict(self.cursor.execute("SELECT name, seq FROM main.sqlite_sequence").fetchall()) if found else {}
+
+    def counter(self, table: str) -> int:
+        found = self.cursor.execute("SELECT seq FROM main.sqlite_sequence WHERE name = ?", (table,)).fetchall()
+        return found[0][0] if found and isinstance(found[0][0], int) else 0
+
+    def set_counter(self, table: str, value: int | None) -> None:
+        self.cursor.execute("DELETE FROM main.sqlite_sequence WHERE name = ?", (table,))
+        if value is not None:
+            self.cursor.execute("INSERT INTO main.sqlite_sequence (name, seq) VALUES (?, ?)", (table, value))
+
+    def captured(self, changes: Iterable[Captured], shapes: Mapping[int, TableShape]) -> bool:
+        """Note what a command has changed. Returns whether it may have changed the schema too."""
+        has_statements = False
+        for change in changes:
+            if isinstance(change, (Statement, SequenceSet)):
+                has_statements = True
+            elif isinstance(change, Derive):
+                self.derived(change)
+            elif isinstance(change, tuple):
+                self.captured_row(shapes[change[1]], change[0], change[2])
+        return has_statements
+
+    def captured_row(self, shape: TableShape, operation: int, values: tuple[Any, ...]) -> None:
+        keys = self.written.setdefault(shape.name, set())
+        self.changes.captured(shape, operation, values)
+        if operation == UPDATE:
+            width = len(shape.columns)
+            old, new = values[:width], values[width:]
+            keys.update((shape.key_of(old), shape.key_of(new)))
+            self.values.add(shape, (old, new))
+            self._fold(shape.name, row_number(new) - row_number(old))
+            return
+        keys.add(shape.key_of(values))
+        self.values.add(shape, (values,))
+        self._fold(shape.name, row_number(values) * (1 if operation == INSERT else -1))
+
+    # Marks for later entries
+
+    def _fold(self, name: str, difference: int) -> None:
+        self.differences[name] = self.differences.get(name, 0) + difference
+
+    def record(self) -> None:
+        """Set the marks of the rows that the entry has written or locked."""
+        for name in self.set_back:
+            self.marks.set_table(name, self.marks.table(name)._replace(key_epoch=self.index))
+        for name, difference in self.differences.items():
+            many = len(self.written[name]) > MAX_MARKED_ROWS
+            self.marks.fold(name, self.index, difference, all_rows=many)
+        if not self.written and all(isinstance(step, Reserve) for step in self.write_set.steps):
+            return  # it only moved a counter, on which no verdict depends
+        slots: set[int] = set()
+        for name, keys in self.written.items():
+            if len(keys) <= MAX_MARKED_ROWS or name not in self.differences:
+                slots |= slots_of(name, keys)
+        for name in self.write_set.locked_tables:
+            self.marks.fold(name, self.index, 0, all_rows=True)
+        for number, *key in self.write_set.locked_rows:
+            name = self.write_set.tables[number][0]
+            self.marks.fold(name, self.index, 0, all_rows=False)
+            slots |= slots_of(name, [tuple(key)])
+        recent = self.marks.open()
+        recent.slots |= dict.fromkeys(sorted(slots | self.values.slots), self.index)
+        recent.last_data = self.index
+
+    def record_schema(self, counters: dict[str, int]) -> None:
+        """Mark each table that the entry's statements altered, and give it the rows of the origin.
+
+        A table that was made anew keeps its counter of automatic keys. SQLite would set it to the highest key in use.
+        """
+        self.schema.forget()
+        rows, names = self.applier.rows, set(self.schema.table_names())
+        altered: dict[str, Altered | None] = {each.table: each for each in self.write_set.altered}
+        if not self.is_schema:  # statements of a command may have altered any table
+            altered = dict.fromkeys(names)
+        # The entry may have written rows into a table that it renamed or dropped later.
+        for name in sorted(altered.keys() | (self.differences.keys() - names)):
+            shape, given = rows.shape_of(name), altered.get(name)
+            fingerprint = EMPTY
+            if shape is not None:
+                fingerprint = sum_of(rows.images(shape)) if given is None else adopt(rows, given)
+                if not rows.keeps_sum(shape):
+                    continue
+                if name in counters and shape.autoincrement and self.counter(name) < counters[name]:
+                    self.set_counter(name, counters[name])
+            if given is not None and given.sum != fingerprint:
+                self.unlike_origin.append(name)
+            self.counted[name] = fingerprint
+            self.marks.set_table(name, TableMarks(self.index, self.index, self.index, self.index, fingerprint))
+        self.marks.open().last_schema = self.index
+
+    def finish(self) -> tuple[bytes, list[Group]]:
+        """Nothing refuses the entry any more. Returns its effects: see TransactionPort.take_effects()."""
+        self.marks.end_entry()
+        moved = {name: as_sum(moved) for name, moved in self.differences.items()}
+        return encode_differences(moved | self.counted), self.changes.finish(self.counted)
+
+    # Refusals that no entry explains
+
+    def other_rows(self) -> Unexplained | None:
+        """Names the altered tables that do not hold the rows of the origin. None: all do."""
+        if not self.unlike_origin:
+            return None
+        tables = ", ".join(self.unlike_origin)
+        return Unexplained(tables, None, f"the rows of {tables} are not those of where it ran", is_refusal=True)
+
+    def unexplained(self, reason: str, row: tuple[str, tuple[Any, ...]] | None) -> Unexplained | None:
+        """The refusal, if no entry since the base has changed the tables of this one. None: an entry explains it."""
+        base = self.write_set.base
+        if not self.is_certified or not base:
+            return None
+        if row is None:  # else the mark of this row says that no entry has changed it
+            marks = {name.lower(): found for name, found in self.marks.tables().items()}
+            for name in tables_met(self.schema, (name for name, _ in self.write_set.tables)):
+                found = marks.get(name, NO_MARKS)
+                if max(found.changed, found.schema_changed) > base:
+                    return None
+        table = row[0] if row else ", ".join(sorted(name for name, _ in self.write_set.tables))
+        return Unexplained(table, row[1] if row else None, reason)

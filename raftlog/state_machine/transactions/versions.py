@@ -1,0 +1,209 @@
+"""Marks: which entry was the last to change a table, or a row. Certification compares them.
+
+They are part of the books in the replicated database (applied.py). So they survive a restart and travel with a snapshot.
+A table has a mark for its rows and one for its schema. Rows share 65,536 marks, which are called slots: a hash of table
+and key decides into which slot a row falls (slots.py). Two rows in one slot can cause a needless conflict. That happens
+about once in 65,536 concurrent pairs.
+
+A value by which rows are looked up (shapes.Lookup) falls into a slot too, as a pair of column and value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from raftlog.state_machine.metadata.applied import DIALECTS, ROW
+from raftlog.state_machine.transactions.fingerprint import EMPTY, add
+from raftlog.state_machine.transactions.table_schema import MANY_VALUES, TableShape
+from raftlog.state_machine.transactions.version_buckets import SLOTS, slots_of
+
+# A write set with more rows of one table than this marks the whole table.
+MAX_MARKED_ROWS: Final = 4_096
+# A write set with more old and new rows of one table than this marks one slot for all values of the table's lookups.
+MAX_MARKED_IMAGES: Final = 64
+# The books' row holds at most so many slots, about 1 KB, before they go into the checkpoint. A table counts as ten.
+MAX_RECENT: Final = 120
+
+_CHECKPOINT: Final = (
+    "CREATE TABLE IF NOT EXISTS raftlog_tables (name text PRIMARY KEY, changed bigint NOT NULL, schema_changed bigint "
+    "NOT NULL, all_rows bigint NOT NULL, key_epoch bigint NOT NULL, fingerprint {bytes} NOT NULL){options}",
+    "CREATE TABLE IF NOT EXISTS raftlog_slots (slot integer PRIMARY KEY, changed bigint NOT NULL)",
+)
+
+
+class TableMarks(NamedTuple):
+    """The marks of one table. The numbers are indices of entries; 0: there was none."""
+
+    changed: int
+    schema_changed: int
+    all_rows: int  # the last one that changed or locked too many rows to mark each
+    key_epoch: int  # the last one that made reserved automatic keys void
+    fingerprint: bytes
+
+
+NO_MARKS: Final = TableMarks(0, 0, 0, 0, EMPTY)
+
+
+class Recent(msgspec.Struct, array_like=True):
+    """The marks in the books' row. The numbers are indices of entries. Changes: Marks, and callers of Marks.open()."""
+
+    applied: int = 0  # the last one that was applied, by a node or inline
+    last_data: int = 0  # the last one that changed rows
+    last_schema: int = 0  # the last one that changed the schema
+    last_key_epoch: int = 0  # the highest key_epoch of all tables
+    # Marks that were set since the checkpoint.
+    tables: dict[str, TableMarks] = {}
+    slots: dict[int, int] = {}
+
+
+_encode = msgspec.msgpack.Encoder().encode
+decode_recent = msgspec.msgpack.Decoder(Recent).decode
+
+
+class Marks:
+    """The marks of a SQLite database, through one cursor, in its thread and inside the caller's transaction.
+
+    A reader asks the database each time. A transaction that applies entries keeps the marks in memory, from open() to
+    close(). That is safe, since one connection at a time applies entries. After a rollback the caller calls forget().
+
+    A reader outside a transaction asks the row first. So a checkpoint meanwhile gives it newer marks, never older ones.
+    """
+
+    vendor = "sqlite"
+    placeholder = "?"
+    own = "main."  # stands before the names of raftlog's tables
+
+    def __init__(self, cursor: Any) -> None:
+        self._cursor = cursor
+        self.forget()
+
+    def forget(self) -> None:
+        """Drop all marks that are kept in memory."""
+        # The recent marks that this transaction will write. None: it has applied nothing. Changes: open(), restore().
+        self._open: Recent | None = None
+        # Marks for close() to write: newer than the checkpoint, and older than the recent ones. Changes: end_entry().
+        self._due = Recent()
+
+    def make_tables(self, fingerprints: Callable[[], Mapping[str, bytes]]) -> None:
+        """Make the tables where they are missing. `fingerprints` then gives the sums of the rows that are there."""
+        for statement in (*ROW, *_CHECKPOINT):
+            self._cursor.execute(statement.format(**DIALECTS[self.vendor]))
+        sql = f"UPDATE {self.own}raftlog_appliedindex SET marks = {self.placeholder} WHERE marks IS NULL"
+        if self._cursor.execute(sql, [_encode(Recent())]).rowcount:
+            self._store(
+                "raftlog_tables", [(name, 0, 0, 0, 0, of) for name, of in fingerprints().items() if of != EMPTY]
+            )
+
+    # Questions
+
+    def positions(self) -> Recent:
+        return self._open or decode_recent(self._rows("SELECT marks FROM {}raftlog_appliedindex")[0][0])
+
+    def table(self, name: str) -> TableMarks:
+        found = self.positions().tables.get(name) or self._due.tables.get(name)
+        if found is None:
+            rows = self._rows(f"SELECT * FROM {{}}raftlog_tables WHERE name = {self.placeholder}", name)
+            found = TableMarks._make(rows[0][1:]) if rows else NO_MARKS
+        return found
+
+    def tables(self) -> dict[str, TableMarks]:
+        newer = self._due.tables | self.positions().tables
+        return {name: TableMarks._make(marks) for name, *marks in self._rows("SELECT * FROM {}raftlog_tables")} | newer
+
+    def newest_slot(self, slots: Sequence[int]) -> int:
+        """Index of the last entry that wrote a row in any of these slots (0: none)."""
+        for newer in (self.positions().slots, self._due.slots):  # each has only newer marks than the next place
+            if found := newer.keys() & slots:
+                return max(newer[slot] for slot in found)
+        return self._stored_slot(slots) or 0
+
+    # Changes
+
+    def open(self) -> Recent:
+        """The recent marks, for this transaction to change."""
+        self._open = self._open or self.positions()
+        return self._open
+
+    def set_table(self, name: str, marks: TableMarks) -> None:
+        recent = self.open()
+        recent.tables[name] = marks
+        recent.last_key_epoch = max(recent.last_key_epoch, marks.key_epoch)
+
+    def fold(self, name: str, index: int, difference: int, *, all_rows: bool) -> None:
+        """Entry `index` changed rows of `name`, and its fingerprint by `difference`."""
+        _, schema_changed, earlier, key_epoch, fingerprint = self.table(name)
+        marks = TableMarks(
+            index, schema_changed, index if all_rows else earlier, key_epoch, add(fingerprint, difference)
+        )
+        self.open().tables[name] = marks
+
+    def savepoint(self) -> Recent:
+        """A copy of the recent marks, which restore() puts back if the entry is undone."""
+        recent = self.open()
+        return msgspec.structs.replace(recent, tables=dict(recent.tables), slots=dict(recent.slots))
+
+    def restore(self, saved: Recent) -> None:
+        self._open = saved
+
+    def end_entry(self) -> None:
+        """Nothing can undo the entry alone any more. If it has overfilled the row, all recent marks leave the row."""
+        recent = self.open()
+        if len(recent.slots) + 10 * len(recent.tables) > MAX_RECENT:
+            self._due.tables |= recent.tables
+            self._due.slots |= recent.slots
+            recent.tables, recent.slots = {}, {}
+
+    def close(self, index: int) -> bytes:
+        """Entry `index` ends the transaction. Writes the checkpoint if it is due. Returns the marks for the row."""
+        recent, due = self.open(), self._due
+        if due.tables or due.slots:
+            self._store("raftlog_tables", [(name, *marks) for name, marks in due.tables.items()])
+            self._store("raftlog_slots", sorted(due.slots.items()))
+        self.forget()
+        recent.applied, recent.tables = index, dict(sorted(recent.tables.items()))
+        return _encode(recent)
+
+    def write(self, encoded: bytes) -> None:
+        """Write what close() gave, where no node writes the whole row."""
+        self._cursor.execute(f"UPDATE {self.own}raftlog_appliedindex SET marks = {self.placeholder}", [encoded])
+
+    # Statements
+
+    def _rows(self, sql: str, *parameters: object) -> Any:
+        return self._cursor.execute(sql.format(self.own), parameters).fetchall()
+
+    def _stored_slot(self, slots: Sequence[int]) -> Any:
+        sql = "SELECT max(changed) FROM {}raftlog_slots WHERE slot IN "
+        chunks = (slots[start : start + 500] for start in range(0, len(slots), 500))
+        return max((self._rows(f"{sql}({','.join('?' * len(some))})", *some)[0][0] or 0 for some in chunks), default=0)
+
+    def _store(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
+        if rows:
+            self._cursor.executemany(f"REPLACE INTO main.{table} VALUES ({','.join('?' * len(rows[0]))})", rows)
+
+
+class WrittenValues:
+    """The slots of the values that an entry has written into columns with an index (shapes.Lookup). add() fills it."""
+
+    def __init__(self) -> None:
+        self.slots: set[int] = set()
+        self._images: dict[str, int] = {}  # table -> images so far
+
+    def add(self, shape: TableShape, images: Sequence[Sequence[Any]]) -> None:
+        """`images`: old and new rows. A search for one of their values had another result before the entry."""
+        if not shape.lookups:
+            return
+        count = self._images[shape.name] = self._images.get(shape.name, 0) + len(images)
+        if count > MAX_MARKED_IMAGES:
+            self.slots |= slots_of(shape.name, [MANY_VALUES])
+            return
+        for column, position, _, first_slot in shape.lookups:
+            for image in images:
+                value = image[position]
+                if type(value) is int:
+                    self.slots.add((first_slot + value) % SLOTS)
+                elif value is not None:  # no search finds NULL
+                    self.slots |= slots_of(shape.name, [(column, value)])

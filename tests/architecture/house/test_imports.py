@@ -1,0 +1,161 @@
+"""Each folder belongs to a layer, which decides what it may import (docs/internals/architecture.md)."""
+
+import ast
+import subprocess
+import sys
+from collections.abc import Iterator
+from graphlib import TopologicalSorter
+from pathlib import Path
+
+import pytest
+
+import raftlog
+from tests.architecture.source import PACKAGE, imports
+
+# The layers, from top to bottom. A module imports only from its own layer and from those below.
+LAYERS: list[set[str]] = [
+    {"testing on top"},  # simulated applications, and tools that test applications: they use all layers
+    {"management", "admin", "apps", "urls", "middleware", "channels", "routers"},
+    {"templatetags", "views"},
+    {"testing"},  # measures the batteries, too
+    {"contrib"},
+    {"models"},
+    {"node"},
+    {"backup"},
+    {"backends", "checks"},
+    {"cluster"},
+    {"snapshots", "fingerprints"},
+    {"client"},
+    {"state_machine"},
+    {"transport"},
+    {"runtime"},
+    {"storage"},
+    {"consensus"},
+    {"conf", "signals", "exceptions", "log_fields"},
+]
+ABOVE = {name: depth for depth, names in enumerate(LAYERS) for name in names}
+SIBLINGS_APART = {("snapshots", "fingerprints"), ("fingerprints", "snapshots")}
+
+FORBIDDEN = {
+    "consensus": {
+        *("django", "channels", "websockets", "asyncio", "concurrent", "logging", "os", "pathlib", "queue"),
+        *("socket", "threading", "time"),
+    },
+    "storage": {"django", "channels", "websockets", "threading", "queue", "asyncio", "concurrent", "logging"},
+    "runtime": {"django", "channels", "websockets"},
+}
+
+
+def modules() -> list[Path]:
+    return sorted(path for path in PACKAGE.rglob("*.py") if "migrations" not in path.parts)
+
+
+TESTING_ON_TOP = {"inline", "cluster", "determinism", "django"}
+
+
+def part_of(path: Path) -> str:
+    relative = path.relative_to(PACKAGE)
+    if relative.parts[0] == "testing" and relative.parts[1].removesuffix(".py") in TESTING_ON_TOP:
+        return "testing on top"
+    return relative.parts[0] if len(relative.parts) > 1 else relative.stem
+
+
+def imported_names(path: Path) -> set[str]:
+    names: set[str] = set()
+    for node in imports(path):
+        if isinstance(node, ast.Import):
+            names.update(alias.name for alias in node.names)
+        elif node.level == 0 and node.module:
+            names.add(node.module)
+            names.update(f"{node.module}.{alias.name}" for alias in node.names)
+    return names
+
+
+def violations(part: str, names: set[str]) -> list[str]:
+    found = []
+    for name in sorted(names):
+        top, _, rest = name.partition(".")
+        if top in FORBIDDEN.get(part, ()) or top in ("demo_site", "tests", "benchmarks"):
+            found.append(f"{part} must not import {name}")
+        target = rest.partition(".")[0]
+        if top != "raftlog" or target not in ABOVE or target == part:
+            continue
+        if ABOVE[target] < ABOVE[part] or (part, target) in SIBLINGS_APART:
+            found.append(f"{part} imports {name}, which does not stand below it")
+    return found
+
+
+def test_each_module_imports_only_what_stands_below_it():
+    parts = {path: part_of(path) for path in modules() if path != PACKAGE / "__init__.py"}
+    assert set(parts.values()) - set(ABOVE) == set(), "these have no place in the layers of this test"
+    assert {path: found for path, part in parts.items() if (found := violations(part, imported_names(path)))} == {}
+
+
+def test_the_package_itself_loads_none_of_its_modules():
+    assert not {name for name in imported_names(PACKAGE / "__init__.py") if name.startswith("raftlog.")}
+
+
+@pytest.mark.parametrize(
+    ("part", "name"),
+    [
+        ("consensus", "threading"),
+        ("consensus", "raftlog.storage.interface"),
+        ("storage", "threading"),
+        ("runtime", "django.conf"),
+        ("transport", "raftlog.state_machine.commands.codec"),
+        ("state_machine", "raftlog.client.propose"),
+        ("state_machine", "raftlog.snapshots.make"),
+        ("testing", "demo_site.bank.models"),
+    ],
+)
+def test_a_planted_violation_is_found(part, name):
+    assert violations(part, {name})
+
+
+@pytest.mark.parametrize("part", ["consensus", "storage", "runtime"])
+def test_the_lower_layers_load_without_django(part):
+    code = (
+        "import pkgutil, importlib, sys\n"
+        "sys.modules['django'] = None  # `import django` fails, and the traceback names the module\n"
+        f"import raftlog.{part} as p\n"
+        f"[importlib.import_module(m.name) for m in pkgutil.walk_packages(p.__path__, 'raftlog.{part}.')]"
+    )
+    ended = subprocess.run([sys.executable, "-c", code], cwd=PACKAGE.parent, stderr=subprocess.PIPE, check=False)
+    assert ended.returncode == 0, ended.stderr.decode()
+
+
+# The modules of raftlog that contrib may import, beside its own. Every project may import them.
+PUBLIC = {"exceptions", "log_fields", "signals", "models", "middleware", "backends.exceptions"}
+
+
+def test_batteries_use_the_public_api_only():
+    allowed = PUBLIC | set(raftlog.__all__)
+    assert [
+        f"{path.relative_to(PACKAGE)}: {name}"
+        for path in sorted((PACKAGE / "contrib").rglob("*.py"))
+        for name in sorted(imported_names(path))
+        if name.startswith("raftlog.") and not is_public(name.removeprefix("raftlog."), allowed)
+    ] == []
+
+
+def is_public(name: str, allowed: set[str]) -> bool:
+    return name.startswith("contrib") or name in allowed or name.rpartition(".")[0] in PUBLIC
+
+
+def imported_modules(path: Path, known: dict[str, Path]) -> Iterator[str]:
+    """Modules of the package that this one imports. Imports inside functions and for types count, too."""
+    for node in imports(path):
+        if isinstance(node, ast.Import):
+            yield from (alias.name for alias in node.names if alias.name in known)
+        elif node.module in known:
+            names = [f"{node.module}.{alias.name}" for alias in node.names]
+            yield from (name if name in known else node.module for name in names)
+
+
+def test_no_module_imports_itself_by_way_of_others():
+    known = {
+        ".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts).removesuffix(".__init__"): path
+        for path in modules()
+    }
+    graph = {name: set(imported_modules(path, known)) - {name, "raftlog"} for name, path in known.items()}
+    TopologicalSorter(graph).prepare()  # a circle raises CycleError, which names it

@@ -1,0 +1,39 @@
+"""Rules that comments cite are on the page of rules: docs/internals/rules.md."""
+
+import re
+from functools import cache
+
+from tests.architecture.source import ROOT
+
+PAGE = ROOT / "docs" / "internals" / "rules.md"
+CITED = re.compile(r"\b[Rr]ules?: ([a-z' ]+(?:, [a-z' ]+)*)(?=[).;])")
+
+
+def rules():
+    return {name.lower() for name in re.findall(r"^### (.+)$", PAGE.read_text(), re.MULTILINE)}
+
+
+@cache
+def cited():
+    """Name -> a file that cites it. A comment may go on in the next line."""
+    found = {}
+    for folder in ("raftlog", "tests"):
+        for path in (ROOT / folder).rglob("*.py"):
+            text = re.sub(r"\n\s*(?:# )?", " ", path.read_text())
+            for names in CITED.findall(text):
+                found |= dict.fromkeys(names.split(", "), path.relative_to(ROOT))
+    return found
+
+
+def test_each_rule_that_is_cited_is_on_the_page():
+    assert {name: path for name, path in cited().items() if name not in rules()} == {}
+
+
+def test_each_rule_is_cited_where_it_is_kept():
+    assert rules() - set(cited()) == set()
+
+
+def test_no_rule_is_cited_by_a_number():
+    numbered = re.compile(r"\b[Rr]ules? \d")
+    files = [path for folder in ("raftlog", "tests", "docs") for path in (ROOT / folder).rglob("*.[pm][yd]")]
+    assert [str(path) for path in files if numbered.search(path.read_text())] == []

@@ -1,0 +1,475 @@
+"""create() proposes its row as it is. An uncertain row goes the ordinary way, and ends as on the stock backend."""
+
+import sqlite3
+import uuid
+from contextlib import nullcontext
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+
+import pytest
+from django.db import IntegrityError, OperationalError, models, transaction
+from django.test.utils import CaptureQueriesContext
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftlog.backends.fast_insert import Uncertain
+from raftlog.backends.sqlite3.fast_insert import stored
+from raftlog.backends.sqlite3.transaction import MAX_HELD
+from raftlog.client.effects import Effects
+from raftlog.client.exceptions import TransactionConflict
+from raftlog.state_machine.transactions.fingerprint import EMPTY, scan
+from raftlog.state_machine.transactions.sqlite_settings import can_switch_triggers_off
+from raftlog.state_machine.transactions.table_schema import affinity
+from raftlog.state_machine.transactions.write_set import UNTRIED, decode_write_set, is_same
+from tests.backends.cluster import Cluster
+
+TYPES = (
+    "integer",
+    "bigint unsigned",
+    "varchar(9)",
+    "text",
+    "BLOB",
+    "",
+    "real",
+    "double",
+    "decimal",
+    "bool",
+    "datetime",
+)
+NUMBERS = st.from_regex(r"\A[ +-]?[0-9]{0,18}[.]?[0-9]{0,4}(e[0-9])?\Z")
+SORT_ANEW = (
+    "DROP TABLE tests_untried_sort; CREATE TABLE tests_untried_sort (id integer PRIMARY KEY AUTOINCREMENT, name text"
+)
+
+
+class Sort(models.Model):
+    name = models.CharField(max_length=9)
+
+    class Meta:
+        app_label = "tests_untried"
+
+    def __str__(self):
+        return self.name
+
+
+class Tea(models.Model):
+    name = models.CharField(max_length=50, default="12")
+    price = models.DecimalField(max_digits=8, decimal_places=2, default=Decimal("3.50"))
+    grams = models.PositiveIntegerField(default=1)
+    share = models.FloatField(default=0.0)
+    is_green = models.BooleanField(default=True)
+    picked = models.DateField(default=date(2026, 5, 1))
+    opens = models.TimeField(default=time(8, 30))
+    made = models.DateTimeField(default=datetime(2026, 5, 2, 3, 4, 5, 6, UTC))
+    draws = models.DurationField(default=timedelta(minutes=3))
+    notes = models.JSONField(default=dict)
+    picture = models.BinaryField(default=b"\0\xff")
+    code = models.UUIDField(default=uuid.uuid4)
+
+    class Meta:
+        app_label = "tests_untried"
+
+    def __str__(self):
+        return self.name
+
+
+class Leaf(models.Model):
+    """Other rows can be a reason to refuse this one."""
+
+    sort = models.ForeignKey(Sort, models.CASCADE, null=True)
+    name = models.CharField(max_length=9, unique=True, null=True)  # noqa: DJ001
+
+    class Meta:
+        app_label = "tests_untried"
+
+    def __str__(self):
+        return str(self.name)
+
+
+@pytest.fixture
+def cluster(tmp_path, django_db_blocker):
+    with django_db_blocker.unblock():
+        made = Cluster(tmp_path, 2)
+        with made.hosts[0].connection.schema_editor() as editor:
+            editor.create_model(Sort)
+            editor.create_model(Tea)
+            editor.create_model(Leaf)
+        made.assert_equal()
+        yield made
+        made.close()
+
+
+def was_untried(cluster):
+    return bool(decode_write_set(cluster.entries[-1]).flags & UNTRIED)
+
+
+def assert_whole(cluster):
+    """The hosts are equal, and the fingerprints that the entries gave are those of the stored rows."""
+    cluster.assert_equal()
+    applier = cluster.hosts[0].applier
+    known = {name: marks.fingerprint for name, marks in applier.marks.tables().items() if marks.fingerprint != EMPTY}
+    assert known == {name: found for name, found in scan(applier.connection, applier.schema).items() if found != EMPTY}
+
+
+@given(
+    st.sampled_from(TYPES),
+    st.one_of(st.none(), st.booleans(), st.integers(), st.floats(), st.binary(), st.text(), NUMBERS),
+)
+def test_a_value_is_what_sqlite_would_have_stored(declared, value):
+    try:
+        kept = stored(value, affinity(declared))
+    except Uncertain:
+        return
+    raw = sqlite3.connect(":memory:")
+    raw.execute(f"CREATE TABLE t (given {declared}, kept {declared})")
+    raw.execute("INSERT INTO t VALUES (?, ?)", (value, kept))
+    by_sqlite, again = raw.execute("SELECT +given, +kept FROM t").fetchone()
+    raw.close()
+    assert is_same(by_sqlite, kept)
+    assert is_same(again, kept)
+
+
+def test_a_row_with_every_kind_of_field_is_proposed_as_it_is(cluster):
+    one = cluster.hosts[0].name
+    for values in ({}, {"price": Decimal(3), "share": 2.5, "name": "", "notes": {"a": [1.5, None]}}):
+        made = Tea.objects.using(one).create(**values)
+        assert was_untried(cluster)
+        read = Tea.objects.using(one).get(pk=made.pk)
+        for field in Tea._meta.concrete_fields:
+            assert getattr(read, field.attname) == getattr(made, field.attname)
+    assert_whole(cluster)
+
+
+def test_errors_are_those_of_the_ordinary_way(cluster):
+    host = cluster.hosts[0]
+    Leaf.objects.using(host.name).create(name="green")
+    with pytest.raises(IntegrityError, match="UNIQUE constraint failed"):
+        Leaf.objects.using(host.name).create(name="green")
+    with pytest.raises(IntegrityError, match="CHECK constraint failed"):
+        Tea.objects.using(host.name).create(grams=-1)
+    with pytest.raises(IntegrityError, match="NOT NULL constraint failed"):
+        Tea.objects.using(host.name).create(name=None)
+    with pytest.raises(IntegrityError, match="FOREIGN KEY constraint failed"):
+        Leaf.objects.using(host.name).create(sort_id=77)
+    assert not host.applier.unexplained
+    assert Tea.objects.using(host.name).create().pk
+    assert_whole(cluster)
+
+
+@pytest.mark.parametrize("block", [nullcontext, transaction.atomic], ids=["alone", "in a transaction"])
+@pytest.mark.parametrize(
+    "change",
+    [
+        "CREATE INDEX computed ON tests_untried_sort (json(name))",
+        "CREATE INDEX partial ON tests_untried_sort (name) WHERE json(name) = '1'",
+        f"{SORT_ANEW}, parsed text AS (json(name)) STORED)",
+        f"{SORT_ANEW} CHECK (json(name) <> ''))",
+    ],
+    ids=["an index", "a partial index", "a generated column", "a check"],
+)
+def test_an_error_of_an_expression_in_the_schema_comes_before_the_log(cluster, change, block):
+    """In the log, the row would stop every host."""
+    host = cluster.hosts[0]
+    for statement in change.split(";"):
+        host.run(statement)
+    Sort.objects.using(host.name).create(name="1")
+    entries = len(cluster.entries)
+    with block(host.name), pytest.raises(OperationalError, match="malformed JSON"):
+        Sort.objects.using(host.name).create(name="green")
+    assert len(cluster.entries) == entries
+    assert_whole(cluster)
+
+
+def test_a_schema_that_another_host_has_changed_meanwhile_is_noticed(cluster):
+    one, two = cluster.hosts
+    Sort.objects.using(one.name).create(name="green")
+    two.catch_up()
+    with two.connection.schema_editor() as editor:
+        editor.add_field(Sort, field := named(models.IntegerField(default=4), "place"))
+    one.catch_up()
+    one.run("INSERT INTO tests_untried_sort (name, place) VALUES ('black', 4)")
+    two.catch_up()
+    with two.connection.schema_editor() as editor:
+        editor.remove_field(Sort, field)
+    Sort.objects.using(one.name).create(name="white")
+    Sort.objects.using(one.name).create(name="red")
+    assert was_untried(cluster)
+    assert Sort.objects.using(one.name).count() == 4
+    assert_whole(cluster)
+
+
+def named(field, name):
+    field.set_attributes_from_name(name)
+    field.model = Sort
+    return field
+
+
+@pytest.mark.skipif(not can_switch_triggers_off(), reason="needs a Python that can switch triggers off")
+def test_a_trigger_that_another_host_has_made_fires(cluster):
+    one, two = cluster.hosts
+    Sort.objects.using(one.name).create(name="green")
+    two.run(
+        "CREATE TRIGGER more AFTER INSERT ON tests_untried_sort WHEN NEW.name = 'black' BEGIN"
+        " INSERT INTO tests_untried_sort (name) VALUES ('and more'); END"
+    )
+    Sort.objects.using(one.name).create(name="black")
+    assert set(Sort.objects.using(one.name).values_list("name", flat=True)) == {"green", "black", "and more"}
+    assert_whole(cluster)
+
+
+def test_a_row_that_a_search_table_follows_is_not_tried(cluster):
+    one, two = cluster.hosts
+    one.run("CREATE VIRTUAL TABLE search USING fts5(name)")
+    one.run(
+        "CREATE TRIGGER searched AFTER INSERT ON tests_untried_sort BEGIN"
+        " INSERT INTO search (rowid, name) VALUES (NEW.id, NEW.name); END"
+    )
+    two.catch_up()
+    made = Sort.objects.using(two.name).create(name="black")
+    assert decode_write_set(cluster.entries[-1]).flags & UNTRIED
+    for host in cluster.hosts:
+        host.catch_up()
+        assert host.run("SELECT rowid FROM search WHERE search MATCH 'black'") == [(made.pk,)]
+    assert_whole(cluster)
+
+
+def test_rows_that_refer_to_others_are_proposed_as_they_are(cluster):
+    one, two = (host.name for host in cluster.hosts)
+    sort = Sort.objects.using(one).create(name="green")
+    leaf = Leaf.objects.using(one).create(sort=sort, name="a")
+    assert was_untried(cluster)
+    cluster.hosts[1].catch_up()
+    with pytest.raises(IntegrityError, match="UNIQUE constraint failed"):
+        Leaf.objects.using(two).create(name="a")
+    Leaf.objects.using(two).filter(pk=leaf.pk).delete()
+    Sort.objects.using(two).filter(pk=sort.pk).delete()
+    # This host does not know yet that the sort is gone. The log refuses the row, and the ordinary way says why.
+    with pytest.raises(IntegrityError, match="FOREIGN KEY constraint failed"):
+        Leaf.objects.using(one).create(sort=sort, name="b")
+    Leaf.objects.using(one).create(name="a")
+    assert was_untried(cluster)
+    assert not any(host.applier.unexplained for host in cluster.hosts)
+    assert_whole(cluster)
+
+
+# The rows of a transaction wait for its commit, or for another statement
+
+
+def waiting(host):
+    return len(host.connection.connection.control.held)
+
+
+def test_rows_of_a_transaction_are_not_tried(cluster):
+    host = cluster.hosts[0]
+    with transaction.atomic(host.name):
+        green, black = Sort.objects.using(host.name).bulk_create([Sort(name="green"), Sort(name="black")])
+        assert waiting(host) == 2
+        Leaf.objects.using(host.name).create(sort=green, name="a")
+        Leaf.objects.using(host.name).create(sort=black, name="b")
+        assert waiting(host) == 6
+    assert len(cluster.entries[-1]) < 400
+    assert list(Leaf.objects.using(host.name).values_list("name", "sort__name")) == [("a", "green"), ("b", "black")]
+    with transaction.atomic(host.name):
+        Sort.objects.using(host.name).create(name="red")
+        assert waiting(host)
+        transaction.set_rollback(True, host.name)
+    assert Sort.objects.using(host.name).count() == 2
+    assert_whole(cluster)
+
+
+def in_a_savepoint(using):
+    with transaction.atomic(using):
+        assert Sort.objects.using(using).count() == 1
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        lambda using: Sort.objects.using(using).get(name="green"),
+        lambda using: Sort.objects.using(using).filter(name="green").update(name="green"),
+        lambda using: Sort.objects.using(using).create(pk=7000, name="more").delete(),
+        in_a_savepoint,
+    ],
+    ids=["a read", "an update", "a row with its own key", "a savepoint"],
+)
+def test_another_statement_sees_the_rows_that_wait(cluster, statement):
+    host = cluster.hosts[0]
+    with transaction.atomic(host.name):
+        Sort.objects.using(host.name).create(name="green")
+        assert waiting(host)
+        statement(host.name)
+        assert not waiting(host)
+        Sort.objects.using(host.name).create(name="black")
+    assert set(Sort.objects.using(host.name).values_list("name", flat=True)) == {"green", "black"}
+    assert_whole(cluster)
+
+
+def test_in_a_transaction_an_error_comes_from_the_statement_that_makes_it(cluster):
+    host = cluster.hosts[0]
+    for make, words in (
+        (lambda: Leaf.objects.using(host.name).create(name="a"), "UNIQUE constraint failed"),
+        (lambda: Sort.objects.using(host.name).create(name=None), "NOT NULL constraint failed"),
+        (lambda: Tea.objects.using(host.name).create(grams=-1), "CHECK constraint failed"),
+    ):
+        with transaction.atomic(host.name):
+            Leaf.objects.using(host.name).create(name="a")
+            with pytest.raises(IntegrityError, match=words):
+                make()
+            transaction.set_rollback(True, host.name)
+    assert not Leaf.objects.using(host.name).exists()
+
+
+def test_a_foreign_key_is_checked_at_the_commit(cluster):
+    host = cluster.hosts[0]
+
+    @transaction.atomic(host.name)
+    def work():
+        Leaf.objects.using(host.name).create(sort_id=77)
+        Leaf.objects.using(host.name).create(name="b")
+
+    with pytest.raises(IntegrityError, match="FOREIGN KEY constraint failed"):
+        work()
+    assert_whole(cluster)
+
+
+def test_reads_before_the_rows_that_wait_are_certified(cluster):
+    one, two = cluster.hosts
+
+    @transaction.atomic(one.name)
+    def work():
+        assert not Sort.objects.using(one.name).filter(name="green").exists()
+        Sort.objects.using(one.name).create(name="green")
+        assert waiting(one)
+        Sort.objects.using(two.name).create(name="green")
+
+    with Effects(), pytest.raises(TransactionConflict):
+        work()
+    assert Sort.objects.using(two.name).count() == 1
+    assert_whole(cluster)
+
+
+def test_a_conflict_after_a_pause_is_noted_even_if_it_is_caught(cluster):
+    """RetryConflicts needs the note where a view turns the exception into an error response."""
+    one, two = cluster.hosts
+
+    @transaction.atomic(one.name)
+    def work():
+        assert not Sort.objects.using(one.name).exists()
+        Sort.objects.using(one.name).create(name="green")
+        assert waiting(one)
+        Sort.objects.using(two.name).create(name="red")
+        one.catch_up()
+        Sort.objects.using(one.name).count()  # a pause runs the row that waits
+
+    with Effects() as effects, pytest.raises(TransactionConflict, match="while the write lock was given back"):
+        work()
+    assert effects.has_conflicted
+
+
+def test_many_rows_are_run_after_all(cluster):
+    host = cluster.hosts[0]
+    with transaction.atomic(host.name):
+        for number in range(MAX_HELD + 9):
+            Sort.objects.using(host.name).create(name=str(number))
+            assert bool(waiting(host)) == (number < MAX_HELD)
+    assert Sort.objects.using(host.name).count() == MAX_HELD + 9
+    assert_whole(cluster)
+
+
+def test_a_broken_transaction_takes_no_row(cluster):
+    host = cluster.hosts[0]
+    with transaction.atomic(host.name):
+        transaction.set_rollback(True, using=host.name)
+        with pytest.raises(transaction.TransactionManagementError):
+            Sort.objects.using(host.name).create(name="green")
+
+
+def test_what_a_field_writes_before_its_row_is_checked_as_ever(cluster, monkeypatch):
+    host = cluster.hosts[0]
+
+    def pre_save(instance, add):
+        host.run("INSERT INTO tests_untried_leaf (sort_id) VALUES (999)")
+        return instance.name
+
+    monkeypatch.setattr(Sort._meta.get_field("name"), "pre_save", pre_save)
+    with pytest.raises(IntegrityError), transaction.atomic(host.name):
+        Sort.objects.using(host.name).create(name="green")
+    assert_whole(cluster)
+
+
+def test_an_uncertain_row_goes_the_ordinary_way(cluster):
+    host = cluster.hosts[0]
+    host.run("CREATE TABLE kept (name varchar(9) NOT NULL PRIMARY KEY ON CONFLICT IGNORE)")
+
+    class Kept(models.Model):
+        name = models.CharField(max_length=9, primary_key=True)
+
+        class Meta:
+            app_label = "tests_untried"
+            db_table = "kept"
+
+        def __str__(self):
+            return self.name
+
+    def watched():
+        with CaptureQueriesContext(host.connection) as queries:
+            Sort.objects.using(host.name).create(name="c")
+        assert len(queries) == 1
+
+    for work in (
+        lambda: Kept.objects.using(host.name).create(name="a"),
+        lambda: Sort.objects.using(host.name).create(name=models.Value("a")),
+        lambda: Sort.objects.using(host.name).create(pk=70, name="a"),
+        watched,
+    ):
+        work()
+        assert not was_untried(cluster)
+    assert_whole(cluster)
+
+
+def test_only_an_entry_explains_why_a_reserved_key_is_taken(cluster):
+    """Else the row would be refused on this host alone, and its application would add it a second time."""
+    one, two = cluster.hosts
+    key = Sort.objects.using(one.name).create(name="green").pk
+    two.catch_up()
+    two.raw.execute("INSERT INTO tests_untried_sort (id, name) VALUES (?, 'by hand')", (key + 1,))
+    assert Sort.objects.using(one.name).create(name="black").pk == key + 1
+    two.catch_up()
+    assert one.applier.unexplained is None
+    assert two.applier.unexplained.table == "tests_untried_sort"
+
+
+def test_a_row_that_is_made_beside_an_open_result_is_seen_at_once(cluster):
+    sorts = Sort.objects.using(cluster.hosts[0].name)
+    sorts.bulk_create([Sort(name=name) for name in "abc"])
+    for _ in sorts.iterator(chunk_size=1):
+        assert sorts.filter(pk=sorts.create(name="new").pk).exists()
+
+
+def test_a_cursor_that_has_read_before_sees_the_rows_that_wait(cluster):
+    host = cluster.hosts[0]
+    host.connection.reserve_automatic_keys("tests_untried_leaf", 1)
+    with Effects(), transaction.atomic(host.name), host.connection.cursor() as cursor:
+        assert cursor.execute("SELECT name FROM tests_untried_leaf").fetchall() == []
+        Leaf.objects.using(host.name).create(name="a")
+        assert waiting(host)
+        assert cursor.execute("SELECT name FROM tests_untried_leaf").fetchall() == [("a",)]
+
+
+def test_a_reserved_key_that_a_row_has_is_passed_over_in_a_transaction(cluster):
+    sorts = Sort.objects.using(cluster.hosts[0].name)
+    sorts.create(pk=sorts.create(name="first").pk + 3, name="by hand")
+    with transaction.atomic(sorts.db):
+        for name in "abcd":
+            sorts.create(name=name)
+    assert sorts.count() == 6
+    assert_whole(cluster)
+
+
+def test_further_rows_of_a_transaction_need_no_statement(cluster):
+    host, statements = cluster.hosts[0], []
+    with transaction.atomic(host.name):
+        Sort.objects.using(host.name).create(name="green")
+        host.connection.connection.set_trace_callback(statements.append)
+        Sort.objects.using(host.name).create(name="black")
+        assert statements == []

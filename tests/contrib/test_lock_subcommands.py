@@ -1,0 +1,297 @@
+"""`raft lock`, `raft locks` and `raft only-on-leader`, with real commands of the shell."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import threading
+from io import StringIO
+from pathlib import Path
+from unittest import mock
+
+import pytest
+from django.core.management import CommandError, call_command
+from django.db import connection
+
+from raftlog import contrib
+from raftlog.contrib.locks import acquire as attempt
+from raftlog.contrib.locks import api, commands
+from raftlog.contrib.locks import run_command as running
+from raftlog.contrib.locks import supervisor as warden
+from raftlog.contrib.locks.models import Claim, Done
+from raftlog.exceptions import NoLeader
+from raftlog.management.raft import only_on_leader
+from raftlog.runtime import clock
+from tests.waiting import wait_until
+
+
+def raft(*arguments):
+    """Exit code, output, errors."""
+    out, err = StringIO(), StringIO()
+    try:
+        call_command("raft", *arguments, stdout=out, stderr=err)
+    except SystemExit as ended:
+        return ended.code, out.getvalue(), err.getvalue()
+    return 0, out.getvalue(), err.getvalue()
+
+
+def test_raft_lock_runs_the_command_and_returns_its_exit_code(lock_node, tmp_path):
+    written = tmp_path / "written"
+    code, _, _ = raft(
+        "lock", "x", "--ttl", "5", "--", "sh", "-c", f"echo $RAFTLOG_LOCK $RAFTLOG_FENCE > {written}; exit 7"
+    )
+    assert code == 7
+    name, token = written.read_text().split()
+    assert name == "x"
+    assert int(token) > 0
+    assert not Claim.objects.exists()
+
+
+@pytest.mark.parametrize(("command", "code"), [("kill -9 $$", 137), ("exit 0", 0), ("exit 255", 255)])
+def test_exit_codes_are_those_of_a_shell(lock_node, command, code):
+    assert raft("lock", "x", "--", "sh", "-c", command)[0] == code
+
+
+def test_a_missing_command_gives_exit_code_127(lock_node, capfd):
+    assert raft("lock", "x", "--", "no-such-command")[0] == 127
+    assert "no-such-command: No such file or directory" in capfd.readouterr().err
+
+
+def test_options_after_the_dashes_belong_to_the_command(lock_node):
+    code, _, _ = raft("lock", "x", "--", "sh", "-c", 'test "$1 $2" = "--ttl --"', "sh", "--ttl", "--")
+    assert code == 0
+
+
+def test_a_lock_that_is_not_free_gives_exit_code_75_and_runs_no_command(lock_node, tmp_path):
+    held = api.take(attempt.Wanted("x", label="somebody"))
+    code, _, errors = raft("lock", "x", "--wait", "0.1", "--", "touch", str(tmp_path / "ran"))
+    assert code == 75
+    assert "held by somebody" in errors
+    assert raft("lock", "x", "--nonblocking", "--", "touch", str(tmp_path / "ran"))[0] == 75
+    assert not (tmp_path / "ran").exists()
+    api.give_back(held)
+
+
+@pytest.mark.parametrize("key", ["", "k" * 201], ids=["empty", "long"])
+def test_a_wrong_key_is_refused_before_the_command_runs(lock_node, tmp_path, key):
+    with pytest.raises(CommandError, match=rf"key of a step has {len(key)} characters; give it 1 to 200"):
+        raft("lock", "deploy", "--once", key, "--", "touch", str(tmp_path / "ran"))
+    assert not (tmp_path / "ran").exists()
+
+
+def test_a_step_runs_once_for_each_key_and_again_after_a_failure(lock_node, tmp_path):
+    log = tmp_path / "log"
+    step = ["lock", "deploy", "--once", "v1", "--", "sh", "-c"]
+    assert raft(*step, f"echo failed >> {log}; exit 3")[0] == 3
+    assert raft(*step, f"echo done >> {log}")[0] == 0
+    code, _, errors = raft(*step, f"echo again >> {log}")
+    assert code == 0
+    assert "'v1' is done already" in errors
+    assert raft("lock", "deploy", "--once", "v2", "--", "sh", "-c", f"echo v2 >> {log}")[0] == 0
+    assert log.read_text().split() == ["failed", "done", "v2"]
+    assert sorted(Done.objects.values_list("key", flat=True)) == ["v1", "v2"]
+
+
+@pytest.mark.parametrize("then", ["true", "exit"], ids=["it goes on until SIGKILL", "it ends at once"])
+def test_a_lost_lock_ends_the_command_and_gives_exit_code_76(lock_node, tmp_path, then):
+    log = tmp_path / "log"
+    script = f"trap 'echo term >> {log}; {then}' TERM; echo started >> {log}; while true; do sleep 0.05; done"
+
+    def lose():
+        wait_until(log.exists)
+        lock_node.unavailable = True
+
+    thread = threading.Thread(target=lose)
+    thread.start()
+    began = clock.monotonic()
+    code, _, errors = raft("lock", "x", "--ttl", "2", "--", "sh", "-c", script)
+    took = clock.monotonic() - began
+    thread.join()
+    row = Claim.objects.get(name="x")
+    lock_node.unavailable = False
+    assert code == 76
+    assert log.read_text().split()[:2] == ["started", "term"]
+    assert took >= 1
+    assert row.ttl == 2_000_000  # it is still there: nobody else could have had it
+    assert "was lost, so sh was ended" in errors
+
+
+def test_signals_are_passed_on_to_the_command(lock_node, tmp_path):
+    log = tmp_path / "log"
+    script = f"trap 'echo term >> {log}; exit 4' TERM; echo started >> {log}; while true; do sleep 0.05; done"
+
+    def terminate():
+        wait_until(log.exists)
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    thread = threading.Thread(target=terminate)
+    thread.start()
+    code, _, _ = raft("lock", "x", "--", "sh", "-c", script)
+    thread.join()
+    assert code == 4
+    assert log.read_text().split() == ["started", "term"]
+    assert not Claim.objects.exists()
+
+
+def test_a_signal_ends_waiting_and_leaves_the_queue(lock_node):
+    held = api.take(attempt.Wanted("x"))
+
+    def terminate():
+        wait_until(Claim.objects.filter(token=None).exists)
+        connection.close()
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    thread = threading.Thread(target=terminate)
+    thread.start()
+    assert raft("lock", "x", "--", "true")[0] == 128 + signal.SIGTERM
+    thread.join()
+    wait_until(lambda: not Claim.objects.filter(token=None).exists())
+    api.give_back(held)
+
+
+def nobody_answers(prompt):
+    raise EOFError
+
+
+def test_raft_locks_lists_locks_and_releases_them(lock_node, monkeypatch):
+    assert raft("locks")[1] == "no locks are held\n"
+    held = api.take(attempt.Wanted("nightly", label="shop-1"))
+    assert "shop-1" in raft("locks")[1]
+    (row,) = json.loads(raft("locks", "--json")[1])["locks"]
+    assert (row["name"], row["state"], row["token"]) == ("nightly", "holds", held.token)
+    monkeypatch.setattr("builtins.input", lambda prompt: "n")
+    with pytest.raises(CommandError, match="nothing was changed"):
+        raft("locks", "--release", "nightly")
+    monkeypatch.setattr("builtins.input", nobody_answers)
+    with pytest.raises(CommandError, match="say --noinput"):
+        raft("locks", "--release", "nightly")
+    with pytest.raises(CommandError, match=f"nobody holds 'nightly' with token {held.token + 1}"):
+        raft("locks", "--release", "nightly", "--token", str(held.token + 1))
+    assert "taken away from 1" in raft("locks", "--release", "nightly", "--noinput")[1]
+    assert not Claim.objects.exists()
+    with pytest.raises(CommandError, match="nobody holds 'nightly'"):
+        raft("locks", "--release", "nightly", "--noinput")
+    api.give_back(held)
+
+
+def test_release_spares_a_holder_that_came_while_the_question_was_open(lock_node, monkeypatch):
+    held = [api.take(attempt.Wanted("nightly"))]
+
+    def answer_late(prompt):
+        api.give_back(held.pop())
+        held.append(api.take(attempt.Wanted("nightly")))
+        return "yes"
+
+    monkeypatch.setattr("builtins.input", answer_late)
+    assert "taken away from 0" in raft("locks", "--release", "nightly")[1]
+    assert Claim.objects.get().token == held[0].token
+    api.give_back(held[0])
+
+
+def test_errors_name_the_wrong_option_or_the_missing_app(lock_node, monkeypatch):
+    with pytest.raises(CommandError, match=r"ttl of the lock 'x' is 0.1 s"):
+        raft("lock", "x", "--ttl", "0.1", "--", "true")
+    monkeypatch.setattr(contrib.apps, "is_installed", lambda name: False)
+    for verb in (["lock", "x", "--", "true"], ["locks"], ["only-on-leader", "--", "true"]):
+        with pytest.raises(CommandError, match=r"add 'raftlog.contrib.locks' to INSTALLED_APPS"):
+            raft(*verb)
+
+
+# The warden alone
+
+
+def start_warden(tmp_path, script, *, grace="0.2", group="1"):
+    read_end, write_end = os.pipe()
+    process = subprocess.Popen(
+        [sys.executable, "-I", "-S", warden.__file__, str(read_end), grace, group, "sh", "-c", script],
+        pass_fds=[read_end],
+    )
+    os.close(read_end)
+    return process, write_end
+
+
+def say(pipe, seconds):
+    os.write(pipe, f"{clock.monotonic() + seconds}\n".encode())
+
+
+STUBBORN = "trap 'echo term >> {log}' TERM; echo started >> {log}; while true; do sleep 0.02; done"
+
+
+@pytest.mark.parametrize("how", ["silent", "gone"])
+def test_the_warden_ends_the_command_where_its_parent_is_stopped_or_dead(tmp_path, how):
+    log = tmp_path / "log"
+    process, pipe = start_warden(tmp_path, STUBBORN.format(log=log))
+    say(pipe, 60)
+    wait_until(log.exists)
+    if how == "silent":
+        say(pipe, 0.5)
+    else:
+        os.close(pipe)
+    assert process.wait(60) == warden.LOST == running.LOST
+    assert log.read_text().split()[:2] == ["started", "term"]
+    if how == "silent":
+        os.close(pipe)
+
+
+def test_the_warden_ends_the_processes_that_the_command_has_started(tmp_path):
+    log = tmp_path / "log"
+    process, pipe = start_warden(tmp_path, f"sleep 600 & echo $! > {log}.new; mv {log}.new {log}")
+    say(pipe, 60)
+    assert process.wait(60) == 0
+    os.close(pipe)
+    pid = int(log.read_text())
+    wait_until(lambda: is_gone(pid))
+
+
+@pytest.mark.parametrize(("group", "passed_on"), [("0", []), ("1", ["int"])])
+def test_the_warden_passes_ctrl_c_on_only_to_another_process_group(tmp_path, group, passed_on):
+    log = tmp_path / "log"
+    traps = f"trap 'echo int >> {log}' INT; trap 'echo hup >> {log}' HUP; trap exit TERM"
+    with running.Signals():  # a shell cannot trap a signal that this process ignores
+        process, pipe = start_warden(tmp_path, f"{traps}; : > {log}; while true; do sleep 0.02; done", group=group)
+    say(pipe, 60)
+    wait_until(log.exists)
+    process.send_signal(signal.SIGHUP)
+    wait_until(log.read_text)  # the warden has its handlers now
+    process.send_signal(signal.SIGINT)
+    process.terminate()
+    process.wait(60)
+    os.close(pipe)
+    assert log.read_text().split() == ["hup", *passed_on]
+
+
+def is_gone(pid):
+    try:
+        return ") Z " in Path(f"/proc/{pid}/stat").read_text()
+    except OSError:
+        return True
+
+
+# Keeping a command running
+
+
+def test_a_command_that_ends_is_started_again_until_a_signal_comes(lock_node, tmp_path, monkeypatch):
+    monkeypatch.setattr(only_on_leader, "PAUSE", 0.05)
+    log = tmp_path / "log"
+
+    def terminate():
+        wait_until(lambda: log.exists() and len(log.read_text().split()) >= 3)
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    thread = threading.Thread(target=terminate)
+    thread.start()
+    code, _, errors = raft("only-on-leader", "--ttl", "5", "--", "sh", "-c", f"echo $RAFTLOG_FENCE >> {log}; exit 3")
+    thread.join()
+    assert code == 0
+    tokens = [int(token) for token in log.read_text().split()]
+    assert tokens == sorted(set(tokens))  # each run is under a newer token
+    assert "sh ended with 3" in errors
+    assert not Claim.objects.exists()
+
+
+def test_a_step_that_cannot_be_noted_as_done_says_that_it_has_run(lock_node, monkeypatch):
+    monkeypatch.setattr(running, "run_under", lambda *arguments, say: 0)
+    monkeypatch.setattr(commands, "complete", mock.Mock(**{"propose.side_effect": NoLeader("nothing was proposed")}))
+    with pytest.raises(CommandError, match=r"the command has run, but 'v1' may not be noted as done"):
+        raft("lock", "deploy", "--once", "v1", "--", "true")
