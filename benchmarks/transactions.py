@@ -138,9 +138,9 @@ def trace_commits() -> list[tuple[float, float]]:
 
     def traced(*arguments: object) -> object:
         proposed = clock.monotonic()
-        verdict = commit(*arguments)  # type: ignore[arg-type]
+        apply_result = commit(*arguments)  # type: ignore[arg-type]
         found.append((proposed, clock.monotonic()))
-        return verdict
+        return apply_result
 
     NodeLog.commit = traced  # type: ignore[method-assign, assignment]
     return found

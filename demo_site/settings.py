@@ -39,7 +39,7 @@ INSTALLED_APPS = [
     "demo_site.bank",
 ]
 MIDDLEWARE = [
-    "raftlog.middleware.RetryConflicts",
+    "raftlog.middleware.RetryConflictsMiddleware",
     "django.middleware.security.SecurityMiddleware",
     "django.contrib.sessions.middleware.SessionMiddleware",
     "django.middleware.common.CommonMiddleware",

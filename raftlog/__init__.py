@@ -27,7 +27,7 @@ _PUBLIC = {
         "raftlog.client.reads",
     ),
     "TransactionConflict": "raftlog.client.exceptions",
-    "TurnExpired": "raftlog.client.exceptions",
+    "WriteLockTimeout": "raftlog.client.exceptions",
     "UniqueConflict": "raftlog.client.exceptions",
     **dict.fromkeys(("alock", "asemaphore", "lock", "semaphore"), "raftlog.contrib.locks"),
     "only_on_leader": "raftlog.contrib.leader",

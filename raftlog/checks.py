@@ -34,9 +34,9 @@ from raftlog.exceptions import DatabaseNotAdopted, SnapshotError
 from raftlog.snapshots.hooks import load_hooks
 from raftlog.snapshots.unreplicated import refuse_unreplicated
 from raftlog.state_machine.commands.registry import registry
-from raftlog.state_machine.transactions.sqlite_settings import can_switch_triggers_off, cannot_derive
+from raftlog.state_machine.transactions.sqlite_settings import can_switch_triggers_off, cannot_replay_virtual
 from raftlog.state_machine.transactions.table_schema import FILL_OTHERWISE
-from raftlog.state_machine.transactions.virtual_tables import read_derived
+from raftlog.state_machine.transactions.virtual_tables import read_virtual_tables
 from raftlog.transport.certificates import HOW_TO_MAKE
 
 TAG: Final = "raftlog"
@@ -53,7 +53,7 @@ IN_PROCESS_CACHES: Final = (
     "django.core.cache.backends.locmem.LocMemCache",
     "django.core.cache.backends.filebased.FileBasedCache",
 )
-RETRY_CONFLICTS: Final = "raftlog.middleware.RetryConflicts"
+RETRY_CONFLICTS: Final = "raftlog.middleware.RetryConflictsMiddleware"
 OWN_WRITES: Final = "raftlog.middleware.ReadYourWrites"
 # Middleware that writes while it handles a response.
 WRITERS: Final = ("django.contrib.sessions.middleware.SessionMiddleware", "raftlog.middleware.Idempotency")
@@ -303,12 +303,12 @@ def check_schema(settings: Settings) -> Iterator[CheckMessage]:
             " WHERE type = 'trigger' OR sql LIKE 'CREATE VIRTUAL TABLE%%' ORDER BY 1, 2"
         )
         found = cursor.fetchall()
-        derived = read_derived(lambda sql: cursor.execute(sql).fetchall())
+        virtual_tables = read_virtual_tables(lambda sql: cursor.execute(sql).fetchall())
     for kind, name in found:
-        if (lack := cannot_derive()) and (kind == "table" or not can_switch_triggers_off()):
+        if (lack := cannot_replay_virtual()) and (kind == "table" or not can_switch_triggers_off()):
             message = f"DATABASES[{alias!r}] has the {kind.replace('table', 'virtual table')} {name}, which {lack}."
             yield error("E019", message, "Or drop it, and do its work in the application.")
-    for reason in derived.refused.values():
+    for reason in virtual_tables.refused.values():
         yield error("E019", f"In DATABASES[{alias!r}], {reason}. Other hosts cannot follow it.", FILL_OTHERWISE)
 
 

@@ -131,7 +131,7 @@ class Settings:
     # "database", or "log" for benchmarks of the log alone (internal).
     state_machine: str = _option("database", choices=("database", "log"))
     # PEM files for wss:// addresses. `tls_ca` verifies the peers' certificates (None: the system's roots). Without any
-    # of the three, those in `certificates_folder` are used.
+    # of the three, those in `certificates_directory` are used.
     tls_certificate: Path | None = None
     tls_key: Path | None = None
     tls_ca: Path | None = None
@@ -141,7 +141,7 @@ class Settings:
         return self.address.startswith("wss://")
 
     @property
-    def certificates_folder(self) -> Path:
+    def certificates_directory(self) -> Path:
         """The folder of `manage.py raft certificates`. It is beside DATA_DIR, and is never set aside with it."""
         return self.data_dir.absolute().with_name(f"{self.data_dir.name}-tls")
 
@@ -154,10 +154,10 @@ class Settings:
         path = self.data_dir.absolute() / "node.sock"
         if len(os.fsencode(path)) <= MAX_SOCKET_PATH_BYTES:
             return path
-        return _short_folder(self.data_dir.absolute()) / path.name
+        return _short_directory(self.data_dir.absolute()) / path.name
 
 
-def _short_folder(data_dir: Path) -> Path:
+def _short_directory(data_dir: Path) -> Path:
     """A folder in which only the owner of `data_dir` can make a socket. Its group may enter it (storage/access.py)."""
     owner = data_dir.stat().st_uid if data_dir.exists() else os.getuid()
     name = hashlib.blake2b(os.fsencode(data_dir), digest_size=12).hexdigest()

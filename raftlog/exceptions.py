@@ -41,7 +41,7 @@ class Overloaded(NotProposed):
         super().__init__(message)
 
 
-class NotNow(Overloaded):
+class LeaderBusy(Overloaded):
     """The leader accepts nothing for a moment. Its disk is full, or it hands over its leadership; the text says it."""
 
 

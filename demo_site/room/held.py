@@ -146,24 +146,24 @@ class HeldChannel(WebSocketPeerChannel):
         self.peer_id = peer_id
         self.questions, self.answers = Gate(), Gate()
         # Set by the thread that reads, for the one that sends: the peer lacks entries that were sent.
-        self._begin_anew = False
+        self._restart = False
         super().__init__(peer_id, *arguments, **options)
         self.channels.append(self)
 
     def connect(self) -> None:
         super().connect()
-        self._begin_anew = True
+        self._restart = True
         self.answers.reset()
 
     def receive(self) -> Sequence[PeerMessage]:
         messages = super().receive()
         if any(type(message) is AppendEntriesResponse and not message.success for message in messages):
-            self._begin_anew = True
+            self._restart = True
         return self.answers.pass_on(messages)
 
     def _passing(self, messages: Sequence[PeerMessage]) -> Sequence[PeerMessage]:
-        if self._begin_anew:
-            self._begin_anew = False
+        if self._restart:
+            self._restart = False
             self.questions.reset()
         return self.questions.pass_on(messages)
 

@@ -25,7 +25,7 @@ from raftlog.fingerprints.secrets import SECRET, hide, without_secret_literals, 
 from raftlog.runtime.ports import APPLIED, FAILED, Outcome
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.failures import decode_failure, refusal_of
-from raftlog.state_machine.transactions.certify import decode_verdict
+from raftlog.state_machine.transactions.certify import decode_apply_result
 
 PAGE_ENTRIES: Final = 50
 LOOKED_THROUGH: Final = 5_000  # entries for one page, where it is filtered
@@ -160,8 +160,8 @@ def end_of(entry: dict[str, Any], status: int, result: bytes) -> dict[str, str]:
         if status not in STATUS:
             return {"status": said, "text": refusal_of(Outcome(b"", status, 0, result))[1]}
         if "changes" in entry:
-            verdict = decode_verdict(result)
-            return {"status": verdict.kind.name.lower().replace("_", " "), "text": verdict.reason}
+            apply_result = decode_apply_result(result)
+            return {"status": apply_result.kind.name.lower().replace("_", " "), "text": apply_result.reason}
         if status == FAILED:
             failure = decode_failure(result)
             return {"status": said, "text": f"{type(failure).__name__}: {failure}"}

@@ -11,8 +11,8 @@ from abc import ABC, abstractmethod
 from contextlib import AbstractContextManager
 from typing import Any
 
-from raftlog.state_machine.transactions.altered import KeptTable, needs_rehearsal
-from raftlog.state_machine.transactions.certify import APPLIED, Verdict, VerdictKind
+from raftlog.state_machine.transactions.altered import KeptTable, needs_dry_run
+from raftlog.state_machine.transactions.certify import APPLIED, ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.write_set import WriteSet
 
 
@@ -44,20 +44,20 @@ class BaseAltering(ABC):
         rows = self._rows()
         return [KeptTable(rows, name) for name in sorted(names)]
 
-    def rehearse(self, write_set: WriteSet, kept: list[KeptTable], *, applies_inline: bool) -> Verdict:
+    def dry_run(self, write_set: WriteSet, kept: list[KeptTable], *, applies_inline: bool) -> ApplyResult:
         """Apply the entry as every host will, and take it back. Outside a transaction, with the host's write lock.
 
         The write set gets the rows that the altered tables must hold. Raises the database's own errors.
         """
         write_set.altered = [table.altered(None) for table in kept]
-        if not needs_rehearsal(kept, applies_inline=applies_inline):
+        if not needs_dry_run(kept, applies_inline=applies_inline):
             return APPLIED
         applier = self._applier
-        with self._taken_back(kept):
-            verdict: Verdict = applier.apply(max(applier.applied_index, write_set.base) + 1, write_set)
-            if verdict.kind is VerdictKind.APPLIED:
+        with self._rolled_back(kept):
+            apply_result: ApplyResult = applier.apply(max(applier.applied_index, write_set.base) + 1, write_set)
+            if apply_result.kind is ApplyStatus.APPLIED:
                 write_set.altered = [table.altered(applier.rows) for table in kept]
-        return verdict
+        return apply_result
 
     def _rows(self) -> Any:
         """Gives the rows of tables, as a state_machine.altered.Rows."""
@@ -68,5 +68,5 @@ class BaseAltering(ABC):
         """Names of the tables in `_written`."""
 
     @abstractmethod
-    def _taken_back(self, kept: list[KeptTable]) -> AbstractContextManager[None]:
+    def _rolled_back(self, kept: list[KeptTable]) -> AbstractContextManager[None]:
         """A transaction for the rehearsal. It is rolled back at its end."""

@@ -17,27 +17,29 @@ from raftlog.state_machine.transactions.certify import Unexplained
 
 
 class BaseApplyPort(TransactionPort):
-    """Works through one connection's Control."""
+    """Works through one connection's StatementInterceptor."""
 
-    def __init__(self, control: Any) -> None:
-        self._control = control
+    def __init__(self, interceptor: Any) -> None:
+        self._interceptor = interceptor
 
     def take_effects(self) -> tuple[bytes, list[Group]]:
-        applier: BaseApplier = self._control.applier
+        applier: BaseApplier = self._interceptor.applier
         effects, applier.effects = applier.effects, (b"", [])
         return effects
 
-    def close_marks(self, index: int) -> bytes:
-        with self._control.internal():
-            return bytes(self._control.applier.marks.close(index))
+    def close_versions(self, index: int) -> bytes:
+        with self._interceptor.internal():
+            return bytes(self._interceptor.applier.versions.close(index))
 
     def unexplained(self) -> Unexplained | None:
-        found: Unexplained | None = self._control.applier.unexplained
+        found: Unexplained | None = self._interceptor.applier.unexplained
         return found
 
     def void_reserved_keys(self, index: int) -> None:
-        control = self._control
-        with control.internal():
-            for name in control.applier.schema.table_names():
-                control.applier.marks.set_table(name, control.applier.marks.table(name)._replace(key_epoch=index))
-            control.applier.marks.end_entry()
+        interceptor = self._interceptor
+        with interceptor.internal():
+            for name in interceptor.applier.schema.table_names():
+                interceptor.applier.versions.set_table(
+                    name, interceptor.applier.versions.table(name)._replace(key_epoch=index)
+                )
+            interceptor.applier.versions.end_entry()

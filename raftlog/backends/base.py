@@ -60,13 +60,13 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
     def open_apply_port(self) -> Any:
         """For applying() and apply_port(): a new port on this connection."""
         self.ensure_connection()
-        return self.apply_port_class(self.connection.control)
+        return self.apply_port_class(self.connection.interceptor)
 
     def automatic_keys(self, table: str, count: int) -> list[int] | None:
         """Keys for rows that are about to be inserted; None: the database gives them."""
         self.ensure_connection()
         with self.wrap_database_errors:
-            keys: list[int] | None = self.connection.control.keys.take(table, count)
+            keys: list[int] | None = self.connection.interceptor.keys.take(table, count)
         return keys
 
 

@@ -17,9 +17,9 @@ from django.db.models import AutoField, BigAutoField, BinaryField, SmallAutoFiel
 
 from raftlog.backends.overrides import InsertsWithKeys
 from raftlog.backends.transaction import BaseTransaction
-from raftlog.state_machine.transactions.certify import VerdictKind
-from raftlog.state_machine.transactions.table_schema import TableShape
-from raftlog.state_machine.transactions.write_set import FORMAT, UNTRIED, Inserts, WriteSet, encode_write_set
+from raftlog.state_machine.transactions.certify import ApplyStatus
+from raftlog.state_machine.transactions.table_schema import TableSchema
+from raftlog.state_machine.transactions.write_set import FAST_INSERT, FORMAT, Inserts, WriteSet, encode_write_set
 
 _PLAIN_KEYS: Final = (AutoField, BigAutoField, SmallAutoField)  # a subclass may convert its values
 
@@ -28,19 +28,21 @@ class Uncertain(Exception):
     """The database may refuse the row, or store another value than the one that was given."""
 
 
-def propose_rows(transaction: BaseTransaction, base: int, shape: TableShape, images: list[list[Any]]) -> bool:
+def propose_rows(transaction: BaseTransaction, base: int, table_schema: TableSchema, images: list[list[Any]]) -> bool:
     """Propose new rows as an entry of their own. False: nothing was done, so go the ordinary way.
 
-    `base`: an entry that was applied before `shape` was read. Raises TransactionNotProposed, TransactionOutcomeUnknown.
+    `base`: an entry that was applied before `table_schema` was read. Raises TransactionNotProposed, TransactionOutcomeUnknown.
     """
-    write_set = WriteSet(FORMAT, base, UNTRIED, [(shape.name, shape.digest)], [Inserts(0, images)], [], [])
+    write_set = WriteSet(
+        FORMAT, base, FAST_INSERT, [(table_schema.name, table_schema.digest)], [Inserts(0, images)], [], []
+    )
     body = encode_write_set(write_set)
     if len(body) > transaction.max_bytes:
         return False
-    verdict = transaction.verdict_of(write_set, body)
-    if verdict.kind is VerdictKind.UNIQUE_CONFLICT:
+    apply_result = transaction.apply_result_of(write_set, body)
+    if apply_result.kind is ApplyStatus.UNIQUE_CONFLICT:
         transaction.keys.collided()
-    return verdict.kind is VerdictKind.APPLIED
+    return apply_result.kind is ApplyStatus.APPLIED
 
 
 def _has_placeholder(field: Any) -> bool:
@@ -49,10 +51,10 @@ def _has_placeholder(field: Any) -> bool:
     return has_one and not isinstance(field, BinaryField)
 
 
-class UntriedInserts(InsertsWithKeys):
-    """Offers the rows of an INSERT to the vendor's UntriedRows, and runs the statement only if that leaves them."""
+class FastInsertCompiler(InsertsWithKeys):
+    """Offers the rows of an INSERT to the vendor's FastInsert, and runs the statement only if that leaves them."""
 
-    # Field -> its values from pre_save(), row by row, for each run of the statement. Changes: _add_untried().
+    # Field -> its values from pre_save(), row by row, for each run of the statement. Changes: _insert_fast().
     _given: dict[Any, Iterator[Any]] | None = None
 
     def pre_save_val(self, field: Any, obj: Any) -> Any:
@@ -60,14 +62,14 @@ class UntriedInserts(InsertsWithKeys):
         return next(self._given[field]) if self._given and field in self._given else super().pre_save_val(field, obj)
 
     def execute_sql(self, returning_fields: Any = None) -> Any:  # type: ignore[override]  # as Django's own
-        added = self._add_untried(returning_fields or ())
+        added = self._insert_fast(returning_fields or ())
         return self.run_sql(returning_fields) if added is None else added
 
     def run_sql(self, returning_fields: Any) -> Any:
         """The ordinary way."""
         return super().execute_sql(returning_fields)
 
-    def _add_untried(self, returning_fields: Sequence[Any]) -> list[tuple[Any, ...]] | None:
+    def _insert_fast(self, returning_fields: Sequence[Any]) -> list[tuple[Any, ...]] | None:
         """The result of execute_sql() for untried rows. None: nothing was done."""
         query: Any = self.query
         connection = self.connection
@@ -84,7 +86,7 @@ class UntriedInserts(InsertsWithKeys):
         connection.close_if_health_check_failed()
         connection.ensure_connection()
         with connection.wrap_database_errors:
-            untried = connection.connection.control.untried_rows
+            untried = connection.connection.interceptor.fast_insert
             if not untried.takes(meta.db_table, len(query.objs)):
                 return None
             given = [[(field, field.pre_save(obj, add=True)) for field in query.fields] for obj in query.objs]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftlog.client.exceptions import run_again
+from raftlog.client.exceptions import retry_error
 from raftlog.client.key_blocks import KeyBlocks
 
 
@@ -18,14 +18,14 @@ class TakenKeys:
     def _take_from(self, blocks: KeyBlocks, table: str, count: int, epoch: int) -> list[int]:
         keys = blocks.take(table, count, epoch)
         if keys is None:
-            raise run_again(f"the reserved automatic keys of {table} are used up")
+            raise retry_error(f"the reserved automatic keys of {table} are used up")
         self._taken.append((table, keys, epoch))
         return keys
 
     def unused(self, keys: list[int]) -> None:
         """No row or object has got these newest keys, so others may take them. An INSERT may still need older ones."""
         if self._taken and self._taken[-1][1] is keys:
-            self._transaction.log.key_blocks.give_back(*self._taken.pop())
+            self._transaction.log.key_blocks.release(*self._taken.pop())
 
     def used(self) -> None:
         """The keys are never given again. That holds after a rollback, too.

@@ -22,28 +22,28 @@ class OwnTablesHidden(BaseDatabaseIntrospection):
         return [table for table in super().get_table_list(cursor) if table.name not in OWN_TABLES]
 
 
-class FencedSchemaEditor(BaseDatabaseSchemaEditor):
+class LockingSchemaEditor(BaseDatabaseSchemaEditor):
     """The cluster's write lock is held while an editor is open, over one transaction or many (rule: schema entries)."""
 
     def __enter__(self) -> Any:
         if not self.collect_sql:
             self.connection.ensure_connection()
-            self.connection.connection.control.fence()
+            self.connection.connection.interceptor.lock_schema()
         try:
             return super().__enter__()
         except BaseException:
-            self._unfence()
+            self._unlock_schema()
             raise
 
     def __exit__(self, *exc_info: Any) -> None:
         try:
             super().__exit__(*exc_info)
         finally:
-            self._unfence()
+            self._unlock_schema()
 
-    def _unfence(self) -> None:
+    def _unlock_schema(self) -> None:
         if not self.collect_sql and self.connection.connection is not None:
-            self.connection.connection.control.unfence()
+            self.connection.connection.interceptor.unlock_schema()
 
 
 class InsertsWithKeys(SQLInsertCompiler):

@@ -16,21 +16,21 @@ from typing import Any
 
 from raftlog.fingerprints.differences import COMPUTED, Row
 from raftlog.state_machine.transactions.table_schema import UnsupportedTable
-from raftlog.state_machine.transactions.version_buckets import slots_of
-from raftlog.state_machine.transactions.versions import Marks
+from raftlog.state_machine.transactions.version_buckets import buckets_of
+from raftlog.state_machine.transactions.versions import Versions
 
 
 class BaseSnapshot(ABC):
     """Implements fingerprints.differences.Snapshot. `schema`: the vendor's Schema."""
 
-    def __init__(self, schema: Any, marks: Marks) -> None:
+    def __init__(self, schema: Any, versions: Versions) -> None:
         self._schema = schema
-        self._marks = marks
+        self._versions = versions
 
     def columns(self, table: str) -> list[str]:
-        return [*self.shape(table).columns, *self._computed_for(table)]
+        return [*self.table_schema(table).columns, *self._computed_for(table)]
 
-    def shape(self, table: str) -> Any:
+    def table_schema(self, table: str) -> Any:
         """None: there is no such table, or it has no rows that are replicated."""
         try:
             return self._schema.table(table.removesuffix(COMPUTED))
@@ -38,52 +38,58 @@ class BaseSnapshot(ABC):
             return None
 
     def rows(self, table: str, after: list[Any] | None, upto: list[Any] | None, limit: int) -> list[Row]:
-        shape = self.shape(table)
-        if shape is None:
+        table_schema = self.table_schema(table)
+        if table_schema is None:
             return []
         bounds = [(operator, key) for operator, key in ((">", after), ("<=", upto)) if key is not None]
-        images = self._images(shape, bounds, limit, list(self._computed_for(table).values()))
-        return [Row([image[position] for position in shape.key], list(image)) for image in images]
+        images = self._images(table_schema, bounds, limit, list(self._computed_for(table).values()))
+        return [Row([image[position] for position in table_schema.key], list(image)) for image in images]
 
     def image(self, table: str, key: list[Any]) -> list[Any] | None:
-        shape = self.shape(table)
-        if shape is not None and (computed := self._computed_for(table)):
-            return next((list(row) for row in self._images(shape, [("=", key)], 1, list(computed.values()))), None)
-        return None if shape is None else self._image(shape, key)
+        table_schema = self.table_schema(table)
+        if table_schema is not None and (computed := self._computed_for(table)):
+            return next(
+                (list(row) for row in self._images(table_schema, [("=", key)], 1, list(computed.values()))), None
+            )
+        return None if table_schema is None else self._image(table_schema, key)
 
     def last_written(self, table: str, key: list[Any]) -> int:
         table = table.removesuffix(COMPUTED)
-        marks = self._marks.table(table)
-        slots = sorted(slots_of(table, [tuple(key)]))
-        return max(marks.all_rows, marks.schema_changed, self._marks.newest_slot(slots))
+        versions = self._versions.table(table)
+        buckets = sorted(buckets_of(table, [tuple(key)]))
+        return max(versions.all_rows, versions.schema_changed, self._versions.newest_bucket(buckets))
 
     def answers(self) -> Iterator[tuple[str, Iterator[Sequence[Any]], bool]]:
         """Each derived table, what it holds, and whether its module finds it whole."""
         return iter(())
 
     def computing_tables(self) -> list[str]:
-        return [table for table in self.tables() if (shape := self.shape(table)) and self._computed(shape)]
+        return [
+            table
+            for table in self.tables()
+            if (table_schema := self.table_schema(table)) and self._computed(table_schema)
+        ]
 
     def stale_indexes(self, pause: Callable[[], None]) -> dict[str, str]:
         return {}
 
     def _computed_for(self, table: str) -> dict[str, str]:
-        return self._computed(self.shape(table)) if table.endswith(COMPUTED) else {}
+        return self._computed(self.table_schema(table)) if table.endswith(COMPUTED) else {}
 
     @abstractmethod
     def tables(self) -> list[str]:
         """The tables that are replicated."""
 
     @abstractmethod
-    def _computed(self, shape: Any) -> dict[str, str]:
+    def _computed(self, table_schema: Any) -> dict[str, str]:
         """A label and the SQL of each value that this host computes from a row."""
 
     @abstractmethod
     def _images(
-        self, shape: Any, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
+        self, table_schema: Any, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
     ) -> Iterable[Sequence[Any]]:
         """The first `limit` rows by key, each with the values of `computed`. A bound is an operator and a key."""
 
     @abstractmethod
-    def _image(self, shape: Any, key: list[Any]) -> list[Any] | None:
+    def _image(self, table_schema: Any, key: list[Any]) -> list[Any] | None:
         """The row with this key; None: there is none."""

@@ -21,7 +21,7 @@ from raftlog.client.write_lock import TransactionWriteLock
 from raftlog.exceptions import NotProposed
 from raftlog.state_machine.commands.context import is_applying, runs_command
 from raftlog.state_machine.transactions.altered import KeptTable
-from raftlog.state_machine.transactions.certify import Verdict, VerdictKind
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.write_set import FORMAT, SNAPSHOT, StepBuilder, WriteSet, encode_write_set
 
 MAX_ATTEMPTS: Final = 50  # of a single statement outside a transaction
@@ -56,7 +56,7 @@ class BaseTransaction(ABC):
     The connection's thread changes the fields. On SQLite the watchdog does, too, and both hold the connection's lock.
     """
 
-    keys: TakenKeys  # set by the vendor's Control
+    keys: TakenKeys  # set by the vendor's StatementInterceptor
     altering: BaseAltering
     applier: Any
 
@@ -133,23 +133,23 @@ class BaseTransaction(ABC):
         elif self.cluster.is_settled or self.applies:
             self.alone(run, sql)
         else:
-            self.cluster.fence()
+            self.cluster.lock_schema()
             try:
                 self.alone(run, sql)
             finally:
-                self.cluster.unfence()
+                self.cluster.unlock_schema()
 
     def _begin_schema_change(self) -> None:
         if not self.applies:
-            self.cluster.take(is_fence=True)
+            self.cluster.take(is_schema_lock=True)
 
-    def fence(self) -> None:
+    def lock_schema(self) -> None:
         """A schema editor opens: take the cluster's write lock for it."""
         if not self.applies:
-            self.cluster.fence()
+            self.cluster.lock_schema()
 
-    def unfence(self) -> None:
-        self.cluster.unfence()
+    def unlock_schema(self) -> None:
+        self.cluster.unlock_schema()
 
     # The end
 
@@ -166,8 +166,11 @@ class BaseTransaction(ABC):
         try:
             write_set, body = self._make_entry()
             self._roll_back_locally()
-            if write_set is not None and (verdict := self.verdict_of(write_set, body)).kind is not VerdictKind.APPLIED:
-                raise self._refused(verdict)
+            if (
+                write_set is not None
+                and (apply_result := self.apply_result_of(write_set, body)).kind is not ApplyStatus.APPLIED
+            ):
+                raise self._refused(apply_result)
         finally:
             self._abandon()
 
@@ -176,7 +179,7 @@ class BaseTransaction(ABC):
         if write_set is None:
             return None, b""
         if write_set.is_schema:
-            self._rehearse(write_set)
+            self._dry_run(write_set)
         body = encode_write_set(write_set)
         if len(body) > self.max_bytes:
             raise self.too_large(write_set.row_count, len(body))
@@ -184,7 +187,7 @@ class BaseTransaction(ABC):
 
     def write_set(self, builder: StepBuilder, reads: Reads, flags: int = 0) -> WriteSet:
         def named(rows: Mapping[tuple[str, tuple[Any, ...]], Any]) -> list[list[Any]]:
-            return [[builder.table_of(shape), *key] for (_, key), shape in rows.items()]
+            return [[builder.table_of(table_schema), *key] for (_, key), table_schema in rows.items()]
 
         rows = named(reads.rows)
         flags |= SNAPSHOT if self.snapshot_isolation else 0
@@ -196,48 +199,48 @@ class BaseTransaction(ABC):
     def too_large(self, rows: int, size: int) -> TransactionTooLarge:
         return too_large(rows, size, self.max_bytes)
 
-    def _rehearse(self, write_set: WriteSet) -> None:
+    def _dry_run(self, write_set: WriteSet) -> None:
         """Apply a schema entry as every host will, and take it back. Raises what the log would say against it."""
         kept: list[KeptTable] = []
         try:
             with self.internal():
                 kept = self.altering.keep()
                 self._roll_back_locally()
-                verdict = self.altering.rehearse(write_set, kept, applies_inline=self.log.holds_write_lock)
+                apply_result = self.altering.dry_run(write_set, kept, applies_inline=self.log.holds_write_lock)
         finally:
             for table in kept:
                 table.close()
-        if verdict.kind is not VerdictKind.APPLIED:
-            raise self._refused(verdict)
+        if apply_result.kind is not ApplyStatus.APPLIED:
+            raise self._refused(apply_result)
 
-    def verdict_of(self, write_set: WriteSet, body: bytes) -> Verdict:
+    def apply_result_of(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         """Propose an entry. Without a verdict, this raises TransactionNotProposed or TransactionOutcomeUnknown."""
         try:
-            verdict = self._commit_entry(write_set, body)
+            apply_result = self._commit_entry(write_set, body)
         except NotProposed:
             raise
         except BaseException:  # the outcome is unknown
             self.keys.used()
             effects.note_final_effect()
             raise
-        if verdict.kind is VerdictKind.APPLIED:
+        if apply_result.kind is ApplyStatus.APPLIED:
             self.keys.used()
             effects.note_final_effect()
-        return verdict
+        return apply_result
 
-    def _refused(self, verdict: Verdict) -> Exception:
-        if verdict.kind not in (VerdictKind.INTEGRITY, VerdictKind.REFUSED):
+    def _refused(self, apply_result: ApplyResult) -> Exception:
+        if apply_result.kind not in (ApplyStatus.INTEGRITY, ApplyStatus.REFUSED):
             effects.note_conflict()
-        if verdict.kind is VerdictKind.UNIQUE_CONFLICT:
+        if apply_result.kind is ApplyStatus.UNIQUE_CONFLICT:
             self.keys.collided()
-        return conflict(verdict)
+        return conflict(apply_result)
 
     @abstractmethod
     def _gather(self) -> WriteSet | None:
         """The write set of the open transaction; None: it changed nothing. Raises for what it violates by itself."""
 
     @abstractmethod
-    def _commit_entry(self, write_set: WriteSet, body: bytes) -> Verdict:
+    def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         """Give the entry to the log, after the local rollback."""
 
     @abstractmethod

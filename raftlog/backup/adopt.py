@@ -21,8 +21,8 @@ from typing import Any
 from django.core.management import call_command
 from django.db import connections
 
-from raftlog.backup.empty import move_folder
-from raftlog.backup.new_cluster import open_folder
+from raftlog.backup.empty import move_directory
+from raftlog.backup.new_cluster import open_directory
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.consensus.entries import EntryBatch, Run
@@ -72,7 +72,7 @@ def adopt(settings: Settings) -> Configuration:
     Call it again after an interruption. Raises AdoptError, DirectoryInUse, StorageError, ApplyStopped, and what the
     database raises.
     """
-    with open_folder(settings, new_incarnation=uuid.uuid4().hex) as storage:
+    with open_directory(settings, new_incarnation=uuid.uuid4().hex) as storage:
         if storage.log.last_index > 1 or (storage.log.last_index == 1 and storage.log.base.index == 0):
             raise AdoptError(
                 f"{settings.data_dir} has a log already, up to entry {storage.log.last_index}: run `raft init --adopt` "
@@ -132,7 +132,7 @@ def leave(settings: Settings, stamp: str) -> list[str]:
     The node does not run. The folder goes first, because a node must not use its log once the database has lost its
     position. Raises DirectoryInUse, OSError, and what the database raises.
     """
-    done = move_folder(settings, stamp)
+    done = move_directory(settings, stamp)
     _drop_own_tables(settings.database)
     return [*done, f"raftlog's tables are gone from DATABASES[{settings.database!r}]"]
 

@@ -13,7 +13,7 @@ from raftlog.backup.losses import count_writes_after
 from raftlog.backup.recover import can_elect
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.read_log import NodeSource
-from raftlog.cluster.survivors import Survivor, SurvivorError, read_folder
+from raftlog.cluster.survivors import Survivor, SurvivorError, read_directory
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration, Server, configuration_from_data
 from raftlog.exceptions import RaftlogError
@@ -64,7 +64,7 @@ def _own_log(settings: Settings, found: Found) -> Survivor | None:
     folder = settings.data_dir.resolve()
     for path in (str(folder), *sorted(glob.glob(f"{glob.escape(str(folder))}.before-*"))[-1:]):
         with contextlib.suppress(SurvivorError):
-            log = read_folder(path)
+            log = read_directory(path)
             cluster_ids = (log.cluster_id, log.configuration.recovered_from)
             if found.cluster_id in cluster_ids and log.last_index >= found.applied_index:
                 return log

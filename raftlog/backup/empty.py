@@ -34,14 +34,14 @@ WHERE n.nspname NOT IN ('raftlog', 'information_schema') AND n.nspname NOT LIKE 
                     AND d.deptype = 'e')"""
 
 
-def set_aside(settings: Settings, note: Callable[[str], None]) -> None:
+def move_aside(settings: Settings, note: Callable[[str], None]) -> None:
     """Empty the folder and the database of this host, whose node does not run. `note` gets a line for each step.
 
     The folder goes first. If this is interrupted, the node finds a database without a log, and waits to be healed. In
     the other order it would build the old database again from its log. Raises DirectoryInUse, OSError, DatabaseError.
     """
     stamp = now_stamp()
-    for text in move_folder(settings, stamp):
+    for text in move_directory(settings, stamp):
         note(text)
     if settings.state_machine == "database":
         for text in empty_database(settings, stamp):
@@ -53,7 +53,7 @@ def now_stamp() -> str:
     return datetime.fromtimestamp(clock.wall_microseconds() / 1e6, UTC).strftime("%Y%m%d-%H%M%S-%f")
 
 
-def move_folder(settings: Settings, stamp: str) -> list[str]:
+def move_directory(settings: Settings, stamp: str) -> list[str]:
     """Set DATA_DIR aside, if there is one. Returns a line for each step. Raises DirectoryInUse, OSError."""
     folder = settings.data_dir.resolve()
     if not folder.exists():

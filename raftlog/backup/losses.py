@@ -17,8 +17,8 @@ from django.db.migrations.recorder import MigrationRecorder
 
 from raftlog.backup.elsewhere import Member, changed_by_others, count_missing, find_member
 from raftlog.backup.store import BackupError
-from raftlog.cluster.read_log import FolderSource, LogSource
-from raftlog.cluster.survivors import SurvivorError, read_folder
+from raftlog.cluster.read_log import DirectorySource, LogSource
+from raftlog.cluster.survivors import SurvivorError, read_directory
 from raftlog.conf import Settings
 from raftlog.consensus.entries import COMMAND, SCHEMA, TRANSACTION
 from raftlog.exceptions import IdentityMismatch, RaftlogError, StorageError
@@ -135,7 +135,7 @@ def _missing(alias: str, member: Member, tables: list[tuple[str, str]]) -> Loss:
 
 def _is_only_member(settings: Settings) -> bool:
     try:
-        servers = set(read_folder(settings.data_dir).configuration.servers)
+        servers = set(read_directory(settings.data_dir).configuration.servers)
     except SurvivorError:
         servers = set()
     return (servers or set(settings.members)) == {settings.node_id}
@@ -156,7 +156,7 @@ def entries_not_applied(settings: Settings) -> Loss:
     A log that cannot be read, or is missing, counts as empty. Raises DatabaseError.
     """
     try:
-        log = FolderSource(settings.data_dir)
+        log = DirectorySource(settings.data_dir)
     except (StorageError, OSError):
         return Loss()
     with contextlib.closing(log):

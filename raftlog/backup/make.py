@@ -20,7 +20,7 @@ from raftlog.consensus.log_base import LogBase
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable, RaftlogError, StorageError
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.snapshots.file import Progress, SnapshotHeader, check_signature, verify_snapshot
-from raftlog.snapshots.make import Describe, make_snapshot, rehearse_snapshot
+from raftlog.snapshots.make import Describe, dry_run_snapshot, make_snapshot
 from raftlog.snapshots.signing import signing_keys
 from raftlog.storage import open_for_reading
 from raftlog.storage.filesystem import RealFileSystem
@@ -63,12 +63,12 @@ def describe_here(settings: Settings) -> Describe:
         try:
             return msgspec.convert(ask(settings, DESCRIBE_ENTRY, {"index": index}, timeout=TIMEOUT), LogBase)
         except NodeUnavailable:
-            return describe_from_folder(settings, index, term)
+            return describe_from_directory(settings, index, term)
 
     return describe
 
 
-def describe_from_folder(settings: Settings, index: int, term: int) -> LogBase:
+def describe_from_directory(settings: Settings, index: int, term: int) -> LogBase:
     """Raises BackupError if the folder cannot be read, or if its log has another entry at `index`."""
     try:
         with closing(open_for_reading(settings.data_dir)) as store:
@@ -124,7 +124,7 @@ def verify_file(settings: Settings, path: Path, on_progress: Progress) -> Snapsh
     try:
         check_signature(path, signing_keys(settings.secret_keys))
         header = verify_snapshot(path, on_progress)
-        rehearse_snapshot(settings.database, path, on_progress, is_live=True)
+        dry_run_snapshot(settings.database, path, on_progress, is_live=True)
     except RaftlogError as error:
         raise BackupError(str(error)) from error
     return header

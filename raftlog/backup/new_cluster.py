@@ -24,7 +24,7 @@ from raftlog.runtime import clock
 from raftlog.storage import Storage, open_storage
 
 
-def open_folder(settings: Settings, **if_new: Any) -> closing[Storage]:
+def open_directory(settings: Settings, **if_new: Any) -> closing[Storage]:
     """Take the folder of this host, whose node does not run. See open_storage()."""
     node_id, cluster, size = settings.node_id, settings.cluster, settings.segment_bytes
     return closing(open_storage(settings.data_dir, node_id=node_id, cluster=cluster, segment_bytes=size, **if_new))

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from raftlog.backup.new_cluster import begin_new_cluster, open_folder
+from raftlog.backup.new_cluster import begin_new_cluster, open_directory
 from raftlog.cluster.survivors import Survivor, SurvivorError
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration
@@ -56,9 +56,9 @@ def make_plan(local: Survivor, others: Sequence[Survivor]) -> Plan:
             f"the log of {best.node_id} is empty: this node was never in a cluster. Give the DATA_DIR of one that was, "
             "or restore a backup with `raft restore`"
         )
-    if strangers := sorted(set(names) - configuration.servers.keys()):
+    if unauthenticated := sorted(set(names) - configuration.servers.keys()):
         members = ", ".join(configuration.servers)
-        raise SurvivorError(f"{', '.join(strangers)} is not among the last members, {members}: leave it out")
+        raise SurvivorError(f"{', '.join(unauthenticated)} is not among the last members, {members}: leave it out")
     # A survivor whose disk has lost entries does not vote, and counts as lost.
     whole = {survivor.node_id for survivor in everybody if not survivor.is_recovering}
     lost = tuple(sorted(configuration.servers.keys() - set(names)))
@@ -108,7 +108,7 @@ def carry_out(plan: Plan, settings: Settings) -> Configuration:
 
     Raises DirectoryInUse, StorageError, and SurvivorError if the folder has changed since the plan was made.
     """
-    with open_folder(settings) as storage:
+    with open_directory(settings) as storage:
         log = load_raft_log(storage.log)
         survivor = plan.survivor
         if (log.last_term, log.last_index) != survivor.rank or storage.metadata.incarnation != survivor.incarnation:

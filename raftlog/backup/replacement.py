@@ -16,7 +16,7 @@ from raftlog.exceptions import RaftlogError, SnapshotError
 from raftlog.runtime import clock
 from raftlog.snapshots.file import Progress
 from raftlog.snapshots.incoming import FOLDER, About, Incoming, RateLimit
-from raftlog.snapshots.make import rehearse_snapshot
+from raftlog.snapshots.make import dry_run_snapshot
 from raftlog.snapshots.pull import LOOK, TIMEOUT
 
 
@@ -28,7 +28,7 @@ def fetch_replacement(settings: Settings, peers: Mapping[str, str], minimum_inde
         try:
             _fetch(settings, address, incoming, minimum_index, on_progress)
             incoming.complete()
-            rehearse_snapshot(settings.database, incoming.snapshot, on_progress, is_live=False)
+            dry_run_snapshot(settings.database, incoming.snapshot, on_progress, is_live=False)
         except (RaftlogError, OSError) as error:
             problems.append(f"{peer}: {error}")
             incoming.drop()

@@ -20,8 +20,8 @@ from itertools import takewhile
 from pathlib import Path
 
 from raftlog.backup.archive import PieceDamaged, read_piece
-from raftlog.backup.empty import keep_database, move_folder, now_stamp
-from raftlog.backup.new_cluster import begin_new_cluster, open_folder
+from raftlog.backup.empty import keep_database, move_directory, now_stamp
+from raftlog.backup.new_cluster import begin_new_cluster, open_directory
 from raftlog.backup.store import BackupError, BackupStore, StoredPiece, StoredSnapshot
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration
@@ -197,18 +197,18 @@ def restore(
     """
     stamp = now_stamp()
 
-    def set_aside() -> None:
+    def move_aside() -> None:
         for text in keep_database(settings, stamp):
             note(text)
 
     with ExitStack() as stack:
         if settings.data_dir.exists():  # no process may become the node while its database is replaced
             stack.callback(RealFileSystem().lock(str(settings.data_dir / LOCK)).release)
-        header = install_snapshot(settings.database, path, on_progress, set_aside)
+        header = install_snapshot(settings.database, path, on_progress, move_aside)
     if replace:
-        for text in move_folder(settings, stamp):
+        for text in move_directory(settings, stamp):
             note(text)
-    with open_folder(settings, cluster_id=uuid.uuid4().hex, new_incarnation=uuid.uuid4().hex) as storage:
+    with open_directory(settings, cluster_id=uuid.uuid4().hex, new_incarnation=uuid.uuid4().hex) as storage:
         storage.log.reset_to(header.base)
         last_term, last_log_time = header.base.term, header.base.log_time
         for batch in entries(header):

@@ -25,7 +25,7 @@ from raftlog.consensus.state import Role
 from raftlog.exceptions import RaftlogError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
-from raftlog.runtime.component import Part
+from raftlog.runtime.component import Component
 from raftlog.runtime.server import RaftServer
 from raftlog.snapshots.signing import signing_keys
 from raftlog.storage.interface import LogStore
@@ -39,7 +39,7 @@ NOTHING: Final = 1 << 62  # an index beyond every log
 LOOK_INTERVAL: Final = 60.0  # seconds between two looks whether a backup is due
 
 
-class BackupSchedule(Part):
+class BackupSchedule(Component):
     """Part of a node. archive() and back_up_if_due() are one round of each thread.
 
     No lock guards the fields: each change is one assignment, and any thread may read them.
@@ -199,17 +199,17 @@ class BackupSchedule(Part):
             raft = self._state.raft
             return raft.role is Role.LEADER, raft.commit_index, raft.configuration.cluster_id
 
-    def _repeat(self, what: str, interval: float, work: Callable[[], None], now_doing: Callable[[str], None]) -> None:
+    def _repeat(self, what: str, interval: float, work: Callable[[], None], set_status: Callable[[str], None]) -> None:
         """Body of both threads."""
-        now_doing(f"waiting for the next {what}")
+        set_status(f"waiting for the next {what}")
         while not self.stopping.wait(interval):
-            now_doing(f"looking whether the {what} is up to date")
+            set_status(f"looking whether the {what} is up to date")
             try:
                 work()
                 self._problems[what] = ""
             except (RaftlogError, OSError) as error:
                 self._failed(what, str(error))
-            now_doing(f"waiting for the next {what}")
+            set_status(f"waiting for the next {what}")
 
     def _failed(self, what: str, text: str) -> None:
         if self._problems[what] != text:

@@ -70,7 +70,7 @@ def command(
     version: int = ...,
     raises: Iterable[type[Exception]] = ...,
     max_bytes: int | None = ...,
-    is_numbered: bool = ...,
+    auto_idempotency_key: bool = ...,
 ) -> Callable[[Function], Command]: ...
 
 
@@ -83,7 +83,7 @@ def command(function: Function | None = None, /, **options: Any) -> Command | Ca
         version: raise it when arguments or effect change. Keep the old version as long as it may be in a log.
         raises: exceptions that are an outcome of the command. The caller gets them as they are.
         max_bytes: largest encoded arguments, in place of RAFTLOG["MAX_COMMAND_BYTES"].
-        is_numbered: whether raftlog.middleware.Idempotency gives each proposal the request's key with a number. Then a
+        auto_idempotency_key: whether raftlog.middleware.Idempotency gives each proposal the request's key with a number. Then a
             repeated request gets the recorded result. Pass False where an answer holds for a moment, as for a lock.
     """
 

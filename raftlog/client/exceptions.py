@@ -6,7 +6,7 @@ from django.db import utils
 from django.db.utils import IntegrityError, OperationalError
 
 from raftlog import exceptions
-from raftlog.state_machine.transactions.certify import Verdict, VerdictKind
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 
 
 class TransactionConflict(exceptions.RaftlogError, OperationalError):
@@ -25,7 +25,7 @@ class TransactionNotProposed(exceptions.NotProposed, OperationalError):
     """The transaction did not enter the log: no leader, no node, or too many proposals wait. Nothing was done."""
 
 
-class TurnExpired(exceptions.RaftlogError, OperationalError):
+class WriteLockTimeout(exceptions.RaftlogError, OperationalError):
     """A transaction held the host's write lock for too long. Nothing was changed.
 
     Do slow work before the first write, or in smaller transactions."""
@@ -56,18 +56,18 @@ def too_large(rows: int, size: int, max_bytes: int, table: str = "") -> Transact
     )
 
 
-def run_again(reason: str) -> TransactionConflict:
+def retry_error(reason: str) -> TransactionConflict:
     return TransactionConflict(f"{reason}; nothing was changed. Run the transaction again")
 
 
-def conflict(verdict: Verdict) -> Exception:
+def conflict(apply_result: ApplyResult) -> Exception:
     """The exception that a verdict against a transaction becomes at its commit."""
-    if verdict.kind is VerdictKind.UNIQUE_CONFLICT:
-        return UniqueConflict(f"a concurrent transaction was first: {verdict.reason}. Run the transaction again")
-    if verdict.kind is VerdictKind.INTEGRITY:
-        return IntegrityError(verdict.reason)
-    if verdict.kind is VerdictKind.REFUSED:
-        name, _, text = verdict.reason.partition(": ")
+    if apply_result.kind is ApplyStatus.UNIQUE_CONFLICT:
+        return UniqueConflict(f"a concurrent transaction was first: {apply_result.reason}. Run the transaction again")
+    if apply_result.kind is ApplyStatus.INTEGRITY:
+        return IntegrityError(apply_result.reason)
+    if apply_result.kind is ApplyStatus.REFUSED:
+        name, _, text = apply_result.reason.partition(": ")
         kind: type[Exception] = getattr(utils, name)
         return kind(text)
-    return run_again(verdict.reason)
+    return retry_error(apply_result.reason)

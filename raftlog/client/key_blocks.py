@@ -51,7 +51,7 @@ class KeyBlocks:
             keys = self._of(table, epoch).keys
             return [keys.popleft() for _ in range(count)] if len(keys) >= count else None
 
-    def give_back(self, table: str, keys: list[int], epoch: int) -> None:
+    def release(self, table: str, keys: list[int], epoch: int) -> None:
         """The caller has not used these keys. The next take() gives them out."""
         with self._lock:
             blocks = self._tables.get(table)

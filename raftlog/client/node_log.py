@@ -17,7 +17,7 @@ from raftlog.exceptions import NodeUnavailable, NotProposed
 from raftlog.runtime import forks
 from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome
 from raftlog.state_machine.failures import proposal_failure, refusal_of
-from raftlog.state_machine.transactions.certify import Verdict, decode_verdict
+from raftlog.state_machine.transactions.certify import ApplyResult, decode_apply_result
 from raftlog.state_machine.transactions.write_set import WriteSet, reservation
 
 TRANSACTION_SUFFIX = ":transaction"  # ends the proposal id of a transaction, whose stored result is a verdict
@@ -36,7 +36,7 @@ class NodeLog:
         # The cluster of the newest connection. "": not known yet. Changes: connected(), on any thread, with no lock.
         self._cluster_id = ""
 
-    def commit(self, write_set: WriteSet, body: bytes, applier: Applier) -> Verdict:
+    def commit(self, write_set: WriteSet, body: bytes, applier: Applier) -> ApplyResult:
         write_lock = self._write_locks.of_this_thread()
         try:
             return self._propose(SCHEMA if write_set.is_schema else TRANSACTION, body, write_lock)
@@ -45,10 +45,10 @@ class NodeLog:
                 write_lock.keep()
             raise
 
-    def cluster_write_lock(self, timeout: float, *, is_fence: bool = False) -> AbstractContextManager[bool]:
-        return self._write_locks.write_lock(timeout, is_fence=is_fence)
+    def cluster_write_lock(self, timeout: float, *, is_schema_lock: bool = False) -> AbstractContextManager[bool]:
+        return self._write_locks.write_lock(timeout, is_schema_lock=is_schema_lock)
 
-    def reserve(self, table: str, count: int) -> Verdict:
+    def reserve(self, table: str, count: int) -> ApplyResult:
         """Raises TransactionNotProposed. Keys that were reserved without an answer are never used."""
         try:
             return self._propose(RESERVE, reservation(table, count))
@@ -78,14 +78,14 @@ class NodeLog:
             self.key_blocks.drop_all()
         self._cluster_id = cluster_id or self._cluster_id
 
-    def _propose(self, kind: int, body: bytes, write_lock: HeldWriteLock | None = None) -> Verdict:
+    def _propose(self, kind: int, body: bytes, write_lock: HeldWriteLock | None = None) -> ApplyResult:
         """Raises TransactionNotProposed: nothing was done; TransactionOutcomeUnknown."""
         reserved = write_lock.use if write_lock is not None else None
         try:
             outcome = propose.EntryProposal(body, self.timeout, kind, reserved, is_patient=True).propose()
             if outcome.status == APPLIED and kind != RESERVE:
                 effects.note_written(outcome.index)
-            return verdict_of(outcome)
+            return apply_result_of(outcome)
         except (TransactionNotProposed, TransactionOutcomeUnknown) as failure:
             effects.note_failure(failure)
             raise
@@ -95,10 +95,10 @@ class NodeLog:
             raise refusal from error
 
 
-def verdict_of(outcome: Outcome) -> Verdict:
+def apply_result_of(outcome: Outcome) -> ApplyResult:
     """Raises TransactionOutcomeUnknown; TransactionNotProposed: nothing was done."""
     if outcome.status in (APPLIED, FAILED):
-        return decode_verdict(outcome.result)
+        return decode_apply_result(outcome.result)
     if outcome.status == UNKNOWN:
         proposal_id = propose.format_proposal_id(outcome.key) + TRANSACTION_SUFFIX
         raise TransactionOutcomeUnknown(refusal_of(outcome)[1], proposal_id)

@@ -13,7 +13,7 @@ from django.db import connections
 
 from raftlog.client import propose
 from raftlog.client.exceptions import TransactionNotProposed, TransactionOutcomeUnknown, conflict
-from raftlog.client.node_log import TRANSACTION_SUFFIX, verdict_of
+from raftlog.client.node_log import TRANSACTION_SUFFIX, apply_result_of
 from raftlog.client.reads import Barrier
 from raftlog.consensus.entries import proposal_key
 from raftlog.exceptions import InsideTransaction, NodeUnavailable, OutcomeUnknown, ReadNotConfirmed, SessionExpired
@@ -24,7 +24,7 @@ from raftlog.state_machine.commands.idempotency import row_id
 from raftlog.state_machine.failures import decode_failure
 from raftlog.state_machine.metadata.sessions import read_sessions
 from raftlog.state_machine.metadata.tables import IdempotencyKey
-from raftlog.state_machine.transactions.certify import VerdictKind
+from raftlog.state_machine.transactions.certify import ApplyStatus
 
 POLL_INTERVAL: Final = 0.05  # seconds between two looks at the database
 CATCH_UP_TIMEOUT: Final = 1.0  # seconds for a leader to confirm that this host lacks no session
@@ -98,10 +98,10 @@ def _outcome(proposal_id: str) -> tuple[Any, Exception | None]:
         raise unknown("not applied on this host so far", proposal_id)
     if is_transaction:
         try:
-            verdict = verdict_of(found)
+            apply_result = apply_result_of(found)
         except TransactionNotProposed as error:
             return None, error
-        return None, None if verdict.kind is VerdictKind.APPLIED else conflict(verdict)
+        return None, None if apply_result.kind is ApplyStatus.APPLIED else conflict(apply_result)
     if found.status == FAILED:
         return None, decode_failure(found.result)
     return propose.value_of(found), None

@@ -312,7 +312,7 @@ def _entry(
     """Check the call and encode it. After an error from here, nothing was proposed."""
     alias, default_timeout, max_bytes = limits()
     refuse_inside_transaction(alias, command.name)
-    body = command.encode(given, max_bytes, key or (next_key() if command.is_numbered else None))
+    body = command.encode(given, max_bytes, key or (next_key() if command.auto_idempotency_key else None))
     seconds = default_timeout if timeout is None else timeout
     if not 0 < seconds <= MAX_TIMEOUT:
         raise ValueError(f"timeout is {seconds!r}; it must be above 0 and at most {MAX_TIMEOUT} seconds")

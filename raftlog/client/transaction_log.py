@@ -8,7 +8,7 @@ from typing import Protocol
 
 from raftlog.client import effects
 from raftlog.client.key_blocks import KeyBlocks
-from raftlog.state_machine.transactions.certify import Verdict, VerdictKind
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.write_set import WriteSet
 
 
@@ -18,7 +18,7 @@ class Applier(Protocol):
     @property
     def applied_index(self) -> int: ...
 
-    def apply_alone(self, index: int, body: bytes) -> Verdict: ...
+    def apply_alone(self, index: int, body: bytes) -> ApplyResult: ...
 
 
 class TransactionLog(Protocol):
@@ -29,7 +29,7 @@ class TransactionLog(Protocol):
     # Reserved automatic keys of this process; None: the database gives them, since no other host writes.
     key_blocks: KeyBlocks | None
 
-    def commit(self, write_set: WriteSet, body: bytes, applier: Applier) -> Verdict:
+    def commit(self, write_set: WriteSet, body: bytes, applier: Applier) -> ApplyResult:
         """Propose an entry, and return its verdict once this host's database has applied it.
 
         `applier` belongs to the calling connection. Only a log that applies inline uses it.
@@ -37,19 +37,19 @@ class TransactionLog(Protocol):
         Raises TransactionOutcomeUnknown, TransactionNotProposed.
         """
 
-    def cluster_write_lock(self, timeout: float, *, is_fence: bool = False) -> AbstractContextManager[bool]:
+    def cluster_write_lock(self, timeout: float, *, is_schema_lock: bool = False) -> AbstractContextManager[bool]:
         """Inside, this host's node has the cluster's write lock, and has applied everything that came before it.
 
         False: the lock was not granted within `timeout` seconds. The transaction may go on, since every entry is
         certified in any case.
 
-        A commit of the calling thread ends the lock. With `is_fence`, for schema changes, it lasts until the end of the
+        A commit of the calling thread ends the lock. With `is_schema_lock`, for schema changes, it lasts until the end of the
         block. Do not call this while you hold the host's write lock, nor if `holds_write_lock`.
 
         Rule: cluster's write lock.
         """
 
-    def reserve(self, table: str, count: int) -> Verdict:
+    def reserve(self, table: str, count: int) -> ApplyResult:
         """Reserve keys through the log. The verdict says which. Only with key_blocks, and without the write lock."""
 
     def make_database(self, path: str) -> None:
@@ -70,21 +70,21 @@ class InlineLog:
     key_blocks: KeyBlocks | None = None
 
     def __init__(self) -> None:
-        self.observers: list[Callable[[int, bytes, Verdict], None]] = []
+        self.observers: list[Callable[[int, bytes, ApplyResult], None]] = []
 
-    def commit(self, write_set: WriteSet, body: bytes, applier: Applier) -> Verdict:
+    def commit(self, write_set: WriteSet, body: bytes, applier: Applier) -> ApplyResult:
         index = applier.applied_index + 1
-        verdict = applier.apply_alone(index, body)
+        apply_result = applier.apply_alone(index, body)
         for observer in self.observers:
-            observer(index, body, verdict)
-        if verdict.kind is VerdictKind.APPLIED:
+            observer(index, body, apply_result)
+        if apply_result.kind is ApplyStatus.APPLIED:
             effects.note_written(index)
-        return verdict
+        return apply_result
 
-    def cluster_write_lock(self, timeout: float, *, is_fence: bool = False) -> AbstractContextManager[bool]:
+    def cluster_write_lock(self, timeout: float, *, is_schema_lock: bool = False) -> AbstractContextManager[bool]:
         return nullcontext(True)  # the host's write lock is the only one
 
-    def reserve(self, table: str, count: int) -> Verdict:
+    def reserve(self, table: str, count: int) -> ApplyResult:
         raise NotImplementedError("an inline log reserves no keys: this call is a bug in raftlog")
 
     def make_database(self, path: str) -> None:

@@ -30,17 +30,17 @@ from raftlog.runtime import clock, forks
 RENEWED_EVERY: Final = 1.0  # seconds; below the leader's lease
 MAX_ASKED: Final = 48  # locks that one process asks for at once; its other threads wait here
 MAX_WAIT: Final = 10.0  # seconds that a transaction waits for the lock; then it goes on without
-MAX_FENCE_WAIT: Final = 60.0
+MAX_SCHEMA_LOCK_WAIT: Final = 60.0
 
 
 class HeldWriteLock:
     """One granted lock. Its name is the sequence under which its holder will propose. For the thread that took it."""
 
-    def __init__(self, session: ClientSession, sequence: int, *, is_fence: bool) -> None:
+    def __init__(self, session: ClientSession, sequence: int, *, is_schema_lock: bool) -> None:
         self.session = session
         self.sequence = sequence
         self.key = proposal_key(session.session_id, sequence)
-        self.is_fence = is_fence
+        self.is_schema_lock = is_schema_lock
         # Whether the proposal that ends the lock was made, or the lock was released. Changes: use(), keep(), release().
         self.is_used = False
         # The thread and the process that took the lock.
@@ -49,7 +49,7 @@ class HeldWriteLock:
 
     def use(self, session: ClientSession) -> int:
         """The sequence for the proposal that ends the lock; 0: the session chooses one."""
-        if self.is_fence or self.is_used:
+        if self.is_schema_lock or self.is_used:
             return 0
         if session is not self.session:  # its session has ended: the lock would now hold back its own holder
             self.release()
@@ -65,7 +65,7 @@ class HeldWriteLock:
         """Give the lock back, unless a proposal has ended it."""
         if not self.is_used:
             self.is_used = True
-            if not self.is_fence:
+            if not self.is_schema_lock:
                 self.session.forget(self.sequence)
             self.session.proposer.release_write_lock(self.key)
 
@@ -94,13 +94,13 @@ class ClusterWriteLocks:
         return self._held.get(threading.current_thread())
 
     @contextmanager
-    def write_lock(self, timeout: float, *, is_fence: bool) -> Iterator[bool]:
+    def write_lock(self, timeout: float, *, is_schema_lock: bool) -> Iterator[bool]:
         """See TransactionLog.cluster_write_lock()."""
         with forks.using_node:
             if self.of_this_thread() is not None:
                 yield True
                 return
-            held = self._take(timeout, is_fence)
+            held = self._take(timeout, is_schema_lock)
             try:
                 yield held is not None
             finally:
@@ -109,7 +109,7 @@ class ClusterWriteLocks:
                         self._held.pop(held.thread, None)
                     held.release()
 
-    def _take(self, timeout: float, is_fence: bool) -> HeldWriteLock | None:
+    def _take(self, timeout: float, is_schema_lock: bool) -> HeldWriteLock | None:
         """Ask the leader for the lock. None: it was not granted in time, or no leader can be reached."""
         deadline = clock.monotonic() + timeout
         if not self._asking.acquire(timeout=timeout):
@@ -117,12 +117,14 @@ class ClusterWriteLocks:
         try:
             session = propose.current_session()
             session.open(timeout)
-            held = HeldWriteLock(session, session.reserve(), is_fence=is_fence)
-            if is_fence:  # it lasts for many proposals, and must not keep them unacknowledged
+            held = HeldWriteLock(session, session.reserve(), is_schema_lock=is_schema_lock)
+            if is_schema_lock:  # it lasts for many proposals, and must not keep them unacknowledged
                 session.forget(held.sequence)
             remaining = max(deadline - clock.monotonic(), 0.001)
             try:
-                is_granted = session.proposer.take_write_lock(held.key, is_fence=is_fence, timeout=remaining)
+                is_granted = session.proposer.take_write_lock(
+                    held.key, is_schema_lock=is_schema_lock, timeout=remaining
+                )
             except BaseException:
                 # A reserved sequence that is never used would end all proposals of this process after a while.
                 session.forget(held.sequence)
@@ -159,7 +161,9 @@ class ClusterWriteLocks:
                 held = [write_lock for write_lock in self._held.values() if not write_lock.is_used]
             for write_lock in held:
                 try:
-                    write_lock.session.proposer.renew_write_lock(write_lock.key, is_fence=write_lock.is_fence)
+                    write_lock.session.proposer.renew_write_lock(
+                        write_lock.key, is_schema_lock=write_lock.is_schema_lock
+                    )
                 except NotProposed:
                     continue
 
@@ -171,47 +175,49 @@ class TransactionWriteLock:
         self._log = log
         # Closing one of these releases its lock: the transaction's, or the exclusive one of a schema change.
         self._transaction = ExitStack()
-        self._fence = ExitStack()
+        self._schema_lock = ExitStack()
         # Whether this transaction has asked for the lock. It does not ask again, whatever the answer was.
         self._was_asked = False
         # Whether this transaction was granted the lock. Changes of both: take(), release().
         self.is_held = False
-        # Whether a schema change has asked for the exclusive lock, granted or not. Changes: fence(), unfence().
-        self.is_fenced = False
+        # Whether a schema change has asked for the exclusive lock, granted or not. Changes: lock_schema(), unlock_schema().
+        self.has_schema_lock = False
 
     @property
     def is_settled(self) -> bool:
         """The transaction does not take the lock: it has asked already, or this log has no such lock."""
-        return self._was_asked or self.is_fenced or self._log.holds_write_lock
+        return self._was_asked or self.has_schema_lock or self._log.holds_write_lock
 
     def at_begin(self) -> None:
         """An explicit transaction begins. A further attempt takes the lock before it reads anything."""
-        if self.is_wanted(is_exposed=False):
+        if self.is_wanted(can_conflict=False):
             self.take()
 
-    def before_write(self, *, attempt: int, is_exposed: bool) -> None:
+    def before_write(self, *, attempt: int, can_conflict: bool) -> None:
         """The first write follows. The host's write lock is not held.
 
         Args:
             attempt: of a single statement in a transaction of its own, which the backend runs again; else 0.
-            is_exposed: another entry could invalidate what the transaction reads or writes.
+            can_conflict: another entry could invalidate what the transaction reads or writes.
         """
-        if attempt > 1 or self.is_wanted(is_exposed=is_exposed and not attempt):
+        if attempt > 1 or self.is_wanted(can_conflict=can_conflict and not attempt):
             self.take()
 
-    def is_wanted(self, *, is_exposed: bool) -> bool:
+    def is_wanted(self, *, can_conflict: bool) -> bool:
         """Whether a transaction should have the lock for its next statement."""
         work = effects.current()
         if work is None or work.count:  # nothing would run it again
-            return is_exposed
+            return can_conflict
         return work.attempt > 1
 
-    def take(self, *, is_fence: bool = False) -> None:
+    def take(self, *, is_schema_lock: bool = False) -> None:
         """Take the lock until the transaction ends. The host's write lock must not be held."""
         if not self.is_settled:
             self._was_asked = True
-            wait = MAX_FENCE_WAIT if is_fence else MAX_WAIT
-            self.is_held = self._transaction.enter_context(self._log.cluster_write_lock(wait, is_fence=is_fence))
+            wait = MAX_SCHEMA_LOCK_WAIT if is_schema_lock else MAX_WAIT
+            self.is_held = self._transaction.enter_context(
+                self._log.cluster_write_lock(wait, is_schema_lock=is_schema_lock)
+            )
 
     def release(self) -> None:
         """The transaction has ended."""
@@ -219,13 +225,13 @@ class TransactionWriteLock:
             self._was_asked = self.is_held = False
             self._transaction.close()
 
-    def fence(self) -> None:
-        """A schema change begins. The lock is its own until unfence(). The host's write lock must not be held."""
+    def lock_schema(self) -> None:
+        """A schema change begins. The lock is its own until unlock_schema(). The host's write lock must not be held."""
         if not self.is_settled:
-            self._fence.enter_context(self._log.cluster_write_lock(MAX_FENCE_WAIT, is_fence=True))
-            self.is_fenced = True
+            self._schema_lock.enter_context(self._log.cluster_write_lock(MAX_SCHEMA_LOCK_WAIT, is_schema_lock=True))
+            self.has_schema_lock = True
 
-    def unfence(self) -> None:
+    def unlock_schema(self) -> None:
         """The schema change has ended. This releases the exclusive lock."""
-        self.is_fenced = False
-        self._fence.close()
+        self.has_schema_lock = False
+        self._schema_lock.close()

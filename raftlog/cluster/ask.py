@@ -19,7 +19,7 @@ CONNECT_TIMEOUT: Final = 0.5
 
 def made_certificates(settings: Settings) -> Certificates | None:
     """The certificates that `raft certificates` has made; None if there are none, or the settings name others."""
-    files = Certificates(settings.certificates_folder)
+    files = Certificates(settings.certificates_directory)
     named = settings.tls_certificate or settings.tls_key or settings.tls_ca
     return files if files.exist() and not named else None
 

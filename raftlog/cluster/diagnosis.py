@@ -53,7 +53,7 @@ def _causes(row: dict[str, Any], report: dict[str, Any], member: str) -> Iterato
             yield "never_added", ""
         elif not report["runs_in_clients"]:
             yield _of_silence(row["error"], member)
-    elif name := _why_stranger(row, report):
+    elif name := _why_unknown(row, report):
         yield name, str(row["cluster_id"])
     else:
         yield from _seen_by_others(row)
@@ -105,7 +105,7 @@ def _of_silence(error: str, member: str) -> Cause:
     return "hangs" if "no answer" in reason else "unreachable", reason
 
 
-def _why_stranger(row: dict[str, Any], report: dict[str, Any]) -> str:
+def _why_unknown(row: dict[str, Any], report: dict[str, Any]) -> str:
     """Why a node that answers is not the member that the log names; "" if it is."""
     if row["cluster_id"] and report["cluster_id"] not in (None, "", row["cluster_id"]):
         return "other_cluster"

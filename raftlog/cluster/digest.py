@@ -166,12 +166,12 @@ def report(digest: ClusterDigest) -> Data:
     alike -= {each["node"] for each in differences if each["cause"] == BY_HOST} | failures.keys()
     different = {each["node"] for each in differences}
     incomplete = [m.node_id for m in digest.members if m.node_id not in alike | different]
-    voters_alike = len(alike & set(digest.voters))
+    voters_in_sync = len(alike & set(digest.voters))
     return {
         "index": min((m.status["index"] for m in done if m.node_id in alike), default=None),
         "reference": reference.node_id if reference is not None else None,
         "alike": sorted(alike),
-        "majority": voters_alike > len(digest.voters) // 2,
+        "majority": voters_in_sync > len(digest.voters) // 2,
         "nodes": {member.node_id: describe_member(member, alike, different, failures) for member in digest.members},
         "tables": {name: {"rows": table["rows"], "sum": table["sum"].hex()} for name, table in tables.items()},
         "differences": differences,
@@ -204,7 +204,7 @@ def find_reference(done: list[MemberDigest], voters: list[str], leader_id: str) 
         return None, set()
 
     def alike(member: MemberDigest) -> set[str]:
-        return {other.node_id for other in done if are_alike(member, other)}
+        return {other.node_id for other in done if are_identical(member, other)}
 
     def weight(member: MemberDigest) -> tuple[int, int, int, bool]:
         names = alike(member)
@@ -215,7 +215,7 @@ def find_reference(done: list[MemberDigest], voters: list[str], leader_id: str) 
     return best, alike(best)
 
 
-def are_alike(member: MemberDigest, other: MemberDigest) -> bool:
+def are_identical(member: MemberDigest, other: MemberDigest) -> bool:
     lower, higher = sorted(int(each.status["index"]) for each in (member, other))
     hashes_equal = _are_equal(member.hashes.get(lower), other.hashes.get(lower))
     if lower == higher:

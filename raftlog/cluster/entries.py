@@ -20,12 +20,12 @@ from raftlog.state_machine.commands import codec
 from raftlog.state_machine.metadata.sessions import program_of
 from raftlog.state_machine.transactions.write_set import (
     Deletes,
-    Derive,
     Inserts,
     Reserve,
     SequenceSet,
     Statement,
     Updates,
+    VirtualWrite,
     WriteSet,
     decode_write_set,
 )
@@ -106,7 +106,7 @@ def _write_set(write_set: WriteSet, columns_of: ColumnsOf, arguments: bool) -> d
         if isinstance(step, Inserts | Updates | Deletes):
             table, digest = write_set.tables[step.table]
             changes += _rows(step, table, columns_of(table, digest), arguments)
-        elif isinstance(step, Statement | Derive):
+        elif isinstance(step, Statement | VirtualWrite):
             changes.append({"operation": "statement", "sql": step.sql})
         elif isinstance(step, SequenceSet):
             changes.append({"operation": "counter", "table": step.table, "value": step.value})

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from raftlog.cluster.ask import ask, fetch_status
-from raftlog.cluster.status import in_folder
+from raftlog.cluster.status import in_directory
 from raftlog.conf import Settings, parse_address
 from raftlog.consensus.configuration import Configuration, configuration_as_data, configuration_from_data
 from raftlog.exceptions import ConfigurationChangeRefused, NodeUnavailable, RaftlogError
@@ -69,7 +69,7 @@ class Cluster:
     def _places(self) -> Iterator[str | None]:
         """Addresses of nodes that may lead, or may know the leader. The log is read last, because that is slow."""
         yield from (self._address, None, *self.settings.members.values())
-        known = self.status or in_folder(self.settings)
+        known = self.status or in_directory(self.settings)
         yield from (member["address"] for member in known.get("members", {}).values())
 
     @property

@@ -1,4 +1,4 @@
-"""Whereabouts knows the addresses at which members were found, and notices a member that runs twice.
+"""PeerAddresses knows the addresses at which members were found, and notices a member that runs twice.
 
 An address is only a hint. The handshake proves which node answers there, and the log says which folder (incarnation)
 counts. A node tries the address of a peer in the log first. Then it tries the one that the peer has named, and the one
@@ -40,7 +40,7 @@ def name_of_run() -> str:
     return f"process {os.getpid()} on {socket.gethostname()[:100]} ({secrets.token_hex(4)})"
 
 
-class Whereabouts:
+class PeerAddresses:
     """Gives the peer threads addresses to try, and notes what they find. Thread-safe; one for each node.
 
     Args:

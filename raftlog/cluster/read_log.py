@@ -29,7 +29,7 @@ TIMEOUT: Final = 10.0  # seconds for one answer
 Matches = Callable[[dict[str, Any]], bool]
 
 
-class FolderSource:
+class DirectorySource:
     """A node's folder, or a copy of one. A node may be using it. Raises StorageError, OSError."""
 
     commit_index: int | None = None  # always: a folder does not say which entries are committed
@@ -85,7 +85,7 @@ class NodeSource:
 
 # One log, for one thread. Its bounds are as of refresh(), or newer. `commit_index` is None if it is not known.
 # `read()` gives some entries from `first` on, at most up to `last`; None if the log does not hold `first`.
-LogSource = FolderSource | NodeSource
+LogSource = DirectorySource | NodeSource
 
 
 class Reader:
@@ -123,13 +123,13 @@ class Reader:
 def open_source(settings: Settings, node_id: str | None, folder: str | None) -> LogSource:
     """The log of `folder`, or of the node `node_id`, or else of this host's node, or of its folder if it is down."""
     if folder:
-        return FolderSource(folder)
+        return DirectorySource(folder)
     try:
         return NodeSource(settings, address_of(settings, node_id))
     except RaftlogError:
         if node_id:
             raise
-        return FolderSource(settings.data_dir)
+        return DirectorySource(settings.data_dir)
 
 
 def address_of(settings: Settings, node_id: str | None) -> str | None:
@@ -156,10 +156,14 @@ def columns_of(alias: str) -> Iterator[ColumnsOf]:
 
         @cache
         def find(table: str, digest: bytes) -> Columns | None:
-            shape = None
+            table_schema = None
             if reader is not None:  # one snapshot for all of `--follow` would hold back checkpoints and VACUUM
                 with contextlib.suppress(*errors), reader.snapshot() as snapshot:
-                    shape = snapshot.shape(table)
-            return Columns(shape.columns, shape.key) if shape is not None and shape.digest == digest else None
+                    table_schema = snapshot.table_schema(table)
+            return (
+                Columns(table_schema.columns, table_schema.key)
+                if table_schema is not None and table_schema.digest == digest
+                else None
+            )
 
         yield find

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from raftlog.cluster.diagnosis import SILENT, diagnose, when_all_diverged
-from raftlog.cluster.survivors import SurvivorError, read_folder
+from raftlog.cluster.survivors import SurvivorError, read_directory
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import configuration_as_data
 from raftlog.exceptions import RaftlogError
@@ -54,7 +54,7 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0) -> dict[str, Any
     asked = begin(here, None)
     wait([asked], PATIENCE)
     own = asked.result().status if asked.done() else None
-    known = own if own and own.get("members") else in_folder(settings)
+    known = own if own and own.get("members") else in_directory(settings)
     answers = {here: asked.result()} if own else {}
     # This host may have old information. The second round asks members that only the others know.
     for _ in range(2):
@@ -75,10 +75,10 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0) -> dict[str, Any
     return report | {"here": here, "health": health(report)}
 
 
-def in_folder(settings: Settings) -> Status:
+def in_directory(settings: Settings) -> Status:
     """The members according to the log in this host's folder, in the form of a node's status; {} if it has none."""
     try:
-        survivor = read_folder(settings.data_dir)
+        survivor = read_directory(settings.data_dir)
     except SurvivorError:
         return {}
     configuration = survivor.configuration

@@ -32,7 +32,7 @@ class Survivor(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     cluster: str  # name
     # From the newest configuration in its log, and from `metadata`. They differ if a recovery was interrupted.
     cluster_id: str
-    folder_cluster_id: str
+    directory_cluster_id: str
     incarnation: str
     current_term: int
     last_index: int
@@ -49,7 +49,7 @@ class Survivor(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return self.last_term, self.last_index
 
 
-def read_folder(directory: str | os.PathLike[str]) -> Survivor:
+def read_directory(directory: str | os.PathLike[str]) -> Survivor:
     """Read a folder without taking its lock. Raises SurvivorError."""
     disk, path = RealFileSystem(), os.fspath(directory)
     try:
@@ -85,7 +85,7 @@ def other_members(settings: Settings) -> dict[str, str]:
     """Id -> address of the other members: those of MEMBERS, then those that only this host's log names."""
     members = dict(settings.members)
     with suppress(SurvivorError):  # a new host has no log
-        for node_id, server in read_folder(settings.data_dir).configuration.servers.items():
+        for node_id, server in read_directory(settings.data_dir).configuration.servers.items():
             members.setdefault(node_id, server.address)
     return {node_id: address for node_id, address in members.items() if node_id != settings.node_id}
 
@@ -98,7 +98,7 @@ def read(path: str | os.PathLike[str]) -> Survivor:
     """Read a folder, or the file of a report. Raises SurvivorError."""
     where = Path(path)
     if where.is_dir():
-        return read_folder(where)
+        return read_directory(where)
     try:
         survivor = msgspec.json.decode(where.read_bytes(), type=Survivor)
         survivor.configuration.check()

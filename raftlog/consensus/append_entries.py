@@ -3,7 +3,7 @@
 Rules about this file:
 - A heartbeat's prev_log_index is the peer's match_index, so it succeeds whatever is in flight.
 - Only durable entries count: a follower acknowledges no entry before its disk has it.
-- The runtime logs a ProtocolViolation with the remedy. After NotNow it proposes again by itself.
+- The runtime logs a ProtocolViolation with the remedy. After LeaderBusy it proposes again by itself.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from raftlog.consensus.messages import AppendEntries, AppendEntriesResponse, Ins
 from raftlog.consensus.progress import Progress, ProgressState
 from raftlog.consensus.server_state import ServerState
 from raftlog.consensus.timing import may_lead
-from raftlog.exceptions import InvalidEntry, NotNow, Overloaded, ProtocolViolation
+from raftlog.exceptions import InvalidEntry, LeaderBusy, Overloaded, ProtocolViolation
 
 # So many entries, or so many bytes in flight, are worth a message of their own.
 FEW_ENTRIES, FEW_BYTES = 128, 32 * 1024
@@ -38,7 +38,7 @@ def propose(state: ServerState, payloads: Sequence[bytes], log_time: int, now: f
         log_time: microseconds since the epoch. It is raised to that of the last entry if it is below.
 
     Raises:
-        NotLeader, Overloaded (NotNow if it is for a moment only), InvalidEntry.
+        NotLeader, Overloaded (LeaderBusy if it is for a moment only), InvalidEntry.
     """
     state.latest_now = now
     leadership = state.must_lead()
@@ -49,9 +49,11 @@ def propose(state: ServerState, payloads: Sequence[bytes], log_time: int, now: f
             f"only entries of the kinds {sorted(CLIENT_KINDS)} are proposed; none was appended: a bug in raftlog"
         )
     if leadership.transfer_to and now < leadership.transfer_deadline:
-        raise NotNow(f"leadership is being transferred to {leadership.transfer_to}", leadership.transfer_deadline - now)
-    if state.unfit and not state.unfit_takes_entries:
-        raise NotNow(f"{state.node_id} leads, but takes nothing: {state.unfit}")
+        raise LeaderBusy(
+            f"leadership is being transferred to {leadership.transfer_to}", leadership.transfer_deadline - now
+        )
+    if state.ineligible and not state.ineligible_takes_entries:
+        raise LeaderBusy(f"{state.node_id} leads, but takes nothing: {state.ineligible}")
     size = sum(map(len, payloads))
     limit = state.settings.max_uncommitted_bytes
     if leadership.uncommitted_bytes and leadership.uncommitted_bytes + size > limit:

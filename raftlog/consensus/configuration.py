@@ -102,8 +102,8 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
             raise _invalid(f"{sorted(overlap)} are both learners and voters")
         if idle := set(self.servers) - self.all_voters - set(self.learners):
             raise _invalid(f"{sorted(idle)} are neither voters nor learners")
-        if strangers := set(self.goal_voters) - set(self.goal_members):
-            raise _invalid(f"{sorted(strangers)} are to vote, but not to be members")
+        if unauthenticated := set(self.goal_voters) - set(self.goal_members):
+            raise _invalid(f"{sorted(unauthenticated)} are to vote, but not to be members")
         if others := set(self.newcomers) - set(self.goal_voters):
             raise _invalid(f"{sorted(others)} came for the change, but are not to vote")
         if bool(self.goal_members) != bool(self.goal_voters) or (self.is_joint and self.voters != self.goal_voters):

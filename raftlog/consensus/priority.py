@@ -5,7 +5,7 @@ A leader hands over by itself for three reasons:
 - Its host says that it is unfit, because its disk is full or does not answer. It hands over at once, to the best voter.
 - Its clock is wrong (clocks.py), or log time is far behind (log_time.py). It hands over at once, to the best voter with
   a right clock.
-- A voter of higher priority has been ready for `priority_calm` seconds. It hands over to that one.
+- A voter of higher priority has been ready for `stabilization_period` seconds. It hands over to that one.
 
 Priorities and clocks are no part of a vote. So they can cost a cluster time, but never an entry.
 
@@ -29,22 +29,22 @@ from raftlog.consensus.progress import Progress, ProgressState
 from raftlog.consensus.server_state import ServerState
 from raftlog.consensus.timeout_now import give_up_transfer, transfer_leadership
 
-MAX_CALM_DOUBLINGS = 6
+MAX_STABILIZATION_DOUBLINGS = 6
 
 
-def set_unfit(state: ServerState, reason: str, now: float, *, takes_entries: bool = False) -> None:
+def set_ineligible(state: ServerState, reason: str, now: float, *, takes_entries: bool = False) -> None:
     """The host says why this server should not lead just now; "" if it may again.
 
     A leader hands over as soon as another server can take over. Meanwhile it takes no proposals, unless
     `takes_entries`. It goes on voting.
     """
     state.latest_now = now
-    has_changed = bool(reason) != bool(state.unfit)
-    state.unfit = reason
-    state.unfit_takes_entries = takes_entries
+    has_changed = bool(reason) != bool(state.ineligible)
+    state.ineligible = reason
+    state.ineligible_takes_entries = takes_entries
     if state.leadership is None or not has_changed:
         return
-    state.leadership.next_check_at = now if reason else now + state.settings.priority_calm
+    state.leadership.next_check_at = now if reason else now + state.settings.stabilization_period
 
 
 # The leader
@@ -59,7 +59,7 @@ def handover_deadline(state: ServerState) -> float:
         return leadership.transfer_deadline
     configuration = state.configuration
     others = [configuration.servers[peer].priority for peer in configuration.voters if peer != state.node_id]
-    is_due = state.unfit or _why_untimely(state, state.latest_now)
+    is_due = state.ineligible or _why_untimely(state, state.latest_now)
     if others and (is_due or max(others) > configuration.priority_of(state.node_id)):
         return leadership.next_check_at
     return inf
@@ -71,10 +71,10 @@ def hand_over_if_due(state: ServerState, now: float) -> None:
     give_up_transfer(state, now)
     if leadership.transfer_to or now < handover_deadline(state):
         return
-    if state.unfit:
+    if state.ineligible:
         leadership.next_check_at = now + state.settings.heartbeat_interval
         if to := best_successor(state, now):
-            transfer_leadership(state, to, now, state.unfit)
+            transfer_leadership(state, to, now, state.ineligible)
         return
     to, reason = "", _why_untimely(state, now)
     if reason:
@@ -86,8 +86,8 @@ def hand_over_if_due(state: ServerState, now: float) -> None:
     leadership.next_check_at = now + state.settings.election_timeout
     leadership.checked_index = state.log.last_index
     if to:
-        doublings = min(state.progress[to].transfers_given_up, MAX_CALM_DOUBLINGS)
-        leadership.next_check_at = now + state.settings.priority_calm * (1 << doublings)
+        doublings = min(state.progress[to].transfers_given_up, MAX_STABILIZATION_DOUBLINGS)
+        leadership.next_check_at = now + state.settings.stabilization_period * (1 << doublings)
         transfer_leadership(state, to, now, reason, for_priority=is_for_priority)
 
 
@@ -113,7 +113,7 @@ def _better_leader(state: ServerState, now: float) -> str:
             continue
         if peer in leadership.wrong_clocks or not _is_ready(state, progress, now):
             progress.ready_since = now
-        elif now - progress.ready_since >= state.settings.priority_calm:
+        elif now - progress.ready_since >= state.settings.stabilization_period:
             ready.append(peer)
     return max(ready, key=lambda peer: (priority_of(peer), state.progress[peer].match_index), default="")
 

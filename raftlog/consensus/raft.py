@@ -184,7 +184,7 @@ class Raft(ServerState):
     abandon_change = membership.abandon_change
     transfer_leadership = timeout_now.transfer_leadership
     best_successor = priority.best_successor
-    set_unfit = priority.set_unfit
+    set_ineligible = priority.set_ineligible
 
     @property
     def change_deadline(self) -> float:
@@ -196,13 +196,13 @@ class Raft(ServerState):
         """Whether leadership may be handed to this server."""
         return timing.may_lead(self)
 
-    def withdraw(self, now: float) -> None:
+    def stop_serving(self, now: float) -> None:
         """This server must not lead: it ends its candidacy, and stands for no election any more.
 
         A leader goes on until it has handed leadership over, or resigns.
         """
         self.latest_now = now
-        self.is_withdrawn = True
+        self.has_stopped_serving = True
         if self.candidacy is not None:
             roles.become_follower(self, self.current_term, "", now)
         timing.reset_election_deadline(self, now)

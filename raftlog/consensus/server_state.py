@@ -203,14 +203,14 @@ class ServerState:
         # The barrier of the recovery, and the term of the leader that named it. Changes: recovery.py.
         # Index 0: there is no barrier, and the term means nothing.
         self.recovery_index = self.recovery_term = 0
-        # The host said that this server must not lead. Changes: Raft.withdraw(). Invariant: stays true.
-        self.is_withdrawn = False
+        # The host said that this server must not lead. Changes: Raft.stop_serving(). Invariant: stays true.
+        self.has_stopped_serving = False
 
         # Why this server should not lead just now, in the words of its host (a full disk), or "".
-        # Changes: priority.set_unfit(). Durable: no.
-        self.unfit = ""
-        # Whether an unfit leader still takes entries; unused while `unfit` is "". Changes: priority.set_unfit().
-        self.unfit_takes_entries = False
+        # Changes: priority.set_ineligible(). Durable: no.
+        self.ineligible = ""
+        # Whether an unfit leader still takes entries; unused while `ineligible` is "". Changes: priority.set_ineligible().
+        self.ineligible_takes_entries = False
 
         # Snapshots (install_snapshot.py)
 

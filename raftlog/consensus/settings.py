@@ -26,7 +26,7 @@ class RaftSettings:
     # A server that is to become a voter is given up if it makes no progress for this time.
     catch_up_timeout: float = 30.0
     # A leader hands over to a server of higher priority once that has been ready to lead for this time.
-    priority_calm: float = 5.0
+    stabilization_period: float = 5.0
     # Limits of one AppendEntries. A single entry may be larger.
     max_append_bytes: int = 256 * 1024
     max_append_entries: int = 8192

@@ -15,7 +15,7 @@ def may_campaign(state: ServerState) -> bool:
     It must be a voter, in the incarnation that the configuration records, and its log must be able to bring its
     database up to date. With an empty log only a first member of a new cluster may (rule: first election).
     """
-    if state.is_removed or state.is_withdrawn or state.recovery_id or state.lacks_database:
+    if state.is_removed or state.has_stopped_serving or state.recovery_id or state.lacks_database:
         return False
     if not state.log.last_index:
         return state.first_members is not None and state.node_id in state.first_members.voters
@@ -27,7 +27,7 @@ def may_campaign(state: ServerState) -> bool:
 
 def may_lead(state: ServerState) -> bool:
     """Whether this server should lead, as it tells its leader (priority.py)."""
-    return not state.unfit and may_campaign(state)
+    return not state.ineligible and may_campaign(state)
 
 
 def steps_back(state: ServerState) -> int:
@@ -35,7 +35,7 @@ def steps_back(state: ServerState) -> int:
 
     If the host says that this server should not lead just now, it is all other voters.
     """
-    if state.unfit:
+    if state.ineligible:
         return max(len(state.configuration.voters) - 1, 0)
     servers, own = state.configuration.servers, state.configuration.priority_of(state.node_id)
     return sum([servers[peer].priority > own for peer in state.configuration.voters if peer != state.leader_id])

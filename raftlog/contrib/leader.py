@@ -83,7 +83,7 @@ class Election:
         with self._guard:
             fence, self._fence = self._fence, None
             if fence is not None and fence.is_mine:
-                api.give_back(fence)
+                api.release(fence)
 
 
 # The elections of this process, by name. election() adds them, in any thread. A forked child begins without any.

@@ -37,7 +37,7 @@ from raftlog.fingerprints.differences import (
 from raftlog.fingerprints.lost_writes import RESULTS, SaveLostWrites, answer_results, find_lost_writes
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
-from raftlog.runtime.component import Part, Request, request
+from raftlog.runtime.component import Component, Request, request
 from raftlog.runtime.server import RaftServer
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.failures import is_damage
@@ -66,7 +66,7 @@ WAY_OUT: Final = (
 AskPeer = Callable[[str, str, dict[str, Any]], Any]
 
 
-class Comparison(Part):
+class Comparison(Component):
     """The two threads of one node. Other threads read the public fields, without a lock."""
 
     def __init__(
@@ -107,7 +107,7 @@ class Comparison(Part):
         self._watch.has_judge = True
         self._watch.has_peers = lambda: not self._is_alone()
         if self._watch.diverged:  # from before a restart
-            service.state.withdraw(self._watch.diverged)
+            service.state.stop_serving(self._watch.diverged)
 
     def status(self) -> dict[str, Any]:
         """For `raft status`."""
@@ -175,14 +175,14 @@ class Comparison(Part):
 
     # The compare thread
 
-    def _compare_main(self, now_doing: Callable[[str], None]) -> None:
+    def _compare_main(self, set_status: Callable[[str], None]) -> None:
         """Body of the thread."""
         while not self.stopping.is_set():
-            now_doing("comparing with the peers")
+            set_status("comparing with the peers")
             if not self._watch.diverged:
                 self.compare()
             is_awaited = self._watch.held is not None or self._watch.unconfirmed
-            now_doing("waiting to compare again")
+            set_status("waiting to compare again")
             self._watch.wait(HELD_INTERVAL if is_awaited else INTERVAL)
 
     def compare(self) -> None:
@@ -316,7 +316,7 @@ class Comparison(Part):
 
     # The scan thread
 
-    def _scan_main(self, now_doing: Callable[[str], None]) -> None:
+    def _scan_main(self, set_status: Callable[[str], None]) -> None:
         """Body of the thread."""
         # `migrate` and `shell` are the node of a cluster of one for a moment. They do not read every row for it.
         seen, next_scrub = 0, clock.monotonic() + (LONELY_SCAN if self._is_alone() else 0.0)
@@ -324,11 +324,11 @@ class Comparison(Part):
             changes = self._watch.changes
             is_due = changes != seen or clock.monotonic() >= next_scrub
             if is_due and not self._watch.diverged and self._watch.history.last_index:
-                now_doing("comparing tables with their sums")
+                set_status("comparing tables with their sums")
                 rest = REST_SUSPICIOUS if changes != seen else REST_ROUTINE
                 if self.scan(rest):
                     seen, next_scrub = changes, clock.monotonic() + SCRUB_INTERVAL
-            now_doing("waiting for a reason to compare tables")
+            set_status("waiting for a reason to compare tables")
             self._watch.wait(INTERVAL)
 
     def scan(self, rest: float, *, before_snapshot: bool = False) -> bool:
@@ -387,7 +387,7 @@ class Comparison(Part):
     def _found(self, table: str, index: int) -> None:
         """The rows of a table are not those that the log made. So this node has diverged, whatever others have."""
         self._has_found = True
-        self._declare(lambda namer: namer.changed_by_hand(table, index), withdraw=not self._is_alone())
+        self._declare(lambda namer: namer.changed_by_hand(table, index), stop_serving=not self._is_alone())
 
     # Diverged
 
@@ -395,27 +395,27 @@ class Comparison(Part):
         """The majority, `peer` among it, has another running hash at `index`."""
         held = self._watch.held
         if held is not None and held.index == index:
-            self._declare(lambda namer: namer.refused(held, peer), withdraw=True)
+            self._declare(lambda namer: namer.refused(held, peer), stop_serving=True)
         elif overruled := self._namer(None).overruled_entry(index, peer):
             self._overruled = history, overruled, peer
             reason = f"this host did not do what the majority did at entry {overruled}"
             self._watch.want_snapshot(history, overruled, f"{reason}: it takes a snapshot of a peer")
         else:
-            self._declare(lambda namer: namer.since(index, peer), withdraw=True)
+            self._declare(lambda namer: namer.since(index, peer), stop_serving=True)
 
-    def _declare(self, name: Callable[[Namer], Divergence], *, withdraw: bool) -> None:
+    def _declare(self, name: Callable[[Namer], Divergence], *, stop_serving: bool) -> None:
         with self._declaring:
             if self.divergence is not None:
                 return
-            if withdraw:
-                self._service.withdraw(
+            if stop_serving:
+                self._service.stop_serving(
                     "this node's database has diverged from the majority's; what differs is looked for"
                 )
             divergence = self._named(name)
             text = f"this node's database has diverged {divergence}"
-            if withdraw:
+            if stop_serving:
                 text = f"{text}. It serves no linearizable reads and takes no proposals. {WAY_OUT}"
-                self._service.state.withdraw(text)
+                self._service.state.stop_serving(text)
                 self._watch.diverge(text)
             self.divergence = divergence
             fields = log_fields("divergence_found", node=self._node_id, index=divergence.index, reason=text)

@@ -27,7 +27,7 @@ from raftlog.state_machine.commands import codec
 from raftlog.state_machine.held import Held
 from raftlog.state_machine.metadata.running_hash import History, first_difference
 from raftlog.state_machine.transactions.fingerprint import EMPTY, as_sum, row_number, sum_of
-from raftlog.state_machine.transactions.table_schema import TableShape
+from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.write_set import row_hash
 
 CHUNK: Final = 2_048  # rows that are hashed and compared at a time
@@ -59,7 +59,7 @@ class Snapshot(Protocol):
     def columns(self, table: str) -> list[str]:
         """Names of the columns of an image."""
 
-    def shape(self, table: str) -> TableShape | None: ...
+    def table_schema(self, table: str) -> TableSchema | None: ...
 
     def rows(self, table: str, after: list[Any] | None, upto: list[Any] | None, limit: int) -> list[Row]:
         """The first `limit` rows in the order of their keys: above the key `after`, and not above the key `upto`."""
@@ -197,9 +197,9 @@ def answer_row(reader: TableReader, arguments: dict[str, Any]) -> dict[str, Any]
     with reader.snapshot() as snapshot:
         image = snapshot.image(table, key)
         shown = shown_key = None
-        if image is not None and (shape := snapshot.shape(table)) is not None:
+        if image is not None and (table_schema := snapshot.table_schema(table)) is not None:
             values = without_secrets(table, dict(zip(snapshot.columns(table), image, strict=True)))
-            shown_key = [values[shape.columns[position]] for position in shape.key]
+            shown_key = [values[table_schema.columns[position]] for position in table_schema.key]
             shown = {name: value[:SHOWN] if isinstance(value, str | bytes) else value for name, value in values.items()}
         return {
             "applied": snapshot.applied_index,

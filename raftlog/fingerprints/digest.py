@@ -29,7 +29,7 @@ from raftlog.fingerprints.differences import (
 )
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
-from raftlog.runtime.component import Part, Request, request
+from raftlog.runtime.component import Component, Request, request
 from raftlog.state_machine.transactions.fingerprint import sum_of
 
 logger = logging.getLogger("raftlog.digest")
@@ -164,7 +164,7 @@ class Digest(threading.Thread):
         self._pause()
 
 
-class Digests(Part):
+class Digests(Component):
     """The digests of one node: at most one at a time. A new one ends the last. Each has a thread of its own."""
 
     def __init__(

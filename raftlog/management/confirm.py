@@ -23,7 +23,7 @@ def add_confirm_arguments(parser: CommandParser) -> None:
     """For a verb that calls confirm_loss()."""
     add_noinput_argument(parser)
     parser.add_argument(
-        "--set-aside",
+        "--move-aside",
         type=int,
         metavar="N",
         help="with --noinput: go on though N rows or writes that nothing else holds are set aside; without it the "
@@ -53,15 +53,15 @@ def confirm_loss(output: Output, question: str, loss: Loss, options: dict[str, A
     Raises CommandError if the answer is another one, or if nobody can be asked.
     """
     if not loss.count:
-        # --set-aside is an answer too, and an interrupted run may have set the rows aside already.
-        confirm(output, question, options | {"noinput": options["noinput"] or options["set_aside"] is not None})
+        # --move-aside is an answer too, and an interrupted run may have set the rows aside already.
+        confirm(output, question, options | {"noinput": options["noinput"] or options["move_aside"] is not None})
         return
     question = f"{question} That sets aside {loss.words}."
-    if options["set_aside"] is not None or options["noinput"] or output.as_json:
-        if options["set_aside"] != loss.count:
-            raise CommandError(f"{question} Nothing was changed. To do it all the same, say --set-aside {loss.count}")
+    if options["move_aside"] is not None or options["noinput"] or output.as_json:
+        if options["move_aside"] != loss.count:
+            raise CommandError(f"{question} Nothing was changed. To do it all the same, say --move-aside {loss.count}")
         return
-    nobody = f"{question} Nobody answers here: say --set-aside {loss.count}."
+    nobody = f"{question} Nobody answers here: say --move-aside {loss.count}."
     if _answer(f"{question} Type that number, {loss.count}, to go on: ", nobody).replace(",", "") != str(loss.count):
         raise CommandError("nothing was changed. To go on, run it again and type the number")
 

@@ -1,4 +1,4 @@
-"""The middleware RetryConflicts runs a request again if its transaction conflicted.
+"""The middleware RetryConflictsMiddleware runs a request again if its transaction conflicted.
 
 It answers 503 if this host cannot write now. All state is on the request, so threads share the middleware unlocked.
 Its tests are in tests/client/test_retry.py and tests/middleware/test_unavailable.py.
@@ -36,7 +36,7 @@ class _Run:
         self.has_raised = False
 
 
-class RetryConflicts:
+class RetryConflictsMiddleware:
     """Run a request again if its transaction conflicted and it has had no final effect (rule: run again).
 
     Put it first in MIDDLEWARE, so that the others run again with it. With ATOMIC_REQUESTS, and in the admin, users then

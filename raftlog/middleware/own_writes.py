@@ -34,7 +34,7 @@ class ReadYourWrites:
     goes on with the older state instead, and its response has the header Raftlog-Late.
 
     An index is ignored if another SECRET_KEY has signed it, or if it belongs to another cluster, or to this one before
-    a restore. Writes of a streaming response while it is sent do not count. Put this middleware after RetryConflicts.
+    a restore. Writes of a streaming response while it is sent do not count. Put this middleware after RetryConflictsMiddleware.
     """
 
     sync_capable = True

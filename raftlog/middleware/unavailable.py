@@ -35,7 +35,7 @@ TEMPLATE: Final = "503.html"  # the project's own, if it has one; it gets `title
 REPEATABLE: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"})
 UNAVAILABLE: Final = (NotProposed, OutcomeUnknown, ReadNotConfirmed, DatabaseMissing)
 # No host accepts these, now or later. The request or the project is at fault.
-ALIKE_EVERYWHERE: Final = (PayloadTooLarge, CommandNotSupported, ConfigurationChangeRefused)
+DETERMINISTIC: Final = (PayloadTooLarge, CommandNotSupported, ConfigurationChangeRefused)
 
 PAGE: Final = """<!doctype html>
 <html lang="en">
@@ -48,7 +48,7 @@ PAGE: Final = """<!doctype html>
 def is_unavailable(error: BaseException | None) -> bool:
     """Whether the log was out of reach or did not answer. Another host may do better."""
     return isinstance(error, UNAVAILABLE) and not any(
-        isinstance(each, ALIKE_EVERYWHERE) for each in (error, error.__cause__)
+        isinstance(each, DETERMINISTIC) for each in (error, error.__cause__)
     )
 
 

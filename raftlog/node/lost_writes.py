@@ -14,7 +14,7 @@ from raftlog.cluster.read_log import columns_of
 from raftlog.conf import Settings
 from raftlog.fingerprints.lost_writes import Rows
 from raftlog.log_fields import log_fields
-from raftlog.runtime.component import Part
+from raftlog.runtime.component import Component
 from raftlog.runtime.server import RaftServer
 from raftlog.snapshots.file import rename_durably
 
@@ -24,7 +24,7 @@ DIRECTORY: Final = "lost-writes"
 ADVICE: Final = "Fix the cause, repeat the writes that you still need, and remove the file"
 
 
-class LostWrites(Part):
+class LostWrites(Component):
     """A component without threads. Any thread may call its methods."""
 
     def __init__(self, settings: Settings, service: RaftServer) -> None:

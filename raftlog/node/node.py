@@ -20,7 +20,7 @@ from raftlog import signals
 from raftlog.backup.make import describe_applied
 from raftlog.backup.schedule import BackupSchedule
 from raftlog.cluster.ask import Connections, client_tls
-from raftlog.cluster.peer_addresses import Whereabouts, name_of_run
+from raftlog.cluster.peer_addresses import PeerAddresses, name_of_run
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.events import ConfigurationChanged, Event, RemovedFromCluster
@@ -39,7 +39,7 @@ from raftlog.node.lost_writes import LostWrites
 from raftlog.node.snapshots import Snapshots
 from raftlog.node.status import node_status
 from raftlog.runtime import clock
-from raftlog.runtime.component import Part, Request, requests_of
+from raftlog.runtime.component import Component, Request, requests_of
 from raftlog.runtime.known_commands import IDEMPOTENCY_KEYS, Abilities
 from raftlog.runtime.log_only import LogOnlyStateMachine
 from raftlog.runtime.ports import ChannelFactory, Outcome, PeerChannel, StateMachine
@@ -63,7 +63,7 @@ logger = logging.getLogger("raftlog.node")
 
 STOP_TIMEOUT = 10.0  # seconds
 POLL_INTERVAL = 0.01  # seconds between two attempts to take the folder
-PRIORITY_CALM = 10  # election timeouts: see RaftSettings.priority_calm
+STABILIZATION_PERIOD = 10  # election timeouts: see RaftSettings.stabilization_period
 COMMIT_DELAY = 0.01  # seconds: see RaftSettings.commit_delay and batch_delay
 MESSAGE_OVERHEAD = 4 << 20  # bytes of a message beside its largest entry
 
@@ -96,18 +96,18 @@ class Node:
         # Describes an applied entry, as this node's log knows it: index -> LogBase.
         self.describe: Callable[[int], LogBase]
         # All parts that have threads or answer requests, in the order of their start. Changes: start().
-        self.parts: list[Part] = []
+        self.components: list[Component] = []
         self.history = History(settings.node_id)
         self.refusals = Refusals()
         # Set by the event thread once this node was removed from the cluster. The process then ends.
         self.removed = threading.Event()
-        self.whereabouts = Whereabouts(
+        self.peer_addresses = PeerAddresses(
             settings,
             lambda: self.service.state.raft.configuration,
             note_address=lambda *moved: self.service.note_address(*moved),
             look_again=lambda peer: self.service.look_again(peer),
         )
-        self._peers = Connections(settings, self.whereabouts.of)
+        self._peers = Connections(settings, self.peer_addresses.of)
         self._keeps_backups = keeps_backups
         self._machine = state_machine
         self._channel_factory = channel_factory
@@ -144,12 +144,12 @@ class Node:
             self.service = self._assemble(self._storage)
             refuse(self.service.state.raft)
         except BaseException:
-            self.parts.clear()
+            self.components.clear()
             self._storage.close()
             raise
         self._event_thread.start()
         self.service.start()
-        for part in self.parts:
+        for part in self.components:
             part.start()
 
     def start_or_wait(
@@ -176,11 +176,11 @@ class Node:
 
     def stop(self, timeout: float = STOP_TIMEOUT) -> None:
         """Hand leadership over, answer the waiting callers, end all threads, close the folder."""
-        for part in self.parts:
+        for part in self.components:
             part.ask_to_stop()
         self._peers.close()  # so that no part waits for an answer
         unfinished = self.service.stop(timeout)
-        for part in self.parts:
+        for part in self.components:
             unfinished += part.join(timeout)
         self._peers.close()  # a part may have asked a peer meanwhile
         if unfinished:
@@ -207,17 +207,17 @@ class Node:
         return self.service.state.raft.role is Role.LEADER
 
     def threads(self) -> list[NodeThread]:
-        return [*self.service.threads, *(thread for part in self.parts for thread in part.threads)]
+        return [*self.service.threads, *(thread for part in self.components for thread in part.threads)]
 
     def status(self) -> dict[str, Any]:
         status = node_status(self.service, self.threads())
-        for part in self.parts:
+        for part in self.components:
             part_status = part.status()
             for sentences in ("problems", "warnings"):
                 status[sentences] += part_status.pop(sentences, [])
             status |= part_status
         for node_id, member in status["members"].items():
-            member |= self.whereabouts.status_of(node_id)
+            member |= self.peer_addresses.status_of(node_id)
         return status | {
             "healthy": not status["problems"],
             "cluster": self.settings.cluster,
@@ -229,7 +229,9 @@ class Node:
 
     def requests(self) -> dict[str, Request]:
         """The requests that the parts answer. NodeRequests has the others."""
-        return requests_of(self.history) | {name: each for part in self.parts for name, each in part.requests().items()}
+        return requests_of(self.history) | {
+            name: each for part in self.components for name, each in part.requests().items()
+        }
 
     def counts(self) -> dict[str, int]:
         """For metrics: what was counted since the start, and the client sessions that are open."""
@@ -292,10 +294,10 @@ class Node:
             on_applied=self._on_applied,
         )
         self.describe = partial(describe_applied, service.state, storage.log)
-        self.parts += self._make_parts(service, storage, machine)
+        self.components += self._make_components(service, storage, machine)
         return service
 
-    def _make_parts(self, service: RaftServer, storage: Storage, machine: StateMachine) -> Iterator[Part]:
+    def _make_components(self, service: RaftServer, storage: Storage, machine: StateMachine) -> Iterator[Component]:
         settings, node_id = self.settings, self.settings.node_id
         backups = None
         if settings.scrub_bytes_per_second:
@@ -305,7 +307,7 @@ class Node:
             yield backups
         if not isinstance(machine, DatabaseStateMachine):
             return
-        machine.on_unknown_entry = service.withdraw
+        machine.on_unknown_entry = service.stop_serving
         service.is_applying = lambda: machine.healthy and not machine.waits_for()
         service.state.proposals.keeps_committed = True
         self._count_sessions = lambda: machine.session_count
@@ -319,7 +321,9 @@ class Node:
         comparison.save_lost_writes = lost_writes.save
         yield comparison
         yield lost_writes
-        yield Digests(node_id, service.died, comparison.open_reader, lambda: machine.watch.diverged or state.withdrawn)
+        yield Digests(
+            node_id, service.died, comparison.open_reader, lambda: machine.watch.diverged or state.not_serving
+        )
         snapshots = Snapshots(settings, storage, service, machine, self._peers.ask, comparison.find_edits)
         if backups is not None:
             snapshots.compactor.floors.append(backups.log_must_keep_after)
@@ -328,14 +332,14 @@ class Node:
     def _websockets(self, peer_id: str) -> PeerChannel:
         return self.peer_channel(
             peer_id,
-            partial(self.whereabouts.next, peer_id),
+            partial(self.peer_addresses.next, peer_id),
             self.identity,
             client_tls=partial(client_tls, self.settings),
             max_message_bytes=max_message_bytes(self.settings),
-            on_proved=self.whereabouts.answers,
+            on_proved=self.peer_addresses.answers,
             on_hello=self._has_connected,
             on_refused=partial(self.refusals.record, is_frame=True),
-            on_lost=partial(self.whereabouts.lost, peer_id),
+            on_lost=partial(self.peer_addresses.lost, peer_id),
         )
 
     # Callbacks, on the thread of the part or connection that calls them
@@ -355,12 +359,12 @@ class Node:
 
     def _has_connected(self, remote: RemoteHello) -> None:
         """This node has connected to a peer."""
-        self.whereabouts.found(remote)
+        self.peer_addresses.found(remote)
         self._learn_commands(remote)
 
     def was_connected(self, remote: RemoteHello) -> None:
         """A peer has connected to this node."""
-        self.whereabouts.was_found(remote)
+        self.peer_addresses.was_found(remote)
         self._learn_commands(remote)
 
     def _learn_commands(self, remote: RemoteHello) -> None:
@@ -432,7 +436,7 @@ def raft_settings(settings: Settings) -> RaftSettings:
     return RaftSettings(
         election_timeout=settings.election_timeout,
         heartbeat_interval=settings.heartbeat_interval,
-        priority_calm=PRIORITY_CALM * settings.election_timeout,
+        stabilization_period=STABILIZATION_PERIOD * settings.election_timeout,
         commit_delay=min(COMMIT_DELAY, settings.heartbeat_interval),
         batch_delay=min(COMMIT_DELAY, settings.heartbeat_interval),
         max_uncommitted_bytes=settings.max_uncommitted_bytes,

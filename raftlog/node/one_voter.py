@@ -159,14 +159,14 @@ class HostProposer:
         else:
             self._client.read(timeout, done)
 
-    def take_write_lock(self, key: bytes, *, is_fence: bool, timeout: float) -> bool:
+    def take_write_lock(self, key: bytes, *, is_schema_lock: bool, timeout: float) -> bool:
         """See ports.Proposer. While this process has the lock, it stays the node, for WRITE_LOCK_STAY at most."""
         deadline = clock.monotonic() + timeout
         with self._changed:
             is_away = self._keeper is None
         if is_away:
             try:
-                return self._client.take_write_lock(key, is_fence=is_fence, timeout=timeout)
+                return self._client.take_write_lock(key, is_schema_lock=is_schema_lock, timeout=timeout)
             except NodeUnavailable as error:
                 self._refuse_to_become(error)
         arrived = threading.Event()
@@ -181,17 +181,21 @@ class HostProposer:
         with self._changed:
             node = self._node
         left = max(deadline - clock.monotonic(), 0.001)
-        granted = node.service.take_write_lock(key, is_fence=is_fence, timeout=left) if node is not None else False
+        granted = (
+            node.service.take_write_lock(key, is_schema_lock=is_schema_lock, timeout=left)
+            if node is not None
+            else False
+        )
         if not granted:
             self._write_lock_is_over(key)
         return granted
 
-    def renew_write_lock(self, key: bytes, *, is_fence: bool) -> None:
+    def renew_write_lock(self, key: bytes, *, is_schema_lock: bool) -> None:
         with self._changed:
             node = self._node
             if key in self._write_locks:
                 self._write_locks[key] = clock.monotonic()
-        (node.service if node is not None else self._client).renew_write_lock(key, is_fence=is_fence)
+        (node.service if node is not None else self._client).renew_write_lock(key, is_schema_lock=is_schema_lock)
 
     def release_write_lock(self, key: bytes) -> None:
         with self._changed:

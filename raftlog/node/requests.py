@@ -135,18 +135,20 @@ class NodeRequests:
     def _change_members(self, arguments: dict[str, Any]) -> dict[str, int]:
         """{"target": as status shows a configuration, "based_on": its index} -> {"index"} of the first entry."""
         target = configuration_from_data(arguments["target"])
-        entry = self._state.steer(lambda raft, now: raft.change_configuration(target, int(arguments["based_on"]), now))
+        entry = self._state.call_locked(
+            lambda raft, now: raft.change_configuration(target, int(arguments["based_on"]), now)
+        )
         return {"index": entry.index}
 
     @request("abandon_change")
     def _abandon_change(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        self._state.steer(lambda raft, now: raft.abandon_change(now))
+        self._state.call_locked(lambda raft, now: raft.abandon_change(now))
         return {}
 
     @request("set_time_back")
     def _set_time_back(self, arguments: dict[str, Any]) -> dict[str, int]:
         """{} -> {"before": log time as it was, "by"}, in microseconds. If "by" is 0, log time was right already."""
-        return self._state.steer(
+        return self._state.call_locked(
             lambda raft, now: {"before": raft.log.last_log_time, "by": raft.set_log_time_back(now)}
         )
 
@@ -161,7 +163,7 @@ class NodeRequests:
         asked_by = str(arguments.get("asked_by", ""))[:MAX_NAME]
         reason = f"asked for by {asked_by}" if asked_by else ""
         try:
-            self._state.steer(lambda raft, now: raft.transfer_leadership(to, now, reason))
+            self._state.call_locked(lambda raft, now: raft.transfer_leadership(to, now, reason))
         except ValueError as error:
             raise ConfigurationChangeRefused(str(error)) from error
         return {"to": to}

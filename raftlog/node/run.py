@@ -69,7 +69,7 @@ def run_node(
         node.service,
         node.identity,
         allow_peer=node.service.knows,
-        admit=node.whereabouts.admit,
+        admit=node.peer_addresses.admit,
         on_hello=node.was_connected,
         refusals=node.refusals,
         max_message_bytes=max_message_bytes(settings),

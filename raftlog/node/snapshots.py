@@ -9,7 +9,7 @@ from typing import Any
 
 from raftlog.conf import Settings
 from raftlog.runtime import snapshots
-from raftlog.runtime.component import Part, Request, requests_of
+from raftlog.runtime.component import Component, Request, requests_of
 from raftlog.runtime.server import RaftServer
 from raftlog.snapshots import incoming
 from raftlog.snapshots import serve as serving
@@ -27,7 +27,7 @@ from raftlog.storage.data_directory import segment_name
 from raftlog.storage.recovery import list_segments
 
 
-class Snapshots(Part):
+class Snapshots(Component):
     """Runs three threads: `snapshots` makes them for peers, `pull` fetches one, and `compaction` shortens the log.
 
     The fields never change. Make this part before the RaftServer starts: it sets `service.care`, through which the
@@ -51,7 +51,7 @@ class Snapshots(Part):
             check_position(machine, raft.log, storage.metadata.cluster_id, may_be_ahead=raft.recovery_id != 0)
 
         self.tally = Tally()
-        self.healing = service.care = Healing(
+        self.healing = service.maintenance = Healing(
             machine,
             partial(install_into, machine),
             raft,

@@ -30,7 +30,7 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[
             "current_term": raft.current_term,
             "voted_for": raft.voted_for,
             "leader_id": raft.leader_id,
-            "unfit": raft.unfit,
+            "ineligible": raft.ineligible,
             "commit_index": raft.commit_index,
             "last_applied": raft.last_applied,
             "last_index": raft.log.last_index,
@@ -55,8 +55,8 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[
             problems.append(f"{state.damaged}. Stop this node, and run `manage.py raft repair`")
         if raft.recovery_id:
             problems.append(recovery_in_words(raft))
-        if state.withdrawn:
-            problems.append(state.withdrawn)
+        if state.not_serving:
+            problems.append(state.not_serving)
         if not raft.leader_id:
             problems.append("no leader is known")
         if raft.lacks_database:
@@ -107,7 +107,7 @@ def _write_lock(state: ConsensusState, now: float) -> dict[str, Any]:
     holder = write_locks.holder
     return {
         "holder": holder.node_id if holder else "",
-        "fence": holder.is_fence if holder else False,
+        "schema_lock": holder.is_schema_lock if holder else False,
         "seconds": round(now - holder.granted_at, 3) if holder else 0.0,
         "waiting": len(write_locks.waiting),
         "held_back": sum(len(each.payloads) for each in write_locks.held_back),

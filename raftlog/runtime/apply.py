@@ -15,7 +15,7 @@ from typing import Final
 from raftlog.consensus.log_base import NO_TRANSFER
 from raftlog.exceptions import ApplyStopped, DatabaseReplaced, LogCompacted, NeedsSnapshot
 from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.runtime.ports import MachineCare, Outcome, StateMachine
+from raftlog.runtime.ports import MaintenanceHooks, Outcome, StateMachine
 
 LOOK_INTERVAL: Final = 0.25  # seconds between two looks around the database
 MAX_APPLY_BYTES: Final = 1 << 20  # payload bytes of one batch, and so about the size of one database transaction
@@ -35,18 +35,18 @@ class StateMachineThread:
         state: ConsensusState,
         machine: StateMachine,
         on_applied: OnApplied,
-        care: MachineCare,
-        now_doing: Callable[[str], None],
+        maintenance: MaintenanceHooks,
+        set_status: Callable[[str], None],
     ) -> None:
         self._state = state
         self._machine = machine
         self._on_applied = on_applied
-        self._care = care
-        self._now_doing = now_doing
+        self._maintenance = maintenance
+        self._set_status = set_status
         self._look_at = -inf  # when to look for other writers next
         # The first commit index seen under a leader, since the start or the last _recover(). 0: none was seen yet.
         self._catch_up_to = 0
-        # Whether `care` has yet to hear that this node has caught up.
+        # Whether `maintenance` has yet to hear that this node has caught up.
         self._is_behind = True
         # The last batch had several entries. More are likely then, so this thread waits with a short deadline.
         self._is_busy = False
@@ -73,42 +73,42 @@ class StateMachineThread:
 
     def round(self) -> None:
         """Notice other writers if that is due. Then apply a batch, or wait for one. Monitor: takes it."""
-        state, now_doing = self._state, self._now_doing
+        state, set_status = self._state, self._set_status
         if state.monitor.monotonic() >= self._look_at:
-            self._care.notice_other_writers()
+            self._maintenance.notice_other_writers()
             self._look_at = state.monitor.monotonic() + LOOK_INTERVAL
         if self._is_behind and self._has_caught_up():
             self._is_behind = False
-            self._care.caught_up()
-        if self._care.has_snapshot:
+            self._maintenance.caught_up()
+        if self._maintenance.has_snapshot:
             self._install()
         with state.monitor:
             first_index = state.raft.last_applied + 1
             last_index = min(state.raft.commit_index, state.raft.log.stable_index)
-            if state.stopping or self._care.has_snapshot:
+            if state.stopping or self._maintenance.has_snapshot:
                 return
             if last_index < first_index or state.raft.lacks_database:
-                now_doing("waiting for a snapshot" if state.raft.lacks_database else "waiting for committed entries")
+                set_status("waiting for a snapshot" if state.raft.lacks_database else "waiting for committed entries")
                 due_at = state.apply_pace.due_at(1, is_awaited=False) if self._is_busy else inf
                 self._is_busy = False
                 state.apply_work.wait_until(min(self._look_at, due_at))
                 return
             due_at = state.applies_at()
             if due_at > state.monitor.monotonic():
-                now_doing("gathering committed entries")
+                set_status("gathering committed entries")
                 state.apply_work.wait_until(min(self._look_at, due_at))
                 return
             # This limits the time of a batch: the callers of its first entries wait for the whole batch.
             last_index = min(last_index, first_index + self._machine.max_entries - 1)
             batch = state.raft.log.slice(first_index, last_index, MAX_APPLY_BYTES)
         if batch is None:
-            now_doing("reading entries from disk")
+            set_status("reading entries from disk")
             try:
                 batch = state.log_store.read(first_index, last_index, MAX_APPLY_BYTES)
             except LogCompacted:
                 return  # a snapshot has replaced the log meanwhile, and a later round installs it
         last_index, applied = batch.last_index, self._machine.last_applied
-        now_doing(f"applying entries {first_index}-{last_index}")
+        set_status(f"applying entries {first_index}-{last_index}")
         # After a repair, the machine may be ahead of the log. No caller of this process waits for those entries.
         outcomes = self._machine.apply(batch.slice(applied + 1, last_index)) if applied < last_index else []
         self._on_applied(last_index, outcomes)
@@ -118,20 +118,20 @@ class StateMachineThread:
     def _install(self) -> None:
         """Replace the database by the snapshot that waits, and tell the core. Monitor: takes it."""
         state = self._state
-        self._now_doing("installing a snapshot")
+        self._set_status("installing a snapshot")
         with state.monitor:
             keys = list(state.proposals.waiters)
-        index, outcomes = self._care.install(keys)
+        index, outcomes = self._maintenance.install(keys)
         if index:
             self._on_applied(index, outcomes)
             state.applied(index, outcomes)
-            state.steer(lambda raft, now: setattr(raft, "transfer", NO_TRANSFER))
+            state.call_locked(lambda raft, now: setattr(raft, "transfer", NO_TRANSFER))
         else:  # the database is as before, so the entries that the log still has may be applied to it
-            state.steer(lambda raft, now: raft.machine_is_at(raft.last_applied))
+            state.call_locked(lambda raft, now: raft.machine_is_at(raft.last_applied))
 
     def _wait_for_snapshot(self, needed: NeedsSnapshot) -> None:
         """Entry `needed.index` can only come with a snapshot of the database. Monitor: takes it."""
-        self._state.steer(lambda raft, now: raft.need_snapshot(needed.index))
+        self._state.call_locked(lambda raft, now: raft.need_snapshot(needed.index))
 
     def _has_caught_up(self) -> bool:
         with self._state.monitor:
@@ -142,7 +142,7 @@ class StateMachineThread:
 
     def _recover(self, replaced: DatabaseReplaced) -> None:
         """The database was replaced. Open the one that is there now, and apply what it lacks. Monitor: takes it."""
-        self._now_doing("opening the database again")
+        self._set_status("opening the database again")
         self._is_behind, self._catch_up_to = True, 0
-        index = self._care.recover(replaced)
-        self._state.steer(lambda raft, now: raft.machine_is_at(index))
+        index = self._maintenance.recover(replaced)
+        self._state.call_locked(lambda raft, now: raft.machine_is_at(index))

@@ -30,7 +30,7 @@ def requests_of(answering: object) -> dict[str, Request]:
     return {method.answers_request: method for method in methods if hasattr(method, "answers_request")}
 
 
-class Part:
+class Component:
     """Call start(), ask_to_stop() and join() once each, in this order. Call the other methods from any thread."""
 
     def __init__(self, node_id: str, on_death: Callable[[str, BaseException], None]) -> None:
@@ -41,7 +41,7 @@ class Part:
         self._on_death = on_death
 
     def add_thread(self, name: str, main: Callable[[Callable[[str], None]], None]) -> None:
-        """Add a thread; call this before start(). `main` gets NodeThread.now_doing(), to tell what it does."""
+        """Add a thread; call this before start(). `main` gets NodeThread.set_status(), to tell what it does."""
         thread = NodeThread(f"raftlog-{self._node_id}-{name}", main, self._on_death)
         self.threads.append(thread)
 

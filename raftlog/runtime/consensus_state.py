@@ -4,7 +4,7 @@ It holds the lock, the conditions, the Raft core, the log's memory and the waiti
 that writes the log.
 
 Rules about this file:
-- No thread does network I/O or runs a caller's code inside the monitor. Methods collect such calls as `Afterwards`, and
+- No thread does network I/O or runs a caller's code inside the monitor. Methods collect such calls as `DeferredCalls`, and
   make them after they have left it.
 - Only two things are written to disk inside the monitor: a follower's log, and a changed term or vote. The log-sync
   thread writes a leader's log outside.
@@ -31,7 +31,7 @@ from raftlog.exceptions import InvalidEntry, NodeDiverged, NodeUnavailable, NotP
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock, ports
 from raftlog.runtime.apply_pace import ApplyPace
-from raftlog.runtime.deferred import Afterwards, run
+from raftlog.runtime.deferred import DeferredCalls, run
 from raftlog.runtime.log_writer import LogWriter
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.ports import PeerMessage
@@ -64,9 +64,9 @@ class ConsensusState(LogWriter):
     ) -> None:
         super().__init__(raft, log_store, monitor)
         self.stopping = False  # stop() sets it for good. Threads also read it without the monitor.
-        # Why this node serves no reads and no proposals and does not lead, or "". withdraw() sets it, never back to "".
-        self.withdrawn = ""
-        self._withdrawn_error: type[NotProposed] = NodeDiverged
+        # Why this node serves no reads and no proposals and does not lead, or "". stop_serving() sets it, never back to "".
+        self.not_serving = ""
+        self._not_serving_error: type[NotProposed] = NodeDiverged
         # Messages that were dropped because no correct server sends them. Changes: step().
         self.violations = 0
         # When the last message of each peer arrived (rule: one disk writer). Changes: arrived(), without the monitor.
@@ -120,7 +120,7 @@ class ConsensusState(LogWriter):
 
         Monitor: takes it. Raises StorageFailed.
         """
-        afterwards: Afterwards = []
+        deferred: DeferredCalls = []
         with self.monitor:
             self.reply_routes[peer] = reply
             now = self._wait_for_writer(messages)
@@ -128,30 +128,30 @@ class ConsensusState(LogWriter):
                 if isinstance(message, RaftMessage):
                     self.step(message, now)
                 elif isinstance(message, ports.ForwardProposals):
-                    afterwards += self._route(self.proposals.propose_forwarded(message, now))
+                    deferred += self._route(self.proposals.propose_forwarded(message, now))
                 elif isinstance(message, ports.WriteLockRequest | ports.WriteLockReleased):
-                    afterwards += self._route(self.write_locks.receive(message, now))
+                    deferred += self._route(self.write_locks.receive(message, now))
             self.save_hard_state()
             if self.raft.role is not Role.LEADER and not self.log_writer_busy:
                 while not self.disk_full and (work := self.take_log_work()) is not None:
                     self.written(work, self.write(work))
-            afterwards += self.settle(now)
-        run(afterwards)
+            deferred += self.settle(now)
+        run(deferred)
 
     def handle_answers(self, peer: str, messages: Sequence[PeerMessage]) -> None:
         """Give a peer's answers to the core. Monitor: takes it."""
-        afterwards: Afterwards = []
+        deferred: DeferredCalls = []
         with self.monitor:
             now = self._wait_for_writer(messages)
             for message in messages:
                 if isinstance(message, ports.ForwardResponse):
-                    afterwards += self.proposals.forward_answered(message, now)
+                    deferred += self.proposals.forward_answered(message, now)
                 elif isinstance(message, ports.WriteLockGranted):
                     self.write_locks.granted(message.key, message.index)
                 elif isinstance(message, RaftMessage):
                     self.step(message, now)
-            afterwards += self.settle(now, wake=(peer,))
-        run(afterwards)
+            deferred += self.settle(now, wake=(peer,))
+        run(deferred)
 
     def _wait_for_writer(self, messages: Sequence[PeerMessage]) -> float:
         """Wait until these messages may be handled. Returns the time. Monitor: held."""
@@ -179,30 +179,30 @@ class ConsensusState(LogWriter):
 
     def propose(self, proposals: list[ports.Proposal]) -> None:
         """Place proposals, each with a deadline instead of a timeout. Monitor: takes it."""
-        afterwards: Afterwards = []
+        deferred: DeferredCalls = []
         with self.monitor:
             now = self.monitor.monotonic()
-            if self.withdrawn:
-                error, text = self._withdrawn_error, self.withdrawn
+            if self.not_serving:
+                error, text = self._not_serving_error, self.not_serving
                 for payloads, _, done in proposals:
-                    afterwards.append((done, [ports.not_proposed(payload[KEY], error, text) for payload in payloads]))
+                    deferred.append((done, [ports.not_proposed(payload[KEY], error, text) for payload in payloads]))
             else:
-                afterwards += self.proposals.submit(proposals, now)
-            afterwards += self.settle(now)
-        run(afterwards)
+                deferred += self.proposals.submit(proposals, now)
+            deferred += self.settle(now)
+        run(deferred)
 
     def read(self, deadline: float, done: ReadDone) -> None:
         """Ask for an index that is safe to read at. Monitor: takes it."""
         with self.monitor:
             now = self.monitor.monotonic()
-            if self.withdrawn:
-                afterwards: Afterwards = [(done, 0, self.withdrawn)]
+            if self.not_serving:
+                deferred: DeferredCalls = [(done, 0, self.not_serving)]
             else:
                 self.reads.request(deadline, done, now)
-                afterwards = self.settle(now, wake=self.peers)
-        run(afterwards)
+                deferred = self.settle(now, wake=self.peers)
+        run(deferred)
 
-    def steer(self, action: Callable[[Raft, float], T]) -> T:
+    def call_locked(self, action: Callable[[Raft, float], T]) -> T:
         """Call `action(raft, now)` inside the monitor, and return what it returns. Monitor: takes it.
 
         For what happens rarely: a change of the members, of the leader, of a write lock, a snapshot.
@@ -211,8 +211,8 @@ class ConsensusState(LogWriter):
             now = self.monitor.monotonic()
             answer = action(self.raft, now)
             self.step_down_timer_work.notify()
-            afterwards = self.settle(now, wake=self.peers)
-        run(afterwards)
+            deferred = self.settle(now, wake=self.peers)
+        run(deferred)
         return answer
 
     # After every entry into the monitor
@@ -224,7 +224,7 @@ class ConsensusState(LogWriter):
             self._hard_state_store.save(hard_state)
             self.raft.hard_state_saved(hard_state)
 
-    def settle(self, now: float, wake: Container[str] = ()) -> Afterwards:
+    def settle(self, now: float, wake: Container[str] = ()) -> DeferredCalls:
         """Carry out the core's answer. Returns the calls to make outside the monitor, with run(). Monitor: held.
 
         `wake`: more peers that may be due a message.
@@ -251,15 +251,15 @@ class ConsensusState(LogWriter):
             answers += self.reads.confirmed(ready.reads, now)
         if raft.role is Role.FOLLOWER:  # it asks only its leader for something
             wake = (raft.leader_id,) if proposals.to_forward or self.write_locks.to_send else ()
-        afterwards = self._hand_out_work(ready, wake, now) + answers
+        deferred = self._hand_out_work(ready, wake, now) + answers
         if raft.log.last_index > last_index:  # proposals that had waited were appended just now, which is a new input
-            afterwards += self.settle(now)
-        return afterwards
+            deferred += self.settle(now)
+        return deferred
 
-    def _hand_out_work(self, ready: Ready, wake: Container[str], now: float) -> Afterwards:
+    def _hand_out_work(self, ready: Ready, wake: Container[str], now: float) -> DeferredCalls:
         """Notify each thread that has work now. Returns this thread's part, which is to send. Monitor: held."""
         raft = self.raft
-        own: Afterwards = []
+        own: DeferredCalls = []
         for peer, sender in self.peers.items():
             if peer in wake or peer in ready.peers:
                 own += sender.take(now)
@@ -285,19 +285,19 @@ class ConsensusState(LogWriter):
         is_awaited = bool(self.proposals.waiters or self.reads.waiting_for_apply or self.write_locks.asked)
         return self.apply_pace.due_at(count, is_awaited=is_awaited)
 
-    def _move_write_locks(self, now: float) -> Afterwards:
+    def _move_write_locks(self, now: float) -> DeferredCalls:
         """Append the entries that no lock holds back any more, and grant the lock to the next one. Monitor: held."""
-        responses, afterwards = self.proposals.move_write_locks(now)
-        afterwards += self._route(*responses)
+        responses, deferred = self.proposals.move_write_locks(now)
+        deferred += self._route(*responses)
         holder = self.proposals.write_locks.grant(self.raft.log.last_index, now)
         if holder is not None and holder.node_id == self.raft.node_id:
             self.write_locks.granted(holder.key, holder.index)
         elif holder is not None:
-            afterwards += self._route(self.write_locks.grant_message(holder))
+            deferred += self._route(self.write_locks.grant_message(holder))
             self.raft.expect_commit(holder.node_id, holder.index)  # the holder begins once its host has applied that
             if (sender := self.peers.get(holder.node_id)) is not None:
-                afterwards += sender.take(now)
-        return afterwards + self.write_locks.take_ready(now)
+                deferred += sender.take(now)
+        return deferred + self.write_locks.take_ready(now)
 
     # The timer threads
 
@@ -315,7 +315,7 @@ class ConsensusState(LogWriter):
             *[sender.next_deadline() for sender in self.peers.values()],
         )
 
-    def tick(self, now: float) -> Afterwards:
+    def tick(self, now: float) -> DeferredCalls:
         """Do everything that is due. Returns the calls to make outside the monitor. Monitor: held."""
         self.watch_disk(now)
         self.raft.tick(now)
@@ -330,17 +330,17 @@ class ConsensusState(LogWriter):
             now = self.apply_pace.ended_at = self.monitor.monotonic()
             self.raft.applied_to(index)
             self.measures.apply.passed(index, now)
-            afterwards = self.proposals.resolve(outcomes, now, self.measures.total) + self.reads.applied()
+            deferred = self.proposals.resolve(outcomes, now, self.measures.total) + self.reads.applied()
             if self.write_locks.asked:
                 last_index = self.raft.log.last_index
-                afterwards += self._move_write_locks(now)
+                deferred += self._move_write_locks(now)
                 if self.raft.log.last_index > last_index:  # a lock has expired: its held entries must be sent
-                    afterwards += self.settle(now)
-        run(afterwards)
+                    deferred += self.settle(now)
+        run(deferred)
 
     # Withdrawing and stopping
 
-    def withdraw(self, reason: str, error: type[NotProposed] = NodeDiverged) -> None:
+    def stop_serving(self, reason: str, error: type[NotProposed] = NodeDiverged) -> None:
         """Refuse reads and proposals from now on, and do not stand for election. Monitor: takes it.
 
         For a node whose database differs from the others', or stands still. A waiting proposal ends with `error`, or
@@ -348,10 +348,10 @@ class ConsensusState(LogWriter):
         """
         with self.monitor:
             now = self.monitor.monotonic()
-            self.withdrawn, self._withdrawn_error = reason, error
-            self.raft.withdraw(now)
-            afterwards = self._end_callers(error, reason) + self.settle(now, wake=self.peers)
-        run(afterwards)
+            self.not_serving, self._not_serving_error = reason, error
+            self.raft.stop_serving(now)
+            deferred = self._end_callers(error, reason) + self.settle(now, wake=self.peers)
+        run(deferred)
 
     def note_damage(self, damage: str) -> None:
         """This node's log has changed on the disk: another voter should lead. Monitor: takes it."""
@@ -359,22 +359,22 @@ class ConsensusState(LogWriter):
         def note(raft: Raft, now: float) -> None:
             self.damaged = f"its log is damaged: {damage}"
             if not (self.disk_full or self.disk_stalled):
-                raft.set_unfit(self.damaged, now, takes_entries=True)
+                raft.set_ineligible(self.damaged, now, takes_entries=True)
 
-        self.steer(note)
+        self.call_locked(note)
 
     def stop(self, text: str) -> None:
         """Have every thread end, and answer every caller. Monitor: takes it."""
         with self.monitor:
             self.stopping = True
-            afterwards = self._end_callers(NodeUnavailable, text)
+            deferred = self._end_callers(NodeUnavailable, text)
             timers = [self.election_timer_work, self.step_down_timer_work]
             conditions = [self.log_sync_work, self.apply_work, *timers, self.log_writer_idle, self.role_changed]
             for condition in conditions:
                 condition.notify()
-        run(afterwards)
+        run(deferred)
 
-    def _end_callers(self, error: type[NotProposed], text: str) -> Afterwards:
+    def _end_callers(self, error: type[NotProposed], text: str) -> DeferredCalls:
         """Monitor: held."""
         return self.proposals.end_all(error, text) + self.reads.end_all(text) + self.write_locks.end_all()
 
@@ -385,7 +385,7 @@ class ConsensusState(LogWriter):
         self.raft.set_wall_clock(self._wall_clock(), now)
         return self.raft.next_log_time(now)
 
-    def _route(self, *answers: PeerMessage | None) -> Afterwards:
+    def _route(self, *answers: PeerMessage | None) -> DeferredCalls:
         """The calls that send answers to peers, each over the peer's newest connection. Monitor: held."""
         routes = self.reply_routes
         return [(routes[each.recipient], each) for each in answers if each is not None and each.recipient in routes]

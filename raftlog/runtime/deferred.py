@@ -8,7 +8,7 @@ from typing import Any
 
 # A function, and its arguments.
 Call = tuple[Any, ...]
-Afterwards = list[Call]
+DeferredCalls = list[Call]
 
 
 class _Ending(threading.local):
@@ -20,13 +20,13 @@ class _Ending(threading.local):
 _ending = _Ending()
 
 
-def run(afterwards: Sequence[Call]) -> None:
+def run(deferred: Sequence[Call]) -> None:
     """Make the calls, in order. Monitor: must not be held."""
-    if not afterwards:
+    if not deferred:
         return
     outer, _ending.flushes = _ending.flushes, []
     try:
-        for function, *arguments in afterwards:
+        for function, *arguments in deferred:
             function(*arguments)
     finally:
         flushes, _ending.flushes = _ending.flushes, outer

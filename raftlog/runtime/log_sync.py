@@ -16,7 +16,7 @@ from raftlog.runtime.deferred import run
 DISK_FULL_RETRY = 0.25  # seconds until entries that found no room are written again
 
 
-def log_sync_main(state: ConsensusState, now_doing: Callable[[str], None]) -> None:
+def log_sync_main(state: ConsensusState, set_status: Callable[[str], None]) -> None:
     """Write entries until the node stops. Monitor: takes it. Raises StorageFailed, which ends the node."""
     while True:
         with state.monitor:
@@ -30,18 +30,18 @@ def log_sync_main(state: ConsensusState, now_doing: Callable[[str], None]) -> No
             if work is None:
                 if state.stopping:
                     return
-                now_doing("waiting for entries to sync")
+                set_status("waiting for entries to sync")
                 state.log_sync_work.wait_until(inf)
                 continue
-        now_doing("writing and syncing")
+        set_status("writing and syncing")
         succeeded = state.write(work)
         with state.monitor:
             state.end_log_write(work, succeeded)
-            afterwards = state.settle(state.monitor.monotonic())
-        run(afterwards)
+            deferred = state.settle(state.monitor.monotonic())
+        run(deferred)
         if not succeeded:
             with state.monitor:
                 if state.stopping:
                     return
-                now_doing("waiting for room on the disk")
+                set_status("waiting for room on the disk")
                 state.log_sync_work.wait_until(state.monitor.monotonic() + DISK_FULL_RETRY)

@@ -104,7 +104,7 @@ class LogWriter:
         text = f"{self.disk_stalled}. Check this host's disk; the node goes on when it answers"
         fields = log_fields("disk_stalled", node=self.raft.node_id, reason=self.disk_stalled)
         self.monitor.outside(lambda: logger.error("%s", text, extra=fields))
-        self.raft.set_unfit(self.disk_stalled, now)
+        self.raft.set_ineligible(self.disk_stalled, now)
 
     def write(self, work: UnstableEntries) -> bool:
         """Reset or truncate, append and sync. False: the disk is full. Raises StorageFailed.
@@ -142,9 +142,9 @@ class LogWriter:
         """Tell the core what is durable, and whether it may lead. Keep work that failed. Monitor: held."""
         now = self.monitor.monotonic()
         if self.disk_full:
-            self.raft.set_unfit("its disk is full", now)
+            self.raft.set_ineligible("its disk is full", now)
         else:
-            self.raft.set_unfit(self.damaged, now, takes_entries=True)
+            self.raft.set_ineligible(self.damaged, now, takes_entries=True)
         if not succeeded:
             self.unwritten = work
         elif work is not None and (last_id := work.last_id) is not None:

@@ -16,7 +16,7 @@ from typing import Any, Final
 from raftlog.consensus.raft import Ready
 
 BUCKETS: Final = (*(round(m * 10.0**e, 6) for e in range(-5, 1) for m in (1, 2, 5)), 10.0)  # 10 µs … 10 s
-MAX_MARKS: Final = 65_536  # a leader that commits nothing for long forgets the oldest ones
+MAX_RECENT_VERSIONS: Final = 65_536  # a leader that commits nothing for long forgets the oldest ones
 
 
 class Histogram:
@@ -34,31 +34,31 @@ class Histogram:
         return {"counts": list(self.counts), "count": sum(self.counts), "total": self.total}
 
 
-class Marks:
+class Versions:
     """The times at which indices entered a stage, until they leave it."""
 
     def __init__(self) -> None:
         self.histogram = Histogram()
-        self._marks: deque[tuple[int, float]] = deque(maxlen=MAX_MARKS)  # (last index, time), oldest first
+        self._versions: deque[tuple[int, float]] = deque(maxlen=MAX_RECENT_VERSIONS)  # (last index, time), oldest first
         self._counted_to = 0  # entries up to this index are counted
 
     def reached(self, after: int, index: int, now: float) -> None:
         """The stage begins for the entries after `after` up to `index` (inclusive)."""
-        if not self._marks:
+        if not self._versions:
             self._counted_to = max(self._counted_to, after)
-        self._marks.append((index, now))
+        self._versions.append((index, now))
 
     def passed(self, index: int, now: float) -> None:
         """The stage is over for entries up to `index` (inclusive)."""
-        marks = self._marks
-        while marks and marks[0][0] <= index:
-            last, began = marks.popleft()
+        versions = self._versions
+        while versions and versions[0][0] <= index:
+            last, began = versions.popleft()
             self.histogram.observe(now - began, max(last - self._counted_to, 1))
             self._counted_to = max(self._counted_to, last)
 
     def forget(self) -> None:
         """Other entries may take the marked indices: this server no longer leads."""
-        self._marks.clear()
+        self._versions.clear()
         self._counted_to = 0
 
 
@@ -69,9 +69,9 @@ class Measures:
         # A write of the log, with its sync.
         self.sync = Histogram()
         # From the append on this leader until the commit.
-        self.commit = Marks()
+        self.commit = Versions()
         # From the commit, as this node knows it, until it is in its own database.
-        self.apply = Marks()
+        self.apply = Versions()
         # From a caller's proposal to its outcome, on the caller's node.
         self.total = Histogram()
         # From a linearizable read to its confirmation by the leader. Changes: Reads.

@@ -19,9 +19,9 @@ from raftlog.exceptions import LogCompacted, LogTruncated, TransportError
 from raftlog.log_fields import log_fields
 from raftlog.runtime.backoff import Backoff
 from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.runtime.deferred import Afterwards, run
+from raftlog.runtime.deferred import DeferredCalls, run
 from raftlog.runtime.ports import PeerChannel, PeerMessage
-from raftlog.runtime.threads import NowDoing, StartThread
+from raftlog.runtime.threads import SetStatus, StartThread
 
 logger = logging.getLogger("raftlog.transport")
 
@@ -62,7 +62,7 @@ class Peer:
 
     # Any thread: sending
 
-    def take(self, now: float) -> Afterwards:
+    def take(self, now: float) -> DeferredCalls:
         """The call that sends everything that is due to this peer. Make it outside the monitor. Monitor: held."""
         # First this field is set, then the other one is read. The thread that sends does the opposite in _take_more().
         # So one of the two threads always sees that there is more.
@@ -118,16 +118,16 @@ class Peer:
             if not self._take_more():
                 return
 
-    def _send_slowly(self, rest: Callable[[], None] | None, fetch: FetchEntries | None, now_doing: NowDoing) -> None:
+    def _send_slowly(self, rest: Callable[[], None] | None, fetch: FetchEntries | None, set_status: SetStatus) -> None:
         """Body of a thread that waits for the peer or the disk. Monitor: takes it."""
         try:
             if rest is not None:
-                now_doing("sending")
+                set_status("sending")
                 rest()
             if fetch is not None:
-                now_doing("reading entries from disk")
+                set_status("reading entries from disk")
                 if messages := self._fetch(fetch):
-                    now_doing("sending")
+                    set_status("sending")
                     self._channel.send(messages, self._urgent)
         except (OSError, TransportError):
             pass  # the connection's thread notices the end, and logs it
@@ -158,16 +158,16 @@ class Peer:
 
     # The connection's thread
 
-    def main(self, now_doing: NowDoing) -> None:
+    def main(self, set_status: SetStatus) -> None:
         """Keep a connection and read answers, until the node stops or the peer is no member. Monitor: takes it."""
         while self._goes_on():
-            now_doing("connecting")
+            set_status("connecting")
             began_at = self._state.monitor.monotonic()
             if self._connect():
-                self._lose(self._receive(now_doing))
+                self._lose(self._receive(set_status))
                 if self._state.monitor.monotonic() - began_at > MAX_BACKOFF:
                     self._backoff.reset()
-            self._back_off(now_doing)
+            self._back_off(set_status)
         self._channel.close()
 
     def _goes_on(self) -> bool:
@@ -194,27 +194,27 @@ class Peer:
             self.last_error = ""
             self._logged.clear()
             state.raft.peer_reset(self.peer)
-            afterwards = state.settle(state.monitor.monotonic(), wake=(self.peer,))
+            deferred = state.settle(state.monitor.monotonic(), wake=(self.peer,))
         logger.info(
             "%s is connected to %s",
             *(state.raft.node_id, self.peer),
             extra=log_fields("peer_connected", node=state.raft.node_id, peer=self.peer),
         )
-        run(afterwards)
+        run(deferred)
         return True
 
-    def _receive(self, now_doing: NowDoing) -> str:
+    def _receive(self, set_status: SetStatus) -> str:
         """Hand the answers on, until the connection ends. Returns why it did. Monitor: takes it."""
-        now_doing("waiting for answers")
+        set_status("waiting for answers")
         while self._goes_on():
             try:
                 messages = self._channel.receive()
             except (OSError, TransportError) as error:
                 return str(error)
             if messages:
-                now_doing("handling answers")
+                set_status("handling answers")
                 self._state.handle_answers(self.peer, messages)
-                now_doing("waiting for answers")
+                set_status("waiting for answers")
         return "this node needs it no more"
 
     def _lose(self, reason: str) -> None:
@@ -226,18 +226,18 @@ class Peer:
             state.raft.peer_reset(self.peer)
             state.proposals.peer_lost(self.peer, now)
             state.raft.suspect_leader(self.peer, now)
-            afterwards = state.settle(now)
+            deferred = state.settle(now)
         logger.info(
             "%s lost its connection to %s: %s",
             *(state.raft.node_id, self.peer, reason),
             extra=log_fields("peer_lost", node=state.raft.node_id, peer=self.peer, reason=reason),
         )
-        run(afterwards)
+        run(deferred)
 
-    def _back_off(self, now_doing: NowDoing) -> None:
+    def _back_off(self, set_status: SetStatus) -> None:
         """Wait until the next attempt, longer each time. Only retry_now() and an end of the thread end it early."""
         state = self._state
-        now_doing("waiting to connect again")
+        set_status("waiting to connect again")
         with state.monitor:
             self._retry_at = state.monitor.monotonic() + self._backoff.next()
             while self._goes_on() and state.monitor.monotonic() < self._retry_at:

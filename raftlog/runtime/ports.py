@@ -1,6 +1,6 @@
 """The interfaces around a node: the wire to each peer, the state machine, and the callers.
 
-`transport` implements PeerChannel. `state_machine` implements StateMachine, and `snapshots` MachineCare. `client` calls
+`transport` implements PeerChannel. `state_machine` implements StateMachine, and `snapshots` MaintenanceHooks. `client` calls
 a Proposer. `node` puts them together.
 """
 
@@ -14,7 +14,7 @@ import msgspec
 from raftlog.consensus.entries import EntryBatch
 from raftlog.consensus.messages import Message, RaftMessage
 from raftlog.exceptions import DatabaseReplaced
-from raftlog.runtime.deferred import Afterwards
+from raftlog.runtime.deferred import DeferredCalls
 
 # Messages between nodes that are not Raft's own: proposals on their way to the leader
 
@@ -35,7 +35,7 @@ class ForwardResponse(Message, frozen=True, tag="fpr"):
     reason: str
     # The keys of the payloads that a refusal is about. Empty: all payloads of the request.
     keys: list[bytes] = []  # msgspec copies it
-    # The words for the callers, where the reason is "unsupported" or "not_now".
+    # The words for the callers, where the reason is "unsupported" or "leader_busy".
     text: str = ""
 
 
@@ -50,7 +50,7 @@ class WriteLockRequest(Message, frozen=True, tag="tq"):
     """
 
     key: bytes
-    is_fence: bool
+    is_schema_lock: bool
     is_renewal: bool
 
 
@@ -123,7 +123,7 @@ class StateMachine(Protocol):
     def close(self) -> None: ...
 
 
-class MachineCare(Protocol):
+class MaintenanceHooks(Protocol):
     """Keeps a state machine and its database together. The state-machine thread calls it, outside the monitor."""
 
     def notice_other_writers(self) -> None:
@@ -154,7 +154,7 @@ class MachineCare(Protocol):
         return 0, []
 
 
-class NoCare(MachineCare):
+class NoMaintenance(MaintenanceHooks):
     """For a state machine without a database."""
 
     has_snapshot = False
@@ -196,7 +196,7 @@ class PeerChannel(Protocol):
 class Sender(Protocol):
     """Sends to one peer what the core has for it (peer.py)."""
 
-    def take(self, now: float) -> Afterwards:
+    def take(self, now: float) -> DeferredCalls:
         """The call that sends everything that is due now. Make it outside the monitor. Monitor: held."""
 
     def next_deadline(self) -> float:
@@ -236,13 +236,13 @@ class Proposer(Protocol):
         NodeUnavailable.
         """
 
-    def take_write_lock(self, key: bytes, *, is_fence: bool, timeout: float) -> bool:
+    def take_write_lock(self, key: bytes, *, is_schema_lock: bool, timeout: float) -> bool:
         """Wait for the cluster's write lock, and until this host's node has applied everything that came before it.
 
         False: not granted in time. Raises NodeUnavailable.
         """
 
-    def renew_write_lock(self, key: bytes, *, is_fence: bool) -> None:
+    def renew_write_lock(self, key: bytes, *, is_schema_lock: bool) -> None:
         """The write lock is needed for longer. Does not wait."""
 
     def release_write_lock(self, key: bytes) -> None:

@@ -23,8 +23,8 @@ import msgspec
 from raftlog.consensus.entries import KEY
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
-from raftlog.exceptions import CommandNotSupported, NoLeader, NotLeader, NotNow, NotProposed, Overloaded
-from raftlog.runtime.deferred import Afterwards
+from raftlog.exceptions import CommandNotSupported, LeaderBusy, NoLeader, NotLeader, NotProposed, Overloaded
+from raftlog.runtime.deferred import DeferredCalls
 from raftlog.runtime.known_commands import Abilities
 from raftlog.runtime.measures import Histogram
 from raftlog.runtime.ports import UNKNOWN, Done, ForwardProposals, ForwardResponse, Outcome, Proposal, not_proposed
@@ -38,7 +38,7 @@ DEADLINES_PER_SECOND: Final = 20  # deadlines are rounded up, so that many calle
 # Reason in a leader's answer -> words for the caller, who raises Overloaded.
 _REFUSALS: Final = {
     "overloaded": "the leader has too much to do; try again later",
-    "fence": "a schema change has held the cluster's write lock for too long; try again when it is over",
+    "schema_lock": "a schema change has held the cluster's write lock for too long; try again when it is over",
 }
 
 
@@ -81,14 +81,14 @@ class Proposals:
         self._waiting_until: dict[float, int] = {}
         # When the wait for a leader began; expire() begins it anew. None: there is a leader, or no wait has begun.
         self._leaderless_since: float | None = None
-        # The words of the present leader's last NotNow, for callers whose time ends. "": there are none.
-        self._not_now = ""
+        # The words of the present leader's last LeaderBusy, for callers whose time ends. "": there are none.
+        self._leader_busy = ""
         # The cluster's write lock, if this server leads. It keeps some proposals from being appended.
         self.write_locks = WriteLockQueue()
         # The commands that the voters can apply. node/node.py sets it once. None: no command is checked.
         self.abilities: Abilities | None = None
         # Calls for proposals that were refused while they were placed. ConsensusState.settle() empties it.
-        self.refused: Afterwards = []
+        self.refused: DeferredCalls = []
         # Whether committed proposals outlive their deadlines. node/node.py sets it once, if there is a database.
         self.keeps_committed = False
 
@@ -97,12 +97,12 @@ class Proposals:
 
     # From callers
 
-    def submit(self, proposals: Iterable[Proposal], now: float) -> Afterwards:
+    def submit(self, proposals: Iterable[Proposal], now: float) -> DeferredCalls:
         """Take proposals of callers, each with a deadline instead of a timeout, and place all of them together.
 
         Returns the calls for those refused now. Every other payload gets one outcome later.
         """
-        refused: Afterwards = []
+        refused: DeferredCalls = []
         fresh: list[bytes] = []
         for payloads, deadline, done in proposals:
             room = max(self._max_waiting - len(self.waiters), 0)
@@ -175,8 +175,8 @@ class Proposals:
                 self.write_locks.appended(payloads)
         except NotLeader:
             reason = "not_leader"
-        except NotNow as error:
-            reason, text = "not_now", str(error)
+        except LeaderBusy as error:
+            reason, text = "leader_busy", str(error)
         except Overloaded:
             reason = "overloaded"
         return self._forward_response(peer, request_id, first_index, reason, text=text)
@@ -189,19 +189,19 @@ class Proposals:
             raft.current_term, raft.node_id, peer, request_id, first_index, raft.leader_id, reason, list(keys), text
         )
 
-    def move_write_locks(self, now: float) -> tuple[list[ForwardResponse], Afterwards]:
+    def move_write_locks(self, now: float) -> tuple[list[ForwardResponse], DeferredCalls]:
         """Append the payloads that no write lock holds back any more. Refuse those that a fence blocks for too long.
 
         Returns the answers to peers, and the calls for callers of this node.
         """
         responses: list[ForwardResponse] = []
-        answered: Afterwards = []
+        answered: DeferredCalls = []
         for payloads, peer, request_id, _ in self.write_locks.expire(now):
             keys = [payload[KEY] for payload in payloads]
             if peer:
-                responses.append(self._forward_response(peer, request_id, 0, "fence", keys))
+                responses.append(self._forward_response(peer, request_id, 0, "schema_lock", keys))
             else:
-                answered += self._end(keys, Overloaded, _REFUSALS["fence"])
+                answered += self._end(keys, Overloaded, _REFUSALS["schema_lock"])
         while (held_back := self.write_locks.next_held_back()) is not None:
             self.write_locks.taken()
             keys = [payload[KEY] for payload in held_back.payloads]
@@ -214,7 +214,7 @@ class Proposals:
 
     # From the log
 
-    def resolve(self, outcomes: Iterable[Outcome], now: float = 0.0, waited: Histogram | None = None) -> Afterwards:
+    def resolve(self, outcomes: Iterable[Outcome], now: float = 0.0, waited: Histogram | None = None) -> DeferredCalls:
         """Match outcomes with their callers. `waited` counts how long each caller has waited until `now`."""
         answered: dict[Done, list[Outcome]] = {}
         pop, waiting_until = self.waiters.pop, self._waiting_until
@@ -256,7 +256,7 @@ class Proposals:
     def leadership_changed(self, now: float) -> None:
         """Place again every proposal that is not placed with the present leader in the present term."""
         raft = self._raft
-        self._not_now = ""
+        self._leader_busy = ""
         self.write_locks.forget()
         self._leaderless_since = None if raft.leader_id else (self._leaderless_since or now)
         place = (raft.leader_id, raft.current_term)
@@ -293,7 +293,7 @@ class Proposals:
         self._forwarded[request_id] = (peer, keys)
         return ForwardProposals(raft.current_term, raft.node_id, peer, request_id, payloads)
 
-    def forward_answered(self, response: ForwardResponse, now: float) -> Afterwards:
+    def forward_answered(self, response: ForwardResponse, now: float) -> DeferredCalls:
         """The leader says that it has appended forwarded proposals, or why not."""
         _, keys = self._forwarded.pop(response.request_id, ("", []))
         if response.first_index:
@@ -301,7 +301,7 @@ class Proposals:
             for key in set(keys).difference(response.keys) if response.keys else ():
                 self._note_appended([key], response.first_index, response.term)
             self._note_appended(response.keys or keys, response.first_index, response.term)
-            self._not_now = ""
+            self._leader_busy = ""
             return []
         untouched: list[bytes] = []
         if response.keys:
@@ -313,8 +313,8 @@ class Proposals:
             answered = self._end(ended, CommandNotSupported, response.text)
             self._place(self._unplace(untouched, were_refused=True), now)
             return answered
-        if response.reason == "not_now":  # the callers go on waiting
-            self._not_now = response.text
+        if response.reason == "leader_busy":  # the callers go on waiting
+            self._leader_busy = response.text
         if words := _REFUSALS.get(response.reason):
             return self._end(ended, Overloaded, words)
         self._park(refused, now)
@@ -336,14 +336,14 @@ class Proposals:
             deadline = min(deadline, self._leaderless_since + self._no_leader_timeout)
         return deadline
 
-    def expire(self, now: float) -> Afterwards:
+    def expire(self, now: float) -> DeferredCalls:
         """Place refused proposals again. End those whose deadline has passed, or all if there is no leader for long."""
         if now >= self.retry_at:
             self.retry_at = inf
             unplaced, self._unplaced = self._unplaced, []
             self._place(unplaced, now)
         ended: list[bytes] = []
-        text = "no answer within the time limit" + (self._not_now and f"; {self._not_now}")
+        text = "no answer within the time limit" + (self._leader_busy and f"; {self._leader_busy}")
         if min(self._waiting_until, default=inf) <= now:
             ended = [key for key, waiter in self.waiters.items() if waiter.deadline <= now]
         if self._leaderless_since is not None and now >= self._leaderless_since + self._no_leader_timeout:
@@ -362,13 +362,13 @@ class Proposals:
             )
         return self._end(ended, NoLeader, text)
 
-    def end_all(self, error: type[NotProposed], text: str) -> Afterwards:
+    def end_all(self, error: type[NotProposed], text: str) -> DeferredCalls:
         """The node stops or withdraws: answer every caller."""
         return self._end(list(self.waiters), error, text)
 
     # Inside
 
-    def _end(self, keys: list[bytes], error: type[NotProposed], text: str) -> Afterwards:
+    def _end(self, keys: list[bytes], error: type[NotProposed], text: str) -> DeferredCalls:
         outcomes: list[Outcome] = []
         for key in keys:
             waiter = self.waiters.get(key)
@@ -424,9 +424,9 @@ class Proposals:
             try:
                 first_index = self._raft.propose(passing, self._log_time(now), now).index
             except (NotLeader, Overloaded) as error:
-                self._not_now = str(error) if isinstance(error, NotNow) else ""
+                self._leader_busy = str(error) if isinstance(error, LeaderBusy) else ""
                 return False
-            self._not_now = ""
+            self._leader_busy = ""
             self._note_appended([payload[KEY] for payload in passing], first_index, self._raft.current_term)
             self.write_locks.appended(passing)
         for payload in passing:

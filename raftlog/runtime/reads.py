@@ -15,7 +15,7 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from raftlog.consensus.raft import Raft
-from raftlog.runtime.deferred import Afterwards
+from raftlog.runtime.deferred import DeferredCalls
 from raftlog.runtime.measures import Histogram
 
 # Called with the applied index to read at and "", or with 0 and the reason why there is none.
@@ -55,9 +55,9 @@ class Reads:
         self._asked[request_id] = read
         self._raft.request_read(request_id, now)
 
-    def confirmed(self, reads: Iterable[tuple[int, int]], now: float) -> Afterwards:
+    def confirmed(self, reads: Iterable[tuple[int, int]], now: float) -> DeferredCalls:
         """Take Ready.reads: answer each read, or let it wait for its index or for another try."""
-        ready: Afterwards = []
+        ready: DeferredCalls = []
         for request_id, read_index in reads:
             read = self._asked.pop(request_id, None)
             if read is None:
@@ -73,9 +73,9 @@ class Reads:
                 heapq.heappush(self.waiting_for_apply, (read_index, request_id, read))
         return ready
 
-    def applied(self) -> Afterwards:
+    def applied(self) -> DeferredCalls:
         """More entries are applied: answer the reads that waited for them."""
-        ready: Afterwards = []
+        ready: DeferredCalls = []
         while self.waiting_for_apply and self.waiting_for_apply[0][0] <= self._raft.last_applied:
             ready.append((heapq.heappop(self.waiting_for_apply)[2].done, self._raft.last_applied, ""))
         return ready
@@ -85,9 +85,9 @@ class Reads:
         reads = [*self._asked.values(), *map(itemgetter(2), self.waiting_for_apply)]
         return min([self.retry_at, *[read.deadline for read in reads]])
 
-    def expire(self, now: float) -> Afterwards:
+    def expire(self, now: float) -> DeferredCalls:
         """Ask again for the refused reads. End those whose deadline has passed."""
-        ended: Afterwards = []
+        ended: DeferredCalls = []
         for request_id in [i for i, read in self._asked.items() if read.deadline <= now]:
             ended.append((self._asked.pop(request_id).done, 0, "no leader confirmed its leadership in time"))
         late = [waiting for waiting in self.waiting_for_apply if waiting[2].deadline <= now]
@@ -108,7 +108,7 @@ class Reads:
                     self._ask(read, now)
         return ended
 
-    def end_all(self, reason: str) -> Afterwards:
+    def end_all(self, reason: str) -> DeferredCalls:
         """The node stops or withdraws: answer every caller."""
         waiting = [read for _, _, read in self.waiting_for_apply]
         done = [read.done for read in [*self._asked.values(), *self._retry, *waiting]]

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from raftlog.runtime import clock
-from raftlog.runtime.component import Part
+from raftlog.runtime.component import Component
 from raftlog.storage import Storage
 from raftlog.storage.verify import Finding, check_directory, still_found, total_bytes
 
@@ -19,7 +19,7 @@ LOOK_AGAIN: Final = (0.2, 1.0)  # seconds before it reads a small file again tha
 MIN_WAIT: Final = 0.02  # seconds. Shorter waits are joined
 
 
-class Scrubber(Part):
+class Scrubber(Component):
     """One thread reads one folder. It calls `on_finding` once for each finding."""
 
     def __init__(
@@ -59,12 +59,12 @@ class Scrubber(Part):
         }
         return {"scrub": scrub}
 
-    def _main(self, now_doing: Callable[[str], None]) -> None:
-        now_doing("waiting for its first pass")
+    def _main(self, set_status: Callable[[str], None]) -> None:
+        set_status("waiting for its first pass")
         delay = self._first_delay
         while not self.stopping.wait(delay):
             began_at = clock.monotonic()
-            if not self._pass(now_doing):
+            if not self._pass(set_status):
                 return
             seconds = clock.monotonic() - began_at
             self.passes += 1
@@ -74,10 +74,10 @@ class Scrubber(Part):
                 "read_bytes": self._read_bytes,
                 "findings": len(self.findings),
             }
-            now_doing("waiting for its next pass")
+            set_status("waiting for its next pass")
             delay = max(0.0, self._pass_interval - seconds)
 
-    def _pass(self, now_doing: Callable[[str], None]) -> bool:
+    def _pass(self, set_status: Callable[[str], None]) -> bool:
         """Read everything once. False if it was asked to stop."""
         filesystem, directory, end = self._storage.filesystem, self._storage.directory, self._storage.log.durable_end
         self._read_bytes, self._total_bytes = 0, total_bytes(filesystem, directory, end)
@@ -85,7 +85,7 @@ class Scrubber(Part):
         for seen in check_directory(filesystem, directory, end):
             if not isinstance(seen, Finding):
                 self._read_bytes += seen.size
-                now_doing(f"reading {seen.path}")
+                set_status(f"reading {seen.path}")
                 if not self._pace(seen.size):
                     return False
             elif self._is_real(seen):

@@ -38,7 +38,7 @@ from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.peer import Peer
 from raftlog.runtime.ports import PeerMessage
 from raftlog.runtime.reads import ReadDone
-from raftlog.runtime.threads import NodeThread, NowDoing
+from raftlog.runtime.threads import NodeThread, SetStatus
 from raftlog.runtime.timers import election_timer_main, step_down_timer_main
 from raftlog.runtime.write_lock import WriteLockDone
 from raftlog.storage.interface import HardStateStore, LogStore
@@ -81,7 +81,7 @@ class RaftServer:
         self.failed_by: BaseException | None = None
         self.machine = machine
         # node/snapshots.py or a test cluster replaces it before start(), if there is a database.
-        self.care: ports.MachineCare = ports.NoCare()
+        self.maintenance: ports.MaintenanceHooks = ports.NoMaintenance()
         # Whether apply makes progress, rather than waiting for the database or a lock. The node sets it before start().
         self.is_applying: Callable[[], bool] = lambda: False
         self._election_timeout = raft.settings.election_timeout
@@ -100,7 +100,7 @@ class RaftServer:
         self.threads: list[NodeThread] = []
         self.add_thread("log-sync", partial(log_sync_main, self.state))
         self.add_thread(
-            "apply", lambda doing: StateMachineThread(self.state, machine, on_applied, self.care, doing).main()
+            "apply", lambda doing: StateMachineThread(self.state, machine, on_applied, self.maintenance, doing).main()
         )
         self.add_thread("election-timer", partial(election_timer_main, self.state))
         self.add_thread("step-down-timer", partial(step_down_timer_main, self.state))
@@ -109,7 +109,7 @@ class RaftServer:
             self._add_peer(peer)
 
     def add_thread(
-        self, name: str, main: Callable[[NowDoing], None], wake: Callable[[], None] | None = None
+        self, name: str, main: Callable[[SetStatus], None], wake: Callable[[], None] | None = None
     ) -> NodeThread:
         """Make a thread, and keep it for stop() and the status. Forget those that have ended. Monitor: not needed."""
         thread = NodeThread(f"raftlog-{self.state.raft.node_id}-{name}", main, self.died, wake)
@@ -185,7 +185,7 @@ class RaftServer:
                 raft.transfer_leadership(to, now)
             return to
 
-        if to := state.steer(transfer):
+        if to := state.call_locked(transfer):
             logger.info("%s hands leadership over to %s", state.raft.node_id, to)
             with state.monitor:
                 while state.raft.role is Role.LEADER and state.monitor.monotonic() < deadline:
@@ -201,14 +201,14 @@ class RaftServer:
         connected = [node_id for node_id, peer in self.peers.items() if peer.connected]
         return self.state.raft.best_successor(self.state.monitor.monotonic(), connected)
 
-    def withdraw(self, reason: str, error: type[NotProposed] = NodeDiverged) -> None:
+    def stop_serving(self, reason: str, error: type[NotProposed] = NodeDiverged) -> None:
         """Serve no reads and no proposals any more, and do not lead: hand leadership over, or else resign.
 
         Monitor: must not be held. Blocks for up to two election timeouts.
         """
-        self.state.withdraw(reason, error)
+        self.state.stop_serving(reason, error)
         self._hand_over(self.state.monitor.monotonic() + 2 * self._election_timeout)
-        self.state.steer(lambda raft, now: raft.resign(now, reason))
+        self.state.call_locked(lambda raft, now: raft.resign(now, reason))
 
     def died(self, name: str, error: BaseException) -> None:
         """A thread of this node has ended by an exception: the process must end. Any thread."""
@@ -219,7 +219,7 @@ class RaftServer:
 
     def note_address(self, node_id: str, address: str) -> None:
         """See Raft.note_address(). Monitor: takes it."""
-        self.state.steer(lambda raft, now: raft.note_address(node_id, address))
+        self.state.call_locked(lambda raft, now: raft.note_address(node_id, address))
 
     def read_entry(self, index: int) -> bytes | None:
         """Payload of an entry of this node's log. None: the log does not hold it (any more). Monitor: takes it."""
@@ -263,7 +263,7 @@ class RaftServer:
         """
         self.state.unread[peer_id] = read_ahead
 
-    def start_thread(self, name: str, main: Callable[[NowDoing], None], wake: Callable[[], None]) -> None:
+    def start_thread(self, name: str, main: Callable[[SetStatus], None], wake: Callable[[], None]) -> None:
         """Run `main` in a thread of the node. When the node stops, it calls `wake`, which has `main` return."""
         self.add_thread(name, main, wake).start()
         if self.state.stopping:  # stop() may have called the other functions already
@@ -296,7 +296,7 @@ class RaftServer:
             raft.suspect_leader(peer_id, now)
             self.state.proposals.write_locks.node_lost(peer_id)
 
-        self.state.steer(lose)
+        self.state.call_locked(lose)
 
     # Callers: see ports.Proposer
 
@@ -314,13 +314,13 @@ class RaftServer:
         if proposals := [self._proposals.popleft() for _ in range(len(self._proposals))]:
             self.state.propose(proposals)
 
-    def _callers_main(self, now_doing: NowDoing) -> None:
+    def _callers_main(self, set_status: SetStatus) -> None:
         """Body of the thread that enters the monitor for callers in this process, so that they do not wait."""
-        now_doing("waiting for calls")
+        set_status("waiting for calls")
         while (call := self._calls.get()) is not None:
-            now_doing("serving a caller")
+            set_status("serving a caller")
             call()
-            now_doing("waiting for calls")
+            set_status("waiting for calls")
 
     def propose_here(self, proposals: list[ports.Proposal]) -> None:
         """As propose() for each, but the calling thread does the work: it may block, and may call `done` itself.
@@ -368,24 +368,26 @@ class RaftServer:
         deadline = self.state.monitor.monotonic() + timeout
         self._calls.put(lambda: self.state.read(deadline, done))
 
-    def ask_write_lock(self, key: bytes, is_fence: bool, timeout: float, done: WriteLockDone) -> None:
+    def ask_write_lock(self, key: bytes, is_schema_lock: bool, timeout: float, done: WriteLockDone) -> None:
         """As take_write_lock(), but do not wait. `done` gets whether the lock was granted."""
         self._refuse_if_stopping()
         deadline = self.state.monitor.monotonic() + timeout
-        take = partial(self.state.write_locks.take, key, is_fence, deadline, done)
-        self._calls.put(lambda: self.state.steer(lambda raft, now: take(now)))
+        take = partial(self.state.write_locks.take, key, is_schema_lock, deadline, done)
+        self._calls.put(lambda: self.state.call_locked(lambda raft, now: take(now)))
 
-    def take_write_lock(self, key: bytes, *, is_fence: bool, timeout: float) -> bool:
+    def take_write_lock(self, key: bytes, *, is_schema_lock: bool, timeout: float) -> bool:
         """See ports.Proposer. Monitor: takes it."""
         answer: Future[bool] = Future()
-        self.ask_write_lock(key, is_fence, timeout, answer.set_result)
+        self.ask_write_lock(key, is_schema_lock, timeout, answer.set_result)
         try:
             return answer.result(timeout + GRACE)
         except TimeoutError:
             return False
 
-    def renew_write_lock(self, key: bytes, *, is_fence: bool) -> None:
-        self._calls.put(lambda: self.state.steer(lambda raft, now: self.state.write_locks.renew(key, is_fence, now)))
+    def renew_write_lock(self, key: bytes, *, is_schema_lock: bool) -> None:
+        self._calls.put(
+            lambda: self.state.call_locked(lambda raft, now: self.state.write_locks.renew(key, is_schema_lock, now))
+        )
 
     def release_write_lock(self, key: bytes) -> None:
-        self._calls.put(lambda: self.state.steer(lambda raft, now: self.state.write_locks.release(key)))
+        self._calls.put(lambda: self.state.call_locked(lambda raft, now: self.state.write_locks.release(key)))

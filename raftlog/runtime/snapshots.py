@@ -50,7 +50,7 @@ def restore(state: ConsensusState, base: LogBase) -> bool:
 
     False: the node stops. Raises ValueError if the snapshot is of no use (any more). Monitor: takes it.
     """
-    state.steer(lambda raft, now: raft.restore_snapshot(base, now))
+    state.call_locked(lambda raft, now: raft.restore_snapshot(base, now))
     with state.monitor:
         while state.raft.log.stable_index < base.index and not state.stopping:
             state.log_writer_idle.wait_until(state.monitor.monotonic() + LOOK)
@@ -93,6 +93,6 @@ def compact(state: ConsensusState, index: int) -> int:
         raise
     with state.monitor:
         state.end_log_write(None, succeeded=True)
-        afterwards = state.settle(state.monitor.monotonic())
-    run(afterwards)
+        deferred = state.settle(state.monitor.monotonic())
+    run(deferred)
     return index

@@ -13,25 +13,25 @@ from raftlog.runtime import clock
 logger = logging.getLogger("raftlog.runtime")
 
 # A thread calls it with words for what it does from now on. They begin with one of WAITING while it waits.
-NowDoing = Callable[[str], None]
+SetStatus = Callable[[str], None]
 WAITING: Final = ("wait", "not started", "ended", "died")
 OnDeath = Callable[[str, BaseException], None]
 # Starts a thread of the node: (its name, its body, a function that has it return when the node stops).
-StartThread = Callable[[str, Callable[[NowDoing], None], Callable[[], None]], None]
+StartThread = Callable[[str, Callable[[SetStatus], None], Callable[[], None]], None]
 
 
 class NodeThread:
     """Runs `main` in a daemon thread until it returns. If `main` raises, the thread calls `on_death(name, error)`.
 
-    `raft threads` shows `doing`. `main` gets now_doing() as its argument, to set that field.
+    `raft threads` shows `doing`. `main` gets set_status() as its argument, to set that field.
     """
 
     def __init__(
-        self, name: str, main: Callable[[NowDoing], None], on_death: OnDeath, wake: Callable[[], None] | None = None
+        self, name: str, main: Callable[[SetStatus], None], on_death: OnDeath, wake: Callable[[], None] | None = None
     ) -> None:
         self.name = name
         self.wake = wake  # has `main` return when the node stops
-        # Changes: now_doing(), for these four fields. Any thread may read them without a lock.
+        # Changes: set_status(), for these four fields. Any thread may read them without a lock.
         self.doing = "not started"
         self.since = 0.0  # monotonic seconds. 0: not started
         # Seconds since the start in which the thread did not wait, up to `since`.
@@ -42,10 +42,10 @@ class NodeThread:
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def start(self) -> None:
-        self.now_doing("starting")
+        self.set_status("starting")
         self._thread.start()
 
-    def now_doing(self, what: str) -> None:
+    def set_status(self, what: str) -> None:
         """Record what the thread does from now on. After start(), only the thread itself calls this."""
         now = clock.monotonic()
         if self._is_busy:
@@ -67,11 +67,11 @@ class NodeThread:
 
     def _run(self) -> None:
         try:
-            self._main(self.now_doing)
-            self.now_doing("ended")
+            self._main(self.set_status)
+            self.set_status("ended")
         except BaseException as error:  # noqa: BLE001  (logged, and reported to the node)
             try:
-                self.now_doing(f"died: {error}")
+                self.set_status(f"died: {error}")
                 logger.critical(
                     "thread %s died: %s. Mend that, and start the node again",
                     *(self.name, error),

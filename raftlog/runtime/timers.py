@@ -10,7 +10,7 @@ from math import inf
 from typing import Final
 
 from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.runtime.deferred import Afterwards, run
+from raftlog.runtime.deferred import DeferredCalls, run
 
 FRESH: Final = 0.05  # seconds for which a look at the leader's unread messages counts
 SHORTEST_WAIT: Final = 0.001  # seconds for which the thread leaves the monitor to others, whatever is due
@@ -18,7 +18,7 @@ SHORTEST_WAIT: Final = 0.001  # seconds for which the thread leaves the monitor 
 LONGEST_WAIT: Final = 0.05
 
 
-def election_timer_main(state: ConsensusState, now_doing: Callable[[str], None]) -> None:
+def election_timer_main(state: ConsensusState, set_status: Callable[[str], None]) -> None:
     """Start a (pre-)election whenever the election deadline passes. Monitor: takes it.
 
     This thread syncs the changed term and vote before any message of that term leaves (rule: one disk writer). The
@@ -28,7 +28,7 @@ def election_timer_main(state: ConsensusState, now_doing: Callable[[str], None])
     looked_at = ticked_at = -inf
     while True:
         look_at = ""
-        afterwards: Afterwards = []
+        deferred: DeferredCalls = []
         with state.monitor:
             if state.stopping:
                 return
@@ -36,23 +36,23 @@ def election_timer_main(state: ConsensusState, now_doing: Callable[[str], None])
             now = state.monitor.monotonic()
             due_at = max(state.raft.election_deadline, ticked_at + SHORTEST_WAIT)
             if now < due_at:
-                now_doing("waiting for the election deadline")
+                set_status("waiting for the election deadline")
                 state.election_timer_work.wait_until(due_at)
                 continue
             # Entering the monitor may have taken as long as a sync, so an older look does not count.
             if state.raft.leader_id in state.unread and now - looked_at > FRESH:
                 look_at = state.raft.leader_id
             else:
-                now_doing("starting an election")
-                afterwards = state.tick(now)
+                set_status("starting an election")
+                deferred = state.tick(now)
                 ticked_at = now
         if look_at:
             state.look_ahead(look_at)
             looked_at = state.monitor.monotonic()
-        run(afterwards)
+        run(deferred)
 
 
-def step_down_timer_main(state: ConsensusState, now_doing: Callable[[str], None]) -> None:
+def step_down_timer_main(state: ConsensusState, set_status: Callable[[str], None]) -> None:
     """Call ConsensusState.tick() whenever something other than an election is due. Monitor: takes it."""
     ticked_at = -inf
     while True:
@@ -64,15 +64,15 @@ def step_down_timer_main(state: ConsensusState, now_doing: Callable[[str], None]
             if now >= state.raft.election_deadline:  # the other thread must look for messages before it ticks
                 due_at = max(due_at, now + SHORTEST_WAIT)
             if now < due_at:
-                now_doing("waiting for the next deadline")
+                set_status("waiting for the next deadline")
                 # Under load this thread looks by itself for what is held back, so that no commit need wake it.
                 look_at = state.commit_notice_at if state.commit_notice_at > now else inf
                 state.step_down_timer_work.wait_until(min(due_at, look_at, now + LONGEST_WAIT))
                 continue
-            now_doing("doing what is due")
-            afterwards = state.tick(now)
+            set_status("doing what is due")
+            deferred = state.tick(now)
             ticked_at = now
-        run(afterwards)
+        run(deferred)
 
 
 def count_arrivals(state: ConsensusState) -> None:

@@ -17,7 +17,7 @@ from typing import Final
 
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
-from raftlog.runtime.deferred import Afterwards
+from raftlog.runtime.deferred import DeferredCalls
 from raftlog.runtime.ports import WriteLockGranted, WriteLockReleased, WriteLockRequest
 from raftlog.runtime.write_lock_queue import Holder, WriteLockQueue
 
@@ -31,7 +31,7 @@ WriteLockDone = Callable[[bool], None]
 class _Asked:
     """One request without an answer."""
 
-    is_fence: bool
+    is_schema_lock: bool
     deadline: float
     done: WriteLockDone
     # This node must have applied this entry before the caller is answered. 0: the lock is not granted yet.
@@ -52,12 +52,12 @@ class WriteLocks:
 
     # From callers
 
-    def take(self, key: bytes, is_fence: bool, deadline: float, done: WriteLockDone, now: float) -> None:
-        asked = self.asked[key] = _Asked(is_fence, deadline, done)
+    def take(self, key: bytes, is_schema_lock: bool, deadline: float, done: WriteLockDone, now: float) -> None:
+        asked = self.asked[key] = _Asked(is_schema_lock, deadline, done)
         self._ask(key, asked, now)
 
-    def renew(self, key: bytes, is_fence: bool, now: float) -> None:
-        self._request(key, is_fence, True, now)
+    def renew(self, key: bytes, is_schema_lock: bool, now: float) -> None:
+        self._request(key, is_schema_lock, True, now)
 
     def release(self, key: bytes) -> None:
         self.asked.pop(key, None)
@@ -69,17 +69,17 @@ class WriteLocks:
 
     def _ask(self, key: bytes, asked: _Asked, now: float) -> None:
         asked.repeat_at = now + REPEAT
-        self._request(key, asked.is_fence, False, now)
+        self._request(key, asked.is_schema_lock, False, now)
 
-    def _request(self, key: bytes, is_fence: bool, is_renewal: bool, now: float) -> None:
+    def _request(self, key: bytes, is_schema_lock: bool, is_renewal: bool, now: float) -> None:
         raft = self._raft
         if raft.role is Role.LEADER:
-            has_it = self._queue.ask(key, raft.node_id, is_fence=is_fence, is_renewal=is_renewal, now=now)
+            has_it = self._queue.ask(key, raft.node_id, is_schema_lock=is_schema_lock, is_renewal=is_renewal, now=now)
             if has_it and self._queue.holder is not None:
                 self.granted(key, self._queue.holder.index)
         elif raft.leader_id:
             self.to_send.append(
-                WriteLockRequest(raft.current_term, raft.node_id, raft.leader_id, key, is_fence, is_renewal)
+                WriteLockRequest(raft.current_term, raft.node_id, raft.leader_id, key, is_schema_lock, is_renewal)
             )
 
     # From the leader, and from peers
@@ -92,7 +92,7 @@ class WriteLocks:
             self._queue.release(message.key)
             return None
         has_it = self._queue.ask(
-            message.key, message.sender, is_fence=message.is_fence, is_renewal=message.is_renewal, now=now
+            message.key, message.sender, is_schema_lock=message.is_schema_lock, is_renewal=message.is_renewal, now=now
         )
         return self.grant_message(self._queue.holder) if has_it and self._queue.holder is not None else None
 
@@ -124,14 +124,16 @@ class WriteLocks:
 
     # Ends
 
-    def take_ready(self, now: float) -> Afterwards:
+    def take_ready(self, now: float) -> DeferredCalls:
         """Answer the callers that have the lock, or whose deadline has passed. Ask again for the others."""
-        ready: Afterwards = []
+        ready: DeferredCalls = []
         for key, asked in list(self.asked.items()):
             if asked.index and asked.index <= self._raft.last_applied:
                 del self.asked[key]
                 ready.append((asked.done, True))
-            elif asked.deadline <= now or (asked.repeat_at <= now and not self._raft.leader_id and not asked.is_fence):
+            elif asked.deadline <= now or (
+                asked.repeat_at <= now and not self._raft.leader_id and not asked.is_schema_lock
+            ):
                 # Without a leader there is no write lock. The proposal itself waits for the next leader.
                 self.release(key)
                 ready.append((asked.done, False))
@@ -143,8 +145,8 @@ class WriteLocks:
     def next_deadline(self) -> float:
         return min((min(asked.deadline, asked.repeat_at) for asked in self.asked.values()), default=inf)
 
-    def end_all(self) -> Afterwards:
+    def end_all(self) -> DeferredCalls:
         """The node stops or withdraws: answer every caller."""
-        ended: Afterwards = [(asked.done, False) for asked in self.asked.values()]
+        ended: DeferredCalls = [(asked.done, False) for asked in self.asked.values()]
         self.asked.clear()
         return ended

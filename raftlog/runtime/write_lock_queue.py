@@ -26,7 +26,7 @@ LEASE: Final = 3.0  # seconds that a write lock lasts without a renewal
 REPEATED_WITHIN: Final = 3.0  # seconds after which a request is forgotten unless it is repeated
 # Seconds that an ordinary write lock may hold back an entry. If other requests wait, it lasts at most twice that.
 HOLD_LIMIT: Final = 5.0
-FENCE_HOLD_LIMIT: Final = 8.0  # the same for a fence; below a proposal's time limit, so that its caller hears why
+SCHEMA_LOCK_HOLD_LIMIT: Final = 8.0  # the same for a fence; below a proposal's time limit, so that its caller hears why
 MAX_WAITING: Final = 4_096  # requests that wait
 SERVED: Final = 64  # keys that are remembered after they had the lock
 MAX_HELD: Final = 4_096  # payloads held back
@@ -40,7 +40,7 @@ class Holder(NamedTuple):
 
     key: bytes
     node_id: str
-    is_fence: bool
+    is_schema_lock: bool
     index: int  # type: ignore[assignment]  # hides tuple.index
     granted_at: float
     lease_until: float
@@ -50,7 +50,7 @@ class Waiting(NamedTuple):
     """A request that waits for the write lock. `asked_at`: when it came last."""
 
     node_id: str
-    is_fence: bool
+    is_schema_lock: bool
     asked_at: float
 
 
@@ -84,7 +84,7 @@ class WriteLockQueue:
 
     # Requests
 
-    def ask(self, key: bytes, node_id: str, *, is_fence: bool, is_renewal: bool, now: float) -> bool:
+    def ask(self, key: bytes, node_id: str, *, is_schema_lock: bool, is_renewal: bool, now: float) -> bool:
         """Take a request, its repetition, or a renewal. True: `key` has the write lock, and needs the answer again."""
         holder = self.holder
         if holder is not None and holder.key == key:
@@ -95,10 +95,10 @@ class WriteLockQueue:
         elif key in self._served:
             return False
         elif is_renewal:
-            if is_fence:  # an earlier leader has granted it, so it goes first
-                self.waiting = {key: Waiting(node_id, is_fence, now), **self.waiting}
+            if is_schema_lock:  # an earlier leader has granted it, so it goes first
+                self.waiting = {key: Waiting(node_id, is_schema_lock, now), **self.waiting}
         elif len(self.waiting) < MAX_WAITING:
-            self.waiting[key] = Waiting(node_id, is_fence, now)
+            self.waiting[key] = Waiting(node_id, is_schema_lock, now)
         return False
 
     def release(self, key: bytes) -> None:
@@ -125,8 +125,8 @@ class WriteLockQueue:
         if self.holder is not None or not self.waiting:
             return None
         key = next(iter(self.waiting))
-        node_id, is_fence, _ = self.waiting.pop(key)
-        self.holder = Holder(key, node_id, is_fence, last_index, now, now + LEASE)
+        node_id, is_schema_lock, _ = self.waiting.pop(key)
+        self.holder = Holder(key, node_id, is_schema_lock, last_index, now, now + LEASE)
         return self.holder
 
     # Payloads that are held back
@@ -136,7 +136,7 @@ class WriteLockQueue:
         holder = self.holder
         if holder is None:
             return False
-        if holder.is_fence:
+        if holder.is_schema_lock:
             return payload[0] in (TRANSACTION, SCHEMA, COMMAND) and payload[_SESSION] != holder.key[:16]
         return payload[0] in (TRANSACTION, SCHEMA) and payload[KEY] != holder.key
 
@@ -151,7 +151,7 @@ class WriteLockQueue:
     def appended(self, payloads: Iterable[bytes]) -> None:
         """These are in the log now. An ordinary write lock ends with its holder's entry."""
         holder = self.holder
-        if holder is not None and not holder.is_fence and any(payload[KEY] == holder.key for payload in payloads):
+        if holder is not None and not holder.is_schema_lock and any(payload[KEY] == holder.key for payload in payloads):
             self.release(holder.key)
 
     def next_held_back(self) -> HeldBack | None:
@@ -175,8 +175,10 @@ class WriteLockQueue:
         if holder is not None:
             deadlines.append(holder.lease_until)
             if self.held_back:
-                deadlines.append(self.held_back[0].since + (FENCE_HOLD_LIMIT if holder.is_fence else HOLD_LIMIT))
-            if self.waiting and not holder.is_fence:
+                deadlines.append(
+                    self.held_back[0].since + (SCHEMA_LOCK_HOLD_LIMIT if holder.is_schema_lock else HOLD_LIMIT)
+                )
+            if self.waiting and not holder.is_schema_lock:
                 deadlines.append(holder.granted_at + 2 * HOLD_LIMIT)
         return min(deadlines, default=inf)
 
@@ -188,15 +190,15 @@ class WriteLockQueue:
         holder = self.holder
         if holder is None:
             return []
-        if not holder.is_fence:
+        if not holder.is_schema_lock:
             held_too_long = bool(self.held_back) and self.held_back[0].since + HOLD_LIMIT <= now
             if held_too_long or (self.waiting and holder.granted_at + 2 * HOLD_LIMIT <= now):
                 self.holder = None
         refused: list[HeldBack] = []
         if holder.lease_until <= now:
             self.holder = None
-        elif holder.is_fence:
-            while self.held_back and self.held_back[0].since + FENCE_HOLD_LIMIT <= now:
+        elif holder.is_schema_lock:
+            while self.held_back and self.held_back[0].since + SCHEMA_LOCK_HOLD_LIMIT <= now:
                 refused.append(self.held_back[0])
                 self.taken()
         return refused

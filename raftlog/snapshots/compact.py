@@ -72,10 +72,10 @@ class Compactor:
         files = self._files()
         return {"log_bytes": sum(file.bytes for file in files), "files": len(files), "problem": self._problem}
 
-    def main(self, now_doing: Callable[[str], None]) -> None:
+    def main(self, set_status: Callable[[str], None]) -> None:
         """Monitor: takes it. Raises StorageFailed."""
         while True:
-            now_doing("looking at the size of the log")
+            set_status("looking at the size of the log")
             try:
                 self.look()
                 self._problem = ""
@@ -90,7 +90,7 @@ class Compactor:
                         extra=fields,
                     )
                 self._problem = str(error)
-            now_doing("waiting for the log to grow")
+            set_status("waiting for the log to grow")
             if self._stopping.wait(INTERVAL):
                 return
 

@@ -25,7 +25,7 @@ import msgspec
 from raftlog.consensus.log_base import LogBase
 from raftlog.exceptions import SnapshotDamaged, SnapshotError
 from raftlog.snapshots.signing import SIGNATURE_BYTES, check_signed, signature
-from raftlog.state_machine.apply import MAKE_ANEW
+from raftlog.state_machine.apply import REBUILD_ADVICE
 from raftlog.storage.filesystem import RealFileSystem
 
 BLOCK_BYTES: Final = 256 << 10  # read at once
@@ -95,7 +95,7 @@ def read_position(connection: Any, name: str, no_table: type[Exception]) -> Posi
     except no_table as error:
         raise SnapshotError(f"{name} is no replicated database: start its node first ({error})") from error
     if row is None:
-        raise SnapshotError(f"{name}: the row of raftlog_appliedindex is gone. {MAKE_ANEW}")
+        raise SnapshotError(f"{name}: the row of raftlog_appliedindex is gone. {REBUILD_ADVICE}")
     return Position(*row)
 
 

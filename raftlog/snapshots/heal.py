@@ -42,7 +42,7 @@ class OfferedSnapshot:
 
 @dataclass
 class Healing:
-    """Implements runtime.ports.MachineCare. The state-machine thread calls everything but offer() and edits()."""
+    """Implements runtime.ports.MaintenanceHooks. The state-machine thread calls everything but offer() and edits()."""
 
     _machine: DatabaseStateMachine
     _install: Install
@@ -83,7 +83,7 @@ class Healing:
         self._machine.notice_other_writers()
 
     def recover(self, error: DatabaseReplaced) -> int:
-        """See ports.MachineCare.
+        """See ports.MaintenanceHooks.
 
         Raises:
             DatabaseLost, ApplyStopped: nobody has the entries that the database lacks, or it cannot be used.
@@ -111,7 +111,7 @@ class Healing:
         return self._snapshot is not None
 
     def install(self, keys: list[bytes]) -> tuple[int, list[Outcome]]:
-        """See ports.MachineCare."""
+        """See ports.MaintenanceHooks."""
         snapshot, self._snapshot = self._snapshot, None
         if snapshot is None:
             return 0, []

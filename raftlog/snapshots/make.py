@@ -100,14 +100,14 @@ def make_snapshot(
 
 
 def install_snapshot(
-    alias: str, path: str | Path, on_progress: Progress = ignore_progress, set_aside: Callable[[], None] | None = None
+    alias: str, path: str | Path, on_progress: Progress = ignore_progress, move_aside: Callable[[], None] | None = None
 ) -> SnapshotHeader:
     """Verify a snapshot, and replace the content of `DATABASES[alias]` by it, in one transaction.
 
     Called where nothing is applied meanwhile: by the thread that applies entries, or before a node runs. That thread
     has no transaction open on `alias`. The hooks come first, since nobody would call them after a crash in between.
 
-    `set_aside`, for a host whose node is stopped, preserves the old database. On SQLite it must move the file away, and
+    `move_aside`, for a host whose node is stopped, preserves the old database. On SQLite it must move the file away, and
     is called once the new file is complete. On PostgreSQL it must make a copy.
 
     Raises SnapshotError, OSError. Then the database is unchanged, unless the error says "was installed".
@@ -117,7 +117,7 @@ def install_snapshot(
     check_installable(alias, source, header)
     with source.open("rb") as file:
         unpack_all(load_hooks(), header, file)
-    install = partial(vendor.replace, set_aside=set_aside) if set_aside else vendor.install
+    install = partial(vendor.replace, move_aside=move_aside) if move_aside else vendor.install
     position = install(alias, source, header, lambda done, total: on_progress(total + done, 2 * total))
     if (position.cluster_id, position.index, position.term) != (header.cluster_id, header.index, header.term):
         raise SnapshotError(
@@ -127,7 +127,7 @@ def install_snapshot(
     return header
 
 
-def rehearse_snapshot(alias: str, path: Path, on_progress: Progress = ignore_progress, *, is_live: bool) -> None:
+def dry_run_snapshot(alias: str, path: Path, on_progress: Progress = ignore_progress, *, is_live: bool) -> None:
     """Prove that this host can restore a verified snapshot, by restoring it and discarding the result.
 
     `is_live`: `DATABASES[alias]` may be in use, so it must not be locked. Raises SnapshotError, OSError.
@@ -135,7 +135,7 @@ def rehearse_snapshot(alias: str, path: Path, on_progress: Progress = ignore_pro
     header = read_header(path)
     check_installable(alias, path, header)
     check_hooks(load_hooks(), header, path)
-    position = _vendor(alias).rehearse(alias, path, header, on_progress, is_live=is_live)
+    position = _vendor(alias).dry_run(alias, path, header, on_progress, is_live=is_live)
     if (position.index, position.term) != (header.index, header.term):
         raise SnapshotError(f"{path} holds entry {position.index}, but its header says {header.index}. Make a new one")
 

@@ -125,14 +125,14 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
 
 
 def replace(
-    alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, set_aside: Callable[[], None]
+    alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, move_aside: Callable[[], None]
 ) -> Position:
-    """Like install(), after `set_aside` has made a copy of the old database."""
-    set_aside()
+    """Like install(), after `move_aside` has made a copy of the old database."""
+    move_aside()
     return install(alias, path, header, on_progress)
 
 
-def rehearse(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, is_live: bool) -> Position:
+def dry_run(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, is_live: bool) -> Position:
     """Restore in a transaction that is rolled back. Raises SnapshotError, OSError.
 
     Beside a live database this happens in a scratch database, where it holds no locks that the site needs.

@@ -107,9 +107,9 @@ class Puller:
         rate = f"{self._speed / 1e6:.1f} MB/s"
         return f"{self._step} {self._source}, at entry {index}: {percent}{rate}{problem}"
 
-    def main(self, now_doing: Callable[[str], None]) -> None:
+    def main(self, set_status: Callable[[str], None]) -> None:
         """Monitor: takes it."""
-        self._now_doing = now_doing  # used by this thread alone
+        self._set_status = set_status  # used by this thread alone
         self._incoming.load()
         with suppress(_Stopping):
             self._finish_earlier()
@@ -117,7 +117,7 @@ class Puller:
                 self._step = ""
                 wanted = snapshots.wanted(self._state)
                 if wanted is None:
-                    now_doing("waiting until a snapshot is needed")
+                    set_status("waiting until a snapshot is needed")
                     self._stopping.wait(LOOK)
                     continue
                 try:
@@ -130,7 +130,7 @@ class Puller:
 
     def _set_step(self, step: str) -> None:
         self._step = step
-        self._now_doing(f"{step} {self._source}".strip())
+        self._set_status(f"{step} {self._source}".strip())
 
     def _has_failed(self, problem: str) -> None:
         if problem != self._problem:

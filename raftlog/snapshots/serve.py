@@ -148,20 +148,20 @@ class SnapshotServer:
             self._stopping = True
             self._lock.notify_all()
 
-    def main(self, now_doing: Callable[[str], None]) -> None:
+    def main(self, set_status: Callable[[str], None]) -> None:
         """Make snapshots when peers ask for them, and remove those without readers. Body of the thread."""
         shutil.rmtree(self._directory, ignore_errors=True)  # left by an earlier process
         while True:
             with self._lock:
                 self._remove_unread()
                 if not self._is_making and not self._stopping:
-                    now_doing("waiting for somebody who needs a snapshot")
+                    set_status("waiting for somebody who needs a snapshot")
                     self._lock.wait(WAIT)
                 if self._stopping:
                     return
                 if not self._is_making:
                     continue
-            now_doing("making a snapshot")
+            set_status("making a snapshot")
             self._make()
 
     def _make(self) -> None:

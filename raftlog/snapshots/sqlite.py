@@ -35,11 +35,11 @@ from raftlog.snapshots.file import (
     read_position,
     rename_durably,
 )
-from raftlog.state_machine.apply import MAKE_ANEW
+from raftlog.state_machine.apply import REBUILD_ADVICE
 from raftlog.state_machine.computed import has_computed_keys
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.sqlite_connection import connect, file_uri
-from raftlog.state_machine.transactions.table_schema import Schema, TableShape, quoted
+from raftlog.state_machine.transactions.table_schema import Schema, TableSchema, quoted
 from raftlog.storage.access import make_database
 
 STEP_PAGES: Final = 1_024  # copied by one call of the backup API, after which progress is reported
@@ -70,9 +70,9 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
         for (table,) in target.execute(_NODE_LOCAL).fetchall():
             target.execute(f"DELETE FROM {table}")
         if damage := _damage(target, "quick_check"):
-            raise SnapshotError(f"{name} is damaged, so no snapshot of it is made: {damage}. {MAKE_ANEW}")
-        derived = Schema(target).derived
-        names = [table for (table,) in target.execute(_TABLES).fetchall() if table not in derived]
+            raise SnapshotError(f"{name} is damaged, so no snapshot of it is made: {damage}. {REBUILD_ADVICE}")
+        virtual_tables = Schema(target).virtual_tables
+        names = [table for (table,) in target.execute(_TABLES).fetchall() if table not in virtual_tables]
         rows = {table: target.execute(f"SELECT count(*) FROM {quoted(table)}").fetchone()[0] for table in names}
     return rows, f"SQLite {sqlite3.sqlite_version}"
 
@@ -102,9 +102,9 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
 
 
 def replace(
-    alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, set_aside: Callable[[], None]
+    alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, move_aside: Callable[[], None]
 ) -> Position:
-    """Like install(), but into a new file, because the old one may be damaged. `set_aside` moves the old one away."""
+    """Like install(), but into a new file, because the old one may be damaged. `move_aside` moves the old one away."""
     name = _name(alias)
     with (
         _errors(f"the snapshot {path} could not be restored to {name}"),
@@ -114,12 +114,12 @@ def replace(
             position = read_position(new, str(path), sqlite3.OperationalError)
             new.execute("PRAGMA journal_mode = WAL").fetchall()
         make_durable_file(staged)
-        set_aside()
+        move_aside()
         rename_durably(staged, Path(name))
     return position
 
 
-def rehearse(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, is_live: bool) -> Position:
+def dry_run(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, is_live: bool) -> Position:
     """Restore into a scratch file, check its tables and indexes, and remove it. Raises SnapshotError, OSError."""
     scratch = _beside(_name(alias), path, f"scratch-{os.getpid()}")
     with (
@@ -258,7 +258,7 @@ def _with_pages_of(
     return made
 
 
-def _has_other_rowids(connection: sqlite3.Connection, table: TableShape) -> bool:
+def _has_other_rowids(connection: sqlite3.Connection, table: TableSchema) -> bool:
     name, rowid = quoted(table.name), quoted(table.columns[0]) if table.hidden_key else "rowid"
     sql = f"SELECT 1 FROM (SELECT {rowid} FROM main.{name} EXCEPT SELECT {rowid} FROM snapshot.{name}) LIMIT 1"
     return bool(connection.execute(sql).fetchall())

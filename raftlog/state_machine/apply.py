@@ -41,7 +41,7 @@ from raftlog.state_machine.batch import Run, after_commit
 from raftlog.state_machine.commands.context import is_applying
 from raftlog.state_machine.commands.registry import Registry, registry
 from raftlog.state_machine.connection import ApplyConnection
-from raftlog.state_machine.dispatch import MAKE_ANEW, Dispatcher, Rejection
+from raftlog.state_machine.dispatch import REBUILD_ADVICE, Dispatcher, Rejection
 from raftlog.state_machine.failures import is_infrastructure, is_refusal, lacks_schema
 from raftlog.state_machine.held import Held, Watch
 from raftlog.state_machine.metadata.applied import NOT_ALONE, Applied, read_applied
@@ -49,9 +49,9 @@ from raftlog.state_machine.metadata.changes import FeedWriter
 from raftlog.state_machine.metadata.running_hash import History
 from raftlog.state_machine.metadata.sessions import read_sessions
 from raftlog.state_machine.metadata.tables import ensure_tables, read_diverged, write_diverged
-from raftlog.state_machine.port import Mode, RunAgain, port_of
+from raftlog.state_machine.port import Mode, RetryBatch, port_of
 
-__all__ = ["MAKE_ANEW", "DatabaseStateMachine", "is_applying"]
+__all__ = ["REBUILD_ADVICE", "DatabaseStateMachine", "is_applying"]
 logger = logging.getLogger("raftlog.apply")
 
 FIRST_RETRY: Final = 0.05  # seconds until an unavailable database is tried again; doubled up to LAST_RETRY
@@ -193,7 +193,7 @@ class DatabaseStateMachine:
                 self._stop_if_diverged()
                 mode = Mode.ALONE if run.cut else Mode.GUARDED if mode is Mode.ALONE else mode
                 delay = FIRST_RETRY
-            except RunAgain as again:
+            except RetryBatch as again:
                 mode = again.mode
                 self._guarded_left = GUARDED_BATCHES
             except Held as held:
@@ -225,7 +225,7 @@ class DatabaseStateMachine:
     def _apply_some(self, part: EntryBatch, mode: Mode) -> Run:
         """Apply `part`, or its first entries, in one transaction.
 
-        Raises RunAgain, Held, ApplyStopped, database errors.
+        Raises RetryBatch, Held, ApplyStopped, database errors.
         """
         database, committed = self._open()
         if committed is not None:
@@ -243,7 +243,7 @@ class DatabaseStateMachine:
             is_certain = isinstance(error, IntegrityError) and bool(self._committing or error is database.failure)
             self._committing = None
             if mode is not Mode.ALONE:
-                raise RunAgain(Mode.ALONE) from error
+                raise RetryBatch(Mode.ALONE) from error
             run = self._transact_failed(database, part, Rejection(error, is_certain))
         self._finish(run)
         return run
@@ -254,7 +254,7 @@ class DatabaseStateMachine:
             return self._transact(database, part, Mode.ALONE, rejection)
         except IntegrityError as error:
             raise ApplyStopped(
-                f"raftlog's own tables refused entries from {part.first_index} on: {error}. {MAKE_ANEW}"
+                f"raftlog's own tables refused entries from {part.first_index} on: {error}. {REBUILD_ADVICE}"
             ) from error
 
     def _transact(self, database: ApplyConnection, part: EntryBatch, mode: Mode, rejection: Rejection | None) -> Run:
@@ -262,7 +262,7 @@ class DatabaseStateMachine:
             run = Run(cursor, self._applied, mode)
             Dispatcher(database, run, self._commands, self.watch, rejection).run_entries(part)
             database.end(mode)
-            run.write(cursor, database.transactions.close_marks(run.applied.index), self.feed)
+            run.write(cursor, database.transactions.close_versions(run.applied.index), self.feed)
             run.hooks = database.take_hooks()
             self._committing = run
         return run

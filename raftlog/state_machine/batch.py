@@ -20,7 +20,7 @@ from raftlog.state_machine.metadata.applied import Applied, write_applied
 from raftlog.state_machine.metadata.changes import EntryChanges, FeedWriter, Group
 from raftlog.state_machine.metadata.running_hash import Link
 from raftlog.state_machine.metadata.sessions import Result, Sessions
-from raftlog.state_machine.port import Mode, RunAgain
+from raftlog.state_machine.port import Mode, RetryBatch
 from raftlog.state_machine.transactions.fingerprint import EMPTY
 
 logger = logging.getLogger("raftlog.apply")
@@ -56,7 +56,7 @@ class Run:
         # Index of a schema entry, which is always alone in its transaction. 0: there is none.
         self.schema_index = 0
         # Why the next entry is not part of this transaction. None: all entries that were given are.
-        self.cut: RunAgain | ApplyStopped | None = None
+        self.cut: RetryBatch | ApplyStopped | None = None
         # The running hash after the entries so far, and what each of them did to it. Changes: fold(), passed().
         self.running_hash = applied.fingerprint
         self.links: list[Link] = []
@@ -70,11 +70,11 @@ class Run:
         self._feed_begins_after = index
         self.changes.clear()
 
-    def write(self, cursor: Any, marks: bytes | None, feed: FeedWriter) -> None:
+    def write(self, cursor: Any, versions: bytes | None, feed: FeedWriter) -> None:
         """Write the books' row and the change feed, in the transaction of the changes. Raises as write_applied()."""
-        write_applied(cursor, self.before, self.applied, marks)
+        write_applied(cursor, self.before, self.applied, versions)
         if self._feed_begins_after:
-            feed.start_anew(cursor, self._feed_begins_after)
+            feed.restart(cursor, self._feed_begins_after)
         feed.write(cursor, self.applied.index, self.changes)
 
     def changed(self, entry: Entry, header: ClientHeader, groups: list[Group]) -> None:

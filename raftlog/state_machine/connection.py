@@ -21,9 +21,9 @@ from raftlog.state_machine.commands.foreign_keys import Guard, make_guard
 from raftlog.state_machine.failures import is_infrastructure
 from raftlog.state_machine.metadata.applied import Applied, read_applied
 from raftlog.state_machine.metadata.tables import has_tables
-from raftlog.state_machine.port import Mode, RunAgain, TransactionPort, port_of
+from raftlog.state_machine.port import Mode, RetryBatch, TransactionPort, port_of
 from raftlog.state_machine.tokens import Words, postgresql_statements, postgresql_tokens
-from raftlog.state_machine.transactions.certify import Verdict
+from raftlog.state_machine.transactions.certify import ApplyResult
 
 NOT_WHOLE: Final = (
     "the command caught a database error outside an atomic() of its own, so its changes are not whole. Put the "
@@ -106,7 +106,7 @@ class ApplyConnection:
 
         It is a short one if no entry runs code of the project or changes the schema. Such entries do without
         savepoints, hooks and wrappers of Django, which cost more than applying a row.
-        Raises RunAgain, and what the driver raises, in Django's classes.
+        Raises RetryBatch, and what the driver raises, in Django's classes.
         """
         self.failure = None
         kinds = {payload[0] for payload in payloads}
@@ -130,9 +130,9 @@ class ApplyConnection:
     def _begin(self, mode: Mode, kinds: set[int]) -> None:
         if not self.guard.begin(has_commands=COMMAND in kinds):
             self.is_open = False  # so the next attempt connects anew
-            raise RunAgain(mode)
+            raise RetryBatch(mode)
         if mode is not Mode.ALONE and not self.guard.can_batch:
-            raise RunAgain(Mode.ALONE)
+            raise RetryBatch(Mode.ALONE)
 
     def check_command(self, index: int, mode: Mode) -> None:
         """After the function of the command at `index` has returned: are its changes whole?
@@ -141,25 +141,25 @@ class ApplyConnection:
             A database error: the command met one, even if it caught the exception. The next node may have none.
             TransactionManagementError: the command caught the failure of a statement.
             IntegrityError: a reference is broken.
-            RunAgain: only a commit can tell.
+            RetryBatch: only a commit can tell.
         """
         if self.failure is not None:
             raise self.failure
         if self.connection.needs_rollback:
             raise transaction.TransactionManagementError(NOT_WHOLE)
         if self.guard.check_entry() and mode is not Mode.ALONE:
-            raise RunAgain(Mode.ALONE)
+            raise RetryBatch(Mode.ALONE)
         with self.connection.wrap_database_errors:
             self.transactions.record(index)
 
-    def apply_transaction(self, index: int, body: bytes, mode: Mode) -> Verdict:
-        """Apply a transaction or schema entry. Raises RunAgain, ApplyStopped, database errors."""
+    def apply_transaction(self, index: int, body: bytes, mode: Mode) -> ApplyResult:
+        """Apply a transaction or schema entry. Raises RetryBatch, ApplyStopped, database errors."""
         try:
-            verdict = self.transactions.apply(index, body, mode)
+            apply_result = self.transactions.apply(index, body, mode)
         except InvalidEntry as error:
             raise ApplyStopped(f"entry {index}: {error}") from error
         self.guard.forget_entry()  # certification has checked the references of the entry by key
-        return verdict
+        return apply_result
 
     def was_changed_elsewhere(self) -> bool:
         """See TransactionPort. Raises what the driver raises, in Django's classes."""
@@ -167,9 +167,9 @@ class ApplyConnection:
             return self.transactions.was_changed_elsewhere()
 
     def end(self, mode: Mode) -> None:
-        """All entries are done. Raises RunAgain where they cannot share a transaction after all."""
+        """All entries are done. Raises RetryBatch where they cannot share a transaction after all."""
         if mode is not Mode.ALONE and not self._is_short and self.guard.has_missed():
-            raise RunAgain(Mode.ALONE)
+            raise RetryBatch(Mode.ALONE)
 
     def take_hooks(self) -> list[Callable[[], Any]]:
         """The on_commit hooks of this transaction. Apply runs them after the commit: none can look like its failure."""

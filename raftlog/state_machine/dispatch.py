@@ -39,10 +39,10 @@ from raftlog.state_machine.connection import ApplyConnection
 from raftlog.state_machine.failures import encode_failure, refusal_words
 from raftlog.state_machine.held import Held, Watch
 from raftlog.state_machine.metadata.sessions import Result
-from raftlog.state_machine.port import Mode, RunAgain
-from raftlog.state_machine.transactions.certify import Unexplained, Verdict, VerdictKind, encode_verdict
+from raftlog.state_machine.port import Mode, RetryBatch
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, Unexplained, encode_apply_result
 
-MAKE_ANEW: Final = (
+REBUILD_ADVICE: Final = (
     "Run `manage.py raft repair --database` on this host, and start the node again: it makes a new database"
 )
 
@@ -72,15 +72,15 @@ class Dispatcher:
     def run_entries(self, part: EntryBatch) -> None:
         """Run all entries, or those before the first that cannot be part of this transaction.
 
-        Raises RunAgain, Held, NeedsSnapshot, ApplyStopped, database errors.
+        Raises RetryBatch, Held, NeedsSnapshot, ApplyStopped, database errors.
         """
         run = self._run
         for entry in entries(part):
             try:
                 self._run_entry(entry)
-            except (RunAgain, ApplyStopped) as cut:
+            except (RetryBatch, ApplyStopped) as cut:
                 is_first = run.applied is run.before
-                if is_first or (isinstance(cut, RunAgain) and cut.mode is Mode.GUARDED):
+                if is_first or (isinstance(cut, RetryBatch) and cut.mode is Mode.GUARDED):
                     raise
                 run.cut = cut
                 return
@@ -141,7 +141,7 @@ class Dispatcher:
         if known and new != known:
             if configuration.recovered_from != known:
                 raise ApplyStopped(
-                    f"entry {entry.index} is of cluster {new}, the database of cluster {known}. {MAKE_ANEW}"
+                    f"entry {entry.index} is of cluster {new}, the database of cluster {known}. {REBUILD_ADVICE}"
                 )
             self._database.transactions.void_reserved_keys(entry.index)
             run.feed_begins(entry.index)
@@ -151,12 +151,12 @@ class Dispatcher:
         cause: Unexplained | None
         if self._rejection is not None:
             cause = self._rejection.cause
-            verdict = Verdict(VerdictKind.REFUSED, cause.reason)
+            apply_result = ApplyResult(ApplyStatus.REFUSED, cause.reason)
         else:
-            verdict = self._database.apply_transaction(entry.index, entry.payload[HEADER_BYTES:], self._run.mode)
+            apply_result = self._database.apply_transaction(entry.index, entry.payload[HEADER_BYTES:], self._run.mode)
             cause = self._database.transactions.unexplained()
-        status = APPLIED if verdict.kind is VerdictKind.APPLIED else FAILED
-        result = Result(status, entry.index, encode_verdict(verdict))
+        status = APPLIED if apply_result.kind is ApplyStatus.APPLIED else FAILED
+        result = Result(status, entry.index, encode_apply_result(apply_result))
         if entry.payload[0] == SCHEMA:
             self._run.schema_index = entry.index
         if cause is not None and status == FAILED:
@@ -194,6 +194,6 @@ class Dispatcher:
         if not self._watch.must_hold(entry.index):
             return
         if self._run.mode is not Mode.ALONE:
-            raise RunAgain(Mode.ALONE)
+            raise RetryBatch(Mode.ALONE)
         self._run.fold(entry, failure, b"")
         raise Held(entry.index, self._run.running_hash, cause)

@@ -48,7 +48,7 @@ POSTGRESQL_LACKS: Final = ("42P01", "42703")  # undefined_table, undefined_colum
 SQLITE_DAMAGED: Final = (11, 26)  # SQLITE_CORRUPT, SQLITE_NOTADB
 POSTGRESQL_DAMAGED: Final = ("XX001", "XX002")  # data_corrupted, index_corrupted
 
-_VERDICTS: Final[dict[str, type[Exception]]] = {"IntegrityError": IntegrityError, "DataError": DataError}
+_DETERMINISTIC: Final[dict[str, type[Exception]]] = {"IntegrityError": IntegrityError, "DataError": DataError}
 _DRIVERS: Final = ("sqlite3", "psycopg", "psycopg2")
 
 # Exceptions that commands declare, by the name under which they are recorded.
@@ -93,7 +93,7 @@ def is_infrastructure(error: BaseException, driver_error: type[Exception]) -> bo
     if str(cause).startswith(SQLITE_DATA_ERRORS):
         return False
     # Where a raw cursor of the driver was used, past Django's wrapping.
-    return not any(kind.__name__ in _VERDICTS for kind in type(cause).__mro__)
+    return not any(kind.__name__ in _DETERMINISTIC for kind in type(cause).__mro__)
 
 
 def lacks_schema(error: BaseException) -> bool:
@@ -175,8 +175,8 @@ def encode_failure(error: BaseException, declared: tuple[type[Exception], ...]) 
         if base in declared or base in (IntegrityError, DataError):
             kind = base
             break
-        if base.__module__.partition(".")[0] in _DRIVERS and base.__name__ in _VERDICTS:
-            kind = _VERDICTS[base.__name__]
+        if base.__module__.partition(".")[0] in _DRIVERS and base.__name__ in _DETERMINISTIC:
+            kind = _DETERMINISTIC[base.__name__]
             break
     text = _ADDRESS.sub("0x…", str(error))
     return msgspec.msgpack.encode((type_name(kind), text[:MAX_TEXT].encode(errors="replace").decode()))

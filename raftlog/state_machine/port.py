@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from raftlog.exceptions import ApplyStopped
 from raftlog.state_machine.metadata.changes import Group
-from raftlog.state_machine.transactions.certify import Unexplained, Verdict
+from raftlog.state_machine.transactions.certify import ApplyResult, Unexplained
 
 
 class Mode(enum.Enum):
@@ -26,7 +26,7 @@ class Mode(enum.Enum):
     ALONE = "alone"  # one entry only, since its commit is its verdict
 
 
-class RunAgain(Exception):
+class RetryBatch(Exception):
     """Raised inside a transaction of apply. Its changes are rolled back, and its entries are run again in `mode`.
 
     For Mode.ALONE the earlier entries are committed instead. So the entry that raises it must have left no change.
@@ -58,8 +58,8 @@ class TransactionPort:
         """Around the transaction of an entry that is alone: the engine's own foreign keys as the entry needs them."""
         return contextlib.nullcontext()
 
-    def apply(self, index: int, body: bytes, mode: Mode) -> Verdict:
-        """Apply a transaction or schema entry. Raises RunAgain, InvalidEntry, ApplyStopped, the driver's errors."""
+    def apply(self, index: int, body: bytes, mode: Mode) -> ApplyResult:
+        """Apply a transaction or schema entry. Raises RetryBatch, InvalidEntry, ApplyStopped, the driver's errors."""
         raise ApplyStopped(
             f"entry {index} is a transaction, which this database cannot apply: set its ENGINE to "
             "raftlog.backends.sqlite3 or raftlog.backends.postgresql"
@@ -68,7 +68,7 @@ class TransactionPort:
     def record(self, index: int) -> None:
         """The rows changed since the last call were changed by the command at `index`."""
 
-    def close_marks(self, index: int) -> bytes | None:
+    def close_versions(self, index: int) -> bytes | None:
         """Entry `index` was the last of the transaction. Returns the marks for the books' row; None: there are none."""
         return None
 

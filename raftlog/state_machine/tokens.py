@@ -158,7 +158,7 @@ class Words(Sequence[str]):
                 yield place
             depth += word == "("
 
-    def main_verb(self) -> int:
+    def main_subcommand(self) -> int:
         """Place of the word that says what kind of statement this is, behind its common table expressions."""
         place = 0
         while self[place] == "(":
@@ -193,12 +193,12 @@ class Words(Sequence[str]):
 
     def write_target(self) -> str:
         """The table that an INSERT, UPDATE or DELETE of SQLite writes to, in lower case; "": it is none of them."""
-        verb = self.main_verb()
-        if self[verb] in ("INSERT", "REPLACE"):
+        subcommand = self.main_subcommand()
+        if self[subcommand] in ("INSERT", "REPLACE"):
             return self.insert_target()[0]
-        if self[verb] not in ("UPDATE", "DELETE"):
+        if self[subcommand] not in ("UPDATE", "DELETE"):
             return ""
-        place = verb + (2 if self[verb] == "DELETE" else 3 if self[verb + 1] == "OR" else 1)
+        place = subcommand + (2 if self[subcommand] == "DELETE" else 3 if self[subcommand + 1] == "OR" else 1)
         while self[place + 1] == ".":
             place += 2
         return self.text(place)

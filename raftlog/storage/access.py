@@ -76,7 +76,7 @@ def share_socket(path: Path, database: str) -> None:
     _give(path, writers, 0o600)
 
 
-def own_as_folder(descriptor: int, path: str) -> None:
+def own_as_directory(descriptor: int, path: str) -> None:
     """Give a file that root made at `path` to the owner of its folder, whose processes must go on with it."""
     if os.geteuid() == 0:
         folder = os.stat(os.path.dirname(path) or ".")

@@ -22,7 +22,7 @@ import weakref
 from typing import Final, Protocol, TypeAlias
 
 from raftlog.exceptions import DirectoryInUse
-from raftlog.storage.access import own_as_folder
+from raftlog.storage.access import own_as_directory
 
 SECTOR_BYTES: Final = 512
 Buffer: TypeAlias = bytes | bytearray | memoryview
@@ -201,7 +201,7 @@ class RealFileSystem:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         file = RealFile(path, descriptor, 0, size)
         try:
-            own_as_folder(descriptor, path)
+            own_as_directory(descriptor, path)
             file.reserve()
         except OSError:
             file.close()
@@ -229,7 +229,7 @@ class RealFileSystem:
     def make_directory(self, path: str) -> None:
         os.makedirs(path, mode=0o700, exist_ok=True)
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        own_as_folder(descriptor, path)
+        own_as_directory(descriptor, path)
         os.close(descriptor)
 
     def sync_directory(self, path: str) -> None:
@@ -241,7 +241,7 @@ class RealFileSystem:
 
     def lock(self, path: str) -> Lock:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-        own_as_folder(descriptor, path)
+        own_as_directory(descriptor, path)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:

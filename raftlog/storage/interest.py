@@ -9,7 +9,7 @@ import fcntl
 import os
 from typing import Final
 
-from raftlog.storage.access import own_as_folder
+from raftlog.storage.access import own_as_directory
 
 WANTED: Final = "wanted"
 
@@ -43,5 +43,5 @@ class Interest:
 
     def _open(self) -> int:
         descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-        own_as_folder(descriptor, self._path)
+        own_as_directory(descriptor, self._path)
         return descriptor

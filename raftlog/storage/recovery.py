@@ -147,7 +147,7 @@ def _load_segments(
     if not needed:
         if not writable:
             return _before_reset(filesystem, directory, base, names[-1])
-        needed = [_begin_anew(filesystem, directory, base, names[-1])]
+        needed = [_restart(filesystem, directory, base, names[-1])]
     contents = LogContents()
     for sequence, first_index in needed[:-1]:
         _load_sealed(filesystem, directory, contents, sequence, first_index)
@@ -175,7 +175,7 @@ def _load_segments(
     return LoadedLog(contents, segment, base, torn if scanner.is_torn else "")
 
 
-def _begin_anew(filesystem: FileSystem, directory: str, base: BaseFile, last: tuple[int, int]) -> tuple[int, int]:
+def _restart(filesystem: FileSystem, directory: str, base: BaseFile, last: tuple[int, int]) -> tuple[int, int]:
     """Make the first segment of a log that was being reset, as long as its `last` segment was. Raises OSError."""
     with closing(filesystem.open(f"{directory}/{segment_name(*last)}")) as old:
         sectors = max(old.size() // SECTOR_BYTES, 8)

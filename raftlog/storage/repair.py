@@ -72,7 +72,7 @@ class RepairPlan:
     replaced: str = ""
     keep_sectors: int = 0
     # Not 0: no entry of the log is left, so it begins anew after its base, in a segment of this sequence.
-    begins_anew: int = 0
+    restarts: int = 0
     # The replaced segment ends in a truncation: its entries from `cut_from` on are void.
     truncates: bool = False
 
@@ -119,7 +119,7 @@ def _plan_log(filesystem: FileSystem, plan: RepairPlan, names: list[tuple[int, i
         plan.moved = [segment_name(*name) for name in names]  # one that stayed would leave a gap before the new one
         plan.replaced, plan.truncates = "", False
         plan.cut_from = record.base.index + 1
-        plan.begins_anew = max([record.oldest, *(sequence + 1 for sequence, _ in names)])
+        plan.restarts = max([record.oldest, *(sequence + 1 for sequence, _ in names)])
 
 
 def _plan_cut(filesystem: FileSystem, plan: RepairPlan, needed: list[tuple[int, int]], last_index: int) -> None:
@@ -199,8 +199,8 @@ def carry_out(filesystem: FileSystem, plan: RepairPlan, *, recovery_id: int, asi
         filesystem.sync_directory(directory)
     if plan.replaced:
         _replace_segment(filesystem, plan, aside)
-    if plan.begins_anew:
-        _begin_anew(filesystem, directory, plan.begins_anew)
+    if plan.restarts:
+        _restart(filesystem, directory, plan.restarts)
     load_log(filesystem, directory, writable=False).open_segment.file.close()
 
 
@@ -227,7 +227,7 @@ def _replace_segment(filesystem: FileSystem, plan: RepairPlan, aside: str) -> No
     publish_segment(filesystem, directory, sequence, first_index)
 
 
-def _begin_anew(filesystem: FileSystem, directory: str, sequence: int) -> None:
+def _restart(filesystem: FileSystem, directory: str, sequence: int) -> None:
     with closing(open_base(filesystem, directory, writable=True)) as base:
         record = base.value
         base.save(BaseRecord(record.base, sequence))

@@ -176,10 +176,10 @@ class Inline:
     def find(self, key: bytes) -> Outcome | None:
         return self._results.get(key)
 
-    def take_write_lock(self, key: bytes, *, is_fence: bool, timeout: float) -> bool:
+    def take_write_lock(self, key: bytes, *, is_schema_lock: bool, timeout: float) -> bool:
         return True  # a test has no rival for the lock
 
-    def renew_write_lock(self, key: bytes, *, is_fence: bool) -> None:
+    def renew_write_lock(self, key: bytes, *, is_schema_lock: bool) -> None:
         """Does nothing: a test has no rival for the lock."""
 
     def release_write_lock(self, key: bytes) -> None:

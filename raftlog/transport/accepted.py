@@ -36,10 +36,10 @@ logger = logging.getLogger("raftlog.transport")
 
 
 class Lent(NamedTuple):
-    """A socket that the server no longer reads or writes. `give_back` ends the connection. Any thread may call it."""
+    """A socket that the server no longer reads or writes. `release` ends the connection. Any thread may call it."""
 
     socket: socket.socket
-    give_back: Callable[[], None]
+    release: Callable[[], None]
 
 
 # Called on the event loop's thread. Raises FrameRefused if the other side did not wait for the end of the handshake.
@@ -175,7 +175,7 @@ class AcceptedConnection(FramedSocket[T]):
         if self._refusal is not None:
             self._linger()
         self.release()
-        self._lent.give_back()
+        self._lent.release()
 
     def _linger(self) -> None:
         """Discard what comes in for a moment. So the other side can read the close frame before the socket ends."""

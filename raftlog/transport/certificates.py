@@ -20,7 +20,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftlog.storage.access import own_as_folder
+from raftlog.storage.access import own_as_directory
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -156,6 +156,6 @@ def _write(path: Path, data: bytes, mode: int = 0o644) -> None:
     new.unlink(missing_ok=True)
     descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
     with open(descriptor, "wb") as file:
-        own_as_folder(descriptor, str(new))
+        own_as_directory(descriptor, str(new))
         file.write(data)
     new.replace(path)

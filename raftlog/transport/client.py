@@ -205,13 +205,13 @@ class NodeClient:
         if sends_itself:
             self._send_waiting()
 
-    def take_write_lock(self, key: bytes, *, is_fence: bool, timeout: float) -> bool:
+    def take_write_lock(self, key: bytes, *, is_schema_lock: bool, timeout: float) -> bool:
         """See ports.Proposer. Raises RequestFailed too."""
-        arguments = {"key": key, "fence": is_fence, "timeout": timeout}
+        arguments = {"key": key, "schema_lock": is_schema_lock, "timeout": timeout}
         return bool(self.request("take_write_lock", arguments, timeout + GRACE))
 
-    def renew_write_lock(self, key: bytes, *, is_fence: bool) -> None:
-        self.tell("renew_write_lock", {"key": key, "fence": is_fence})
+    def renew_write_lock(self, key: bytes, *, is_schema_lock: bool) -> None:
+        self.tell("renew_write_lock", {"key": key, "schema_lock": is_schema_lock})
 
     def release_write_lock(self, key: bytes) -> None:
         self.tell("release_write_lock", {"key": key})

@@ -40,10 +40,10 @@ class ClientWriteLocks:
             raise ValueError(f"timeout is {timeout}, the limit is {MAX_TIMEOUT:g} s, and the least 0: stay in between")
         with self._lock:
             self._keys.setdefault(client, deque(maxlen=KEYS_KEPT)).append(key)
-        self._server.ask_write_lock(key, bool(arguments["fence"]), timeout, done)
+        self._server.ask_write_lock(key, bool(arguments["schema_lock"]), timeout, done)
 
     def renew(self, client: object, arguments: dict[str, Any], done: Done) -> None:
-        self._server.renew_write_lock(_key_of(arguments), is_fence=bool(arguments["fence"]))
+        self._server.renew_write_lock(_key_of(arguments), is_schema_lock=bool(arguments["schema_lock"]))
         done(None)
 
     def release(self, client: object, arguments: dict[str, Any], done: Done) -> None:

@@ -26,7 +26,7 @@ from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.runtime.ports import Outcome, PeerMessage, Proposal, not_proposed
 from raftlog.runtime.server import RaftServer
-from raftlog.runtime.threads import NowDoing
+from raftlog.runtime.threads import SetStatus
 from raftlog.transport.accepted import SOCKET_EXTENSION, AcceptedConnection, Lend
 from raftlog.transport.client_messages import CLIENT_CODEC, Answer, ClientMessage, Outcomes, Propose, Request
 from raftlog.transport.close_codes import (
@@ -53,7 +53,7 @@ from raftlog.transport.handshake import (
     Session,
 )
 from raftlog.transport.refusals import Refusals
-from raftlog.transport.unauthenticated import Strangers
+from raftlog.transport.unauthenticated import UnauthenticatedConnections
 
 logger = logging.getLogger("raftlog.transport")
 
@@ -98,7 +98,7 @@ class Inbound:
     def __post_init__(self) -> None:
         # The newest connection of each peer.
         self.peers: dict[str, PeerConsumer] = {}
-        self.strangers = Strangers(self.refusals)
+        self.unauthenticated = UnauthenticatedConnections(self.refusals)
         self.pool = ThreadPoolExecutor(REQUEST_THREADS, "raftlog-request")
         # One thread, so that the service hears of connects and disconnects in their order. It may wait for the monitor.
         self._events = ThreadPoolExecutor(1, "raftlog-peer-events")
@@ -146,7 +146,7 @@ class RaftConsumer(AsyncConsumer):  # type: ignore[misc]
         self._lend: Lend = scope["extensions"][SOCKET_EXTENSION]
         client = "{}:{}".format(*scope["client"]) if scope.get("client") else "a local process"
         self._client = f"{client} on {scope['path']}"
-        with self.inbound.strangers.entered(self, scope, self._client):
+        with self.inbound.unauthenticated.entered(self, scope, self._client):
             await self._accept(scope, receive, send)
 
     async def _accept(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
@@ -176,7 +176,7 @@ class RaftConsumer(AsyncConsumer):  # type: ignore[misc]
             raise HandshakeRefused(TIMEOUT, text) from None
         if session is None:
             return
-        self.inbound.strangers.leave(self)
+        self.inbound.unauthenticated.leave(self)
         self.session, last_answers = session
         connection = AcceptedConnection(
             self._lend(), self.session, self.outbox_limit(), self.on_sent, self._on_overflow
@@ -194,14 +194,14 @@ class RaftConsumer(AsyncConsumer):  # type: ignore[misc]
         finally:
             self.on_end()
 
-    def _serve(self, connection: AcceptedConnection[Any], last_answers: list[bytes], now_doing: NowDoing) -> None:
+    def _serve(self, connection: AcceptedConnection[Any], last_answers: list[bytes], set_status: SetStatus) -> None:
         """Body of the connection's thread. An error of the node itself, such as its disk's, ends thread and node."""
         try:
-            now_doing("waiting for requests")
+            set_status("waiting for requests")
             for messages in connection.incoming(last_answers):
-                now_doing("serving")
+                set_status("serving")
                 self.serve_messages(messages, clock.monotonic())
-                now_doing("waiting for requests")
+                set_status("waiting for requests")
         except FrameRefused as error:
             self.inbound.refusals.record(error.code, str(error), self._client, is_frame=True)
             connection.refuse(error.code, str(error))

@@ -263,15 +263,15 @@ class LendingProtocol(WebSocketProtocol):  # type: ignore[misc]
         loop = asyncio.get_running_loop()
         transport: Any = self.transport
 
-        def give_back() -> None:
+        def release() -> None:
             with suppress(RuntimeError):  # the loop was closed: the process is ending
                 loop.call_soon_threadsafe(transport.loseConnection)
 
         self.is_lent = True
         if not is_plain(transport):
-            return Lent(self._relayed(), give_back)
+            return Lent(self._relayed(), release)
         transport.stopReading()
-        return Lent(transport.socket.dup(), give_back)
+        return Lent(transport.socket.dup(), release)
 
     def _relayed(self) -> socket.socket:
         """A socket that carries what TLS decrypts, and takes what it is to encrypt."""

@@ -75,7 +75,7 @@ class FramedSocket(Generic[T]):
         self._may_send = session is not None
         self._masks = _masks()
         # The newest ping or pong that is due. The receiving thread adds it, and a thread that sends takes it along.
-        self._control: deque[tuple[bytes, int]] = deque(maxlen=1)
+        self._interceptor: deque[tuple[bytes, int]] = deque(maxlen=1)
         # Receive lock: held, for all that follow.
         self._unread = b""  # the beginning of a frame
         self._fragments: bytearray | None = None  # the beginning of a message in several frames
@@ -125,11 +125,11 @@ class FramedSocket(Generic[T]):
 
     def _send_control(self, data: bytes, opcode: int) -> None:
         """Send a ping or a pong. If another thread sends, the next frame takes it along."""
-        self._control.append((data, opcode))
+        self._interceptor.append((data, opcode))
         if self._send_lock.acquire(blocking=False):
             try:
-                if self._control and self._may_send:
-                    self._write(self._framed(*self._control.pop()))
+                if self._interceptor and self._may_send:
+                    self._write(self._framed(*self._interceptor.pop()))
             finally:
                 self._send_lock.release()
 
@@ -137,7 +137,7 @@ class FramedSocket(Generic[T]):
         """The bytes for the socket. Send lock: held."""
         if not self._may_send:
             raise TransportError(str(self._failure or NOT_OPEN))
-        control = self._framed(*self._control.pop()) if self._control and opcode == BINARY else b""
+        interceptor = self._framed(*self._interceptor.pop()) if self._interceptor and opcode == BINARY else b""
         size, masked = len(data), MASKED if self._is_client else 0
         if size < LENGTH_16:
             head = struct.pack(">BB", FIN | opcode, masked | size)
@@ -149,7 +149,7 @@ class FramedSocket(Generic[T]):
             (mask,) = next(self._masks)
             head, data = head + mask, apply_mask(data, mask)
         try:
-            return control + (head + data if self._tls is None else self._tls.wrap(head + data))
+            return interceptor + (head + data if self._tls is None else self._tls.wrap(head + data))
         except OSError:
             self._shut_down()  # TLS has failed, and receive() must raise too
             raise

@@ -183,12 +183,12 @@ class _Transcript:
         sizes = len(client_hello).to_bytes(4, "big"), len(server_hello).to_bytes(4, "big")
         digest = hashlib.sha256(sizes[0] + client_hello + sizes[1] + server_hello).digest()
 
-        def derive(label: bytes) -> bytes:
+        def write_virtual(label: bytes) -> bytes:
             return hmac.digest(key, b"raftlog " + label + b"\0" + digest, "sha256")
 
-        self.derive = derive
-        self.server_proof = derive(b"server proof")
-        self.client_proof = derive(b"client proof")
+        self.write_virtual = write_virtual
+        self.server_proof = write_virtual(b"server proof")
+        self.client_proof = write_virtual(b"client proof")
 
 
 def _decode(data: bytes, message_type: type[T], name: str) -> T:
@@ -239,8 +239,8 @@ class _Side(Generic[T]):
         self.session: Session[T] | None = None
 
     def _begin_session(self, transcript: _Transcript, remote: RemoteHello, reads: bytes, writes: bytes) -> Session[T]:
-        reader = FrameReader(transcript.derive(reads), self._codec, self._max_message_bytes)
-        self._unfinished = Session(remote, reader, FrameWriter(transcript.derive(writes), self._codec))
+        reader = FrameReader(transcript.write_virtual(reads), self._codec, self._max_message_bytes)
+        self._unfinished = Session(remote, reader, FrameWriter(transcript.write_virtual(writes), self._codec))
         return self._unfinished
 
     def _finish(self, session: Session[T], frame: bytes) -> Session[T]:

@@ -13,16 +13,16 @@ from typing import Any, Final
 from raftlog.transport.close_codes import OVERLOADED
 from raftlog.transport.refusals import Refusals
 
-MAX_STRANGERS: Final = 64  # each may have sent a frame of up to 1 MiB, which waits in memory
+MAX_UNAUTHENTICATED: Final = 64  # each may have sent a frame of up to 1 MiB, which waits in memory
 
 # The ASGI extension that ends a connection at once, whether or not the other side answers.
 DROP_EXTENSION: Final = "raftlog.drop"
 
 
-class Strangers:
+class UnauthenticatedConnections:
     """Only the event loop's thread uses it."""
 
-    def __init__(self, refusals: Refusals, limit: int = MAX_STRANGERS) -> None:
+    def __init__(self, refusals: Refusals, limit: int = MAX_UNAUTHENTICATED) -> None:
         self._refusals = refusals
         self._limit = limit
         # Connection -> (the function that drops it, its client in words). The oldest comes first.

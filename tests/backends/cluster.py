@@ -11,7 +11,7 @@ from django.db.backends.sqlite3._functions import register
 from raftlog.client.key_blocks import KeyBlocks
 from raftlog.client.node_log import use_log
 from raftlog.state_machine.transactions.applier import TransactionApplier
-from raftlog.state_machine.transactions.certify import Verdict
+from raftlog.state_machine.transactions.certify import ApplyResult
 from raftlog.state_machine.transactions.write_set import reservation
 from tests.backends.conftest import contents
 
@@ -36,32 +36,32 @@ class Host:
         self.raw.execute("PRAGMA journal_mode = WAL")
         self.applier = TransactionApplier(self.raw)
         self.applier.make_tables()
-        self.verdicts: list[Verdict] = []  # of the entries that this host has applied; catch_up() adds to them
+        self.apply_results: list[ApplyResult] = []  # of the entries that this host has applied; catch_up() adds to them
 
-    def commit(self, write_set, body, applier) -> Verdict:
+    def commit(self, write_set, body, applier) -> ApplyResult:
         self.cluster.entries.append(body)
         return self.catch_up()
 
-    def cluster_write_lock(self, timeout, *, is_fence=False):
+    def cluster_write_lock(self, timeout, *, is_schema_lock=False):
         """Never grants the write lock, because these tests are about conflicts."""
         return nullcontext(False)
 
     @property
     def holds_locks(self) -> bool:
         """Applying here would wait for the transaction that is open."""
-        return self.connection.connection.control.write_lock.held
+        return self.connection.connection.interceptor.write_lock.held
 
-    def reserve(self, table, count) -> Verdict:
+    def reserve(self, table, count) -> ApplyResult:
         self.cluster.entries.append(reservation(table, count))
         return self.catch_up()
 
     def connected(self, cluster_id) -> None:
         """The hosts of a test belong to one cluster."""
 
-    def catch_up(self, upto: int | None = None) -> Verdict:
-        for index in range(len(self.verdicts) + 1, (len(self.cluster.entries) if upto is None else upto) + 1):
-            self.verdicts.append(self.applier.apply_alone(index, self.cluster.entries[index - 1]))
-        return self.verdicts[-1]
+    def catch_up(self, upto: int | None = None) -> ApplyResult:
+        for index in range(len(self.apply_results) + 1, (len(self.cluster.entries) if upto is None else upto) + 1):
+            self.apply_results.append(self.applier.apply_alone(index, self.cluster.entries[index - 1]))
+        return self.apply_results[-1]
 
     def run(self, sql, *params):
         with self.connection.cursor() as cursor:
@@ -91,7 +91,7 @@ class Cluster:
         first.catch_up()
         for host in others:
             host.catch_up()
-            assert host.verdicts == first.verdicts
+            assert host.apply_results == first.apply_results
             assert contents(host.raw) == contents(first.raw)
 
     def close(self) -> None:

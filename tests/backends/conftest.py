@@ -11,7 +11,7 @@ from django.db.backends.sqlite3._functions import register
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
 from raftlog.state_machine.transactions.applier import TransactionApplier
-from raftlog.state_machine.transactions.certify import VerdictKind
+from raftlog.state_machine.transactions.certify import ApplyStatus
 from raftlog.state_machine.transactions.table_schema import Schema
 from raftlog.state_machine.transactions.virtual_contents import answers
 
@@ -41,8 +41,8 @@ class Replica:
         self.applier.make_tables()
         self.entries: list[tuple[int, bytes]] = []
 
-    def take(self, index, body, verdict) -> None:
-        assert self.applier.apply_alone(index, body) == verdict
+    def take(self, index, body, apply_result) -> None:
+        assert self.applier.apply_alone(index, body) == apply_result
         self.entries.append((index, body))
 
     def close(self) -> None:
@@ -56,11 +56,11 @@ def contents(raw: sqlite3.Connection) -> dict[str, list]:
     """
     cursor = raw.cursor(sqlite3.Cursor)
     found = {"": cursor.execute("SELECT type, name, sql FROM main.sqlite_master ORDER BY 1, 2").fetchall()}
-    derived = Schema(raw).derived
-    for name in derived.modules:
-        found[name] = sorted(answers(cursor.execute, derived, name), key=repr)
+    virtual_tables = Schema(raw).virtual_tables
+    for name in virtual_tables.modules:
+        found[name] = sorted(answers(cursor.execute, virtual_tables, name), key=repr)
     for kind, name, _ in found[""]:
-        if kind == "table" and name not in derived:
+        if kind == "table" and name not in virtual_tables:
             info = cursor.execute(f'PRAGMA main.table_xinfo("{name}")').fetchall()
             columns = ", ".join(f'+"{row[1]}", typeof("{row[1]}")' for row in info)
             rows = cursor.execute(f'SELECT {columns} FROM main."{name}"').fetchall()
@@ -82,9 +82,9 @@ class Database:
         self.connection = connections[ALIAS]
 
     @property
-    def control(self):
+    def interceptor(self):
         self.connection.ensure_connection()
-        return self.connection.connection.control
+        return self.connection.connection.interceptor
 
     @property
     def entries(self) -> int:
@@ -100,18 +100,18 @@ class Database:
             cursor.executescript(sql)
 
     def assert_equal(self) -> None:
-        control = self.control
-        with control.internal():
+        interceptor = self.interceptor
+        with interceptor.internal():
             assert contents(self.connection.connection) == contents(self.replica.connection)
-            scanned = control.applier.marks.tables()
+            scanned = interceptor.applier.versions.tables()
         self.assert_fingerprints(scanned)
 
-    def assert_fingerprints(self, marks) -> None:
+    def assert_fingerprints(self, versions) -> None:
         from raftlog.state_machine.transactions.fingerprint import EMPTY, scan
 
         schema = self.replica.applier.schema
         schema.refresh()
-        kept = {name: found.fingerprint for name, found in marks.items() if found.fingerprint != EMPTY}
+        kept = {name: found.fingerprint for name, found in versions.items() if found.fingerprint != EMPTY}
         scanned = scan(self.replica.connection, schema)
         assert kept == {name: fingerprint for name, fingerprint in scanned.items() if fingerprint != EMPTY}
 
@@ -126,11 +126,13 @@ class Database:
 def make_database(tmp_path, django_db_blocker):
     made = []
 
-    def make(name="db.sqlite3", *, turn_limit=None, **options) -> Database:
+    def make(name="db.sqlite3", *, write_lock_timeout=None, **options) -> Database:
         database = Database(name if name.startswith(":") else tmp_path / name, **options)
         made.append(database)
         database.script(SCHEMA)
-        database.control.turn_limit = turn_limit  # from now on: a slow machine may need longer until here
+        database.interceptor.write_lock_timeout = (
+            write_lock_timeout  # from now on: a slow machine may need longer until here
+        )
         return database
 
     with django_db_blocker.unblock():
@@ -144,10 +146,10 @@ def database(request, make_database):
     return make_database("db.sqlite3" if request.param == "file" else ":memory:")
 
 
-__all__ = ["VerdictKind"]
+__all__ = ["ApplyStatus"]
 
 
 def end_with(port, index):
     """Write the marks of a transaction of apply, as a node does after its last entry."""
-    with port._control.internal():
-        port._control.applier.marks.write(port.close_marks(index))
+    with port._interceptor.internal():
+        port._interceptor.applier.versions.write(port.close_versions(index))

@@ -14,7 +14,7 @@ from raftlog.state_machine.commands.registry import registry
 
 OURS = "raftlog.backends.sqlite3"
 TWO_NODES = {"NODE_ID": "a", "MEMBERS": {"a": "ws://127.0.0.1:8001", "b": "ws://127.0.0.1:8002"}}
-RETRY = "raftlog.middleware.RetryConflicts"
+RETRY = "raftlog.middleware.RetryConflictsMiddleware"
 LOCAL = {"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}
 
 
@@ -53,7 +53,7 @@ def test_an_engine_of_ours_belongs_to_the_replicated_alias(options, monkeypatch)
     ("given", "expected"),
     [
         ({}, []),
-        ({"isolation": "snapshot", "turn_limit": 5, "init_command": "PRAGMA synchronous=NORMAL;"}, []),
+        ({"isolation": "snapshot", "write_lock_timeout": 5, "init_command": "PRAGMA synchronous=NORMAL;"}, []),
         ({"init_command": "PRAGMA journal_mode='wal'; PRAGMA foreign_keys = ON; PRAGMA legacy_alter_table=0"}, []),
         ({"init_command": "PRAGMA journal_mode=WAL; PRAGMA locking_mode(EXCLUSIVE)"}, ["E016"]),
         ({"isolation": "chaos"}, ["E016"]),
@@ -144,7 +144,7 @@ def test_what_the_database_holds_is_named(make_database, monkeypatch):
             return checks.check_schema(None, databases=[alias])
 
     assert look() == []
-    raw = database.control
+    raw = database.interceptor
     with raw.internal():
         raw._cursor.execute("CREATE TRIGGER audit AFTER INSERT ON plain BEGIN SELECT 1; END")
         raw._cursor.execute("CREATE VIRTUAL TABLE words USING fts5(body)")
@@ -154,7 +154,7 @@ def test_what_the_database_holds_is_named(make_database, monkeypatch):
     assert (message.id, "'now' of pair fills words, and uses random" in message.msg) == ("raftlog.E019", True)
     with raw.internal():
         raw._cursor.execute("DROP TRIGGER now")
-    monkeypatch.setattr(checks, "cannot_derive", lambda: "needs Python 3.12")
+    monkeypatch.setattr(checks, "cannot_replay_virtual", lambda: "needs Python 3.12")
     [message] = look()
     assert (message.id, "virtual table words, which needs Python" in message.msg) == ("raftlog.E019", True)
     monkeypatch.setattr(checks, "can_switch_triggers_off", lambda: False)

@@ -31,7 +31,7 @@ class Session:
         connection = self.host.connection
         if connection.features.has_select_for_update:
             return self.host.run(f"{SELECT} FOR UPDATE", number)[0][0]
-        with connection.connection.control.reading_to_write():
+        with connection.connection.interceptor.reading_to_write():
             return self.read(number)
 
     def write(self, number, value):

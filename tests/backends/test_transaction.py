@@ -7,7 +7,7 @@ from django.db import DatabaseError, models, transaction
 
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.key_blocks import FIRST_BLOCK
-from raftlog.state_machine.transactions.certify import VerdictKind
+from raftlog.state_machine.transactions.certify import ApplyStatus
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import SCHEMA
 
@@ -48,7 +48,7 @@ def test_automatic_keys_of_several_hosts_do_not_collide(cluster):
         thing = things(host).create(name=f"t{number}")
         assert things(host).get(pk=thing.pk).name == f"t{number}"
     cluster.assert_equal()
-    assert {verdict.kind for verdict in cluster.hosts[0].verdicts} == {VerdictKind.APPLIED}
+    assert {apply_result.kind for apply_result in cluster.hosts[0].apply_results} == {ApplyStatus.APPLIED}
     assert things(cluster.hosts[1]).count() == 40
 
 
@@ -180,7 +180,7 @@ def test_random_transactions_leave_equal_rows_on_all_hosts(cluster, seed):
     for _ in range(60):
         host = rng.choice(cluster.hosts)
         if rng.random() < 0.3:
-            host.catch_up(rng.randint(len(host.verdicts), len(cluster.entries)))
+            host.catch_up(rng.randint(len(host.apply_results), len(cluster.entries)))
         try:
             with transaction.atomic(host.name):
                 for _ in range(rng.randint(1, 4)):
@@ -190,7 +190,9 @@ def test_random_transactions_leave_equal_rows_on_all_hosts(cluster, seed):
             failed += 1
     cluster.assert_equal()
     assert committed > 10
-    refused = [verdict for verdict in cluster.hosts[0].verdicts if verdict.kind is not VerdictKind.APPLIED]
+    refused = [
+        apply_result for apply_result in cluster.hosts[0].apply_results if apply_result.kind is not ApplyStatus.APPLIED
+    ]
     assert len(refused) <= failed  # each refused entry was told to its transaction
 
 
@@ -248,5 +250,5 @@ def test_triggers_of_a_table_that_another_host_took_away_do_not_come_back(cluste
     other.run("ALTER TABLE wagon RENAME TO coach")
     other.run("UPDATE coach SET c = 'twice'")
     cluster.assert_equal()
-    assert {verdict.kind for verdict in one.verdicts} == {VerdictKind.APPLIED}
+    assert {apply_result.kind for apply_result in one.apply_results} == {ApplyStatus.APPLIED}
     assert one.run("SELECT c FROM coach") == [("twice",)]

@@ -56,11 +56,11 @@ from django.contrib.sessions.models import Session  # noqa: E402
 
 import raftlog.backends  # noqa: E402
 from raftlog.client.this_process import set_current_node  # noqa: E402
-from raftlog.cluster.survivors import read_folder  # noqa: E402
+from raftlog.cluster.survivors import read_directory  # noqa: E402
 from raftlog.conf import load_settings  # noqa: E402
 from raftlog.consensus.configuration import Server, encode_configuration  # noqa: E402
 from raftlog.consensus.entries import EntryBatch, Run  # noqa: E402
-from raftlog.management.commands.raft import find_verbs  # noqa: E402
+from raftlog.management.commands.raft import find_subcommands  # noqa: E402
 from raftlog.management.raft import repair  # noqa: E402
 from raftlog.node.node import Node  # noqa: E402
 from raftlog.snapshots.unreplicated import look, querying  # noqa: E402
@@ -199,7 +199,7 @@ def make_hosts():
 
 
 def add_two_members():
-    log = read_folder(HOST / "raft")
+    log = read_directory(HOST / "raft")
     three = log.configuration.with_server("b", Server("ws://127.0.0.1:1", "b" * 32), voter=True)
     three = three.with_server("c", Server("ws://127.0.0.1:2", "c" * 32), voter=True)
     storage = open_storage(HOST / "raft", node_id="a")
@@ -261,13 +261,13 @@ def is_emptied():
 
 def fetches_the_rest():
     has(ROWS)
-    assert read_folder(HOST / "raft").is_recovering
+    assert read_directory(HOST / "raft").is_recovering
     assert any(b"lowest" in path.read_bytes() for path in HOST.glob("raft/damaged-*/*.segment"))
     assert b"backed up" in next(HOST.glob("raft/*.segment")).read_bytes()
 
 
 def has_a_certificate():
-    directory = load_settings().certificates_folder
+    directory = load_settings().certificates_directory
     ssl.create_default_context().load_cert_chain(directory / "certificate.pem", directory / "key.pem")
 
 
@@ -282,10 +282,10 @@ SCENARIOS = {
     "adopt-again": Scenario("member", "init --adopt --noinput", [lambda: serves(ROWS)]),
     "restore": Scenario("empty", f"restore {BACKUP}", [lambda: serves(ROWS[:2])]),
     "restore-replace": Scenario(
-        "alone", f"restore {BACKUP} --replace --set-aside 3", [kept_a_copy, lambda: serves(ROWS[:2])]
+        "alone", f"restore {BACKUP} --replace --move-aside 3", [kept_a_copy, lambda: serves(ROWS[:2])]
     ),
     "recover": Scenario("member", "recover --execute --noinput", [lambda: serves(ROWS)]),
-    "rejoin": Scenario("member", "recover --rejoin --set-aside 3", [kept_a_copy, is_emptied]),
+    "rejoin": Scenario("member", "recover --rejoin --move-aside 3", [kept_a_copy, is_emptied]),
     "repair-log": Scenario("damaged", "repair --execute --noinput", [fetches_the_rest]),
     "repair-database": Scenario(
         "member", "repair --database --from-peers --noinput", [kept_a_copy, waits_for_a_snapshot]
@@ -297,7 +297,7 @@ SCENARIOS = {
 
 
 def main():
-    find_verbs()  # import everything before the forks
+    find_subcommands()  # import everything before the forks
     load_command_class("django.core", "migrate")
     for module in pkgutil.walk_packages(raftlog.backends.__path__, "raftlog.backends."):
         if "spatialite" not in module.name:

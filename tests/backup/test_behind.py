@@ -8,8 +8,8 @@ import pytest
 from django.core.management import CommandError, call_command
 
 from raftlog.backup import behind
-from raftlog.backup.empty import move_folder
-from raftlog.cluster.read_log import FolderSource
+from raftlog.backup.empty import move_directory
+from raftlog.cluster.read_log import DirectorySource
 from raftlog.conf import load_settings
 from raftlog.consensus.configuration import Configuration, Server, configuration_as_data, encode_configuration
 from raftlog.consensus.entries import NO_OP_PAYLOAD
@@ -47,7 +47,7 @@ def member(replicated, tmp_path, settings, monkeypatch):
         statuses[MEMBERS[name]] = well | status
 
     monkeypatch.setattr(behind, "fetch_status", fetch_status)
-    monkeypatch.setattr(behind, "NodeSource", lambda settings, address: FolderSource(tmp_path / address[5]))
+    monkeypatch.setattr(behind, "NodeSource", lambda settings, address: DirectorySource(tmp_path / address[5]))
     settings.RAFTLOG = {"NODE_ID": "a", "DATA_DIR": tmp_path / "a"}
     member("a")
     with closing(DatabaseStateMachine("default")) as machine:
@@ -89,7 +89,7 @@ def test_a_database_that_may_lack_writes_is_handed_back_only_by_force(member, tm
 @pytest.mark.parametrize("was_interrupted", [False, True])
 def test_one_other_member_of_three_is_enough_and_an_election_is_no_write(member, was_interrupted):
     if was_interrupted:
-        move_folder(load_settings(), "noon")
+        move_directory(load_settings(), "noon")
     with pytest.raises(CommandError, match="b, c may have acknowledged"):
         leave()
     member("b", [NO_OP_PAYLOAD])

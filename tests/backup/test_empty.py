@@ -6,14 +6,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftlog.backup.empty import move_folder
+from raftlog.backup.empty import move_directory
 
 
 def test_a_linked_folder_stays_on_its_disk(tmp_path):
     (tmp_path / "disk").mkdir()
     (tmp_path / "disk/segment").write_text("entries")
     (link := tmp_path / "raft").symlink_to(tmp_path / "disk")
-    move_folder(SimpleNamespace(data_dir=link), "noon")
+    move_directory(SimpleNamespace(data_dir=link), "noon")
     assert (tmp_path / "disk.before-noon/segment").read_text() == "entries"
     assert (link.resolve(), os.listdir(link)) == (tmp_path / "disk", [])
 
@@ -21,4 +21,4 @@ def test_a_linked_folder_stays_on_its_disk(tmp_path):
 def test_a_folder_that_cannot_be_renamed_names_a_way_out(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "rename", Mock(side_effect=OSError("Device or resource busy")))
     with pytest.raises(OSError, match=r"busy\. Move it away by hand"):
-        move_folder(SimpleNamespace(data_dir=tmp_path), "noon")
+        move_directory(SimpleNamespace(data_dir=tmp_path), "noon")

@@ -29,7 +29,7 @@ def survivor(node_id, last_term=1, last_index=10, *, current_term=1, configurati
         node_id=node_id,
         cluster="shop",
         cluster_id=CLUSTER_ID,
-        folder_cluster_id=CLUSTER_ID,
+        directory_cluster_id=CLUSTER_ID,
         incarnation=node_id * 32,
         current_term=current_term,
         last_index=last_index,
@@ -184,9 +184,9 @@ def test_an_interrupted_recovery_keeps_the_node_from_starting_and_can_be_repeate
     with pytest.raises(IdentityMismatch, match="was interrupted here"):
         check(settings, (CLUSTER_ID, 5, 3))
     begun = survivors.read(folder)
-    assert begun.cluster_id == CLUSTER_ID != begun.folder_cluster_id
+    assert begun.cluster_id == CLUSTER_ID != begun.directory_cluster_id
     configuration = carry_out(make_plan(begun, []), settings)
-    assert configuration.cluster_id == begun.folder_cluster_id
+    assert configuration.cluster_id == begun.directory_cluster_id
     check(settings, (CLUSTER_ID, 5, 3))
 
 

@@ -13,7 +13,7 @@ from django.test import override_settings
 
 from raftlog import conf
 from raftlog.backup.empty import empty_database
-from raftlog.backup.make import back_up_to_file, back_up_to_storage, describe_from_folder, verify_file
+from raftlog.backup.make import back_up_to_file, back_up_to_storage, describe_from_directory, verify_file
 from raftlog.backup.restore import refuse_data, restore
 from raftlog.backup.schedule import BackupSchedule
 from raftlog.backup.store import BackupError, BackupStore
@@ -108,7 +108,7 @@ def test_a_backup_that_somebody_else_has_signed_is_refused_before_anything_is_se
         assert not settings.data_dir.exists()
         assert sorted(Item.objects.values_list("name", flat=True)) == names
         connection.close()
-        call_command(*arguments, "--unsigned", "--set-aside", "3", stdout=io.StringIO())
+        call_command(*arguments, "--unsigned", "--move-aside", "3", stdout=io.StringIO())
     assert settings.data_dir.exists()
 
 
@@ -122,7 +122,7 @@ def test_a_backup_that_cannot_be_loaded_fails_verification_and_replaces_nothing(
     monkeypatch.setattr("raftlog.snapshots.sqlite._copy", fails)
     monkeypatch.setattr("raftlog.snapshots.sql_dump._rows", fails)
     with override_settings(RAFTLOG={"CLUSTER": "raftlog", "NODE_ID": "a", "DATA_DIR": settings.data_dir}):
-        for arguments in (["backup", "--verify"], ["restore", "--replace", "--noinput", "--set-aside", "3"]):
+        for arguments in (["backup", "--verify"], ["restore", "--replace", "--noinput", "--move-aside", "3"]):
             with pytest.raises(CommandError, match="this host cannot load it"):
                 call_command("raft", *arguments, str(path), stdout=io.StringIO())
     assert Item.objects.count() == 3
@@ -159,7 +159,7 @@ def test_a_restored_database_that_was_edited_is_no_leftover(backup, settings):
                 raw.execute("SET session_replication_role = replica; UPDATE warehouse_item SET stock = 77")
         with pytest.raises(CommandError, match="with --replace"):
             call_command(*arguments)
-        with pytest.raises(CommandError, match="say --set-aside 1"):
+        with pytest.raises(CommandError, match="say --move-aside 1"):
             call_command(*arguments, "--replace")
 
 
@@ -181,13 +181,13 @@ def test_a_backup_without_a_node_describes_its_entry_from_the_folder(settings, t
         storage.log.append(batch([payload], 1 + number, log_time=START + number))
     storage.log.sync()
     storage.close()
-    base = describe_from_folder(settings, index=2, term=1)
+    base = describe_from_directory(settings, index=2, term=1)
     assert (base.index, base.term, base.log_time) == (2, 1, START + 1)
     assert base.configuration.cluster_id == CLUSTER
     with pytest.raises(BackupError, match="is not that of the database"):
-        describe_from_folder(settings, index=2, term=7)
+        describe_from_directory(settings, index=2, term=7)
     with pytest.raises(BackupError, match="cannot be read"):
-        describe_from_folder(settings, index=9, term=1)
+        describe_from_directory(settings, index=9, term=1)
 
 
 def test_the_leader_makes_due_backups_and_keeps_the_newest(backup, tmp_path, monkeypatch):

@@ -21,7 +21,7 @@ from raftlog.client.node_log import NodeLog
 from raftlog.consensus.entries import RESERVE
 from raftlog.state_machine.transactions.fingerprint import scan
 from raftlog.state_machine.transactions.table_schema import Schema
-from raftlog.state_machine.transactions.versions import Marks
+from raftlog.state_machine.transactions.versions import Versions
 from tests.backends.conftest import SCHEMA
 from tests.client.one_node import one_node, sqlite_settings
 
@@ -68,9 +68,9 @@ def assert_fingerprints(node):
     node.settle()
     raw = sqlite3.connect(connections["default"].settings_dict["NAME"])
     found = scan(raw, Schema(raw))
-    marks = Marks(raw).tables()
+    marks = Versions(raw).tables()
     assert {name: marks[name].fingerprint for name in found} == found
-    assert Marks(raw).positions().applied == node.machine.last_applied
+    assert Versions(raw).positions().applied == node.machine.last_applied
     raw.close()
 
 

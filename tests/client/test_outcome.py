@@ -8,16 +8,16 @@ from raftlog.client.node_log import TRANSACTION_SUFFIX, NodeLog
 from raftlog.client.outcome import find
 from raftlog.runtime.ports import APPLIED, FAILED, NOT_PROPOSED, Outcome
 from raftlog.state_machine.commands import codec
-from raftlog.state_machine.transactions.certify import Verdict, VerdictKind, encode_verdict
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, encode_apply_result
 from raftlog.state_machine.transactions.write_set import FORMAT, WriteSet
 from tests.client.test_session import node  # noqa: F401  (a fixture)
 
 EMPTY_WRITE_SET = WriteSet(format=FORMAT, base=0, flags=0, tables=[], steps=[], read_tables=[], read_rows=[])
 
 VERDICTS = [
-    (VerdictKind.CONFLICT, raftlog.TransactionConflict),
-    (VerdictKind.UNIQUE_CONFLICT, raftlog.UniqueConflict),
-    (VerdictKind.INTEGRITY, IntegrityError),
+    (ApplyStatus.CONFLICT, raftlog.TransactionConflict),
+    (ApplyStatus.UNIQUE_CONFLICT, raftlog.UniqueConflict),
+    (ApplyStatus.INTEGRITY, IntegrityError),
 ]
 
 
@@ -38,14 +38,14 @@ def give_up(log):
 
 def test_outcome_returns_none_for_a_transaction_that_was_committed_later(node, log):  # noqa: F811
     proposal_id = give_up(log)
-    node.answer(0, APPLIED, encode_verdict(Verdict(VerdictKind.APPLIED)))
+    node.answer(0, APPLIED, encode_apply_result(ApplyResult(ApplyStatus.APPLIED)))
     assert raftlog.outcome(proposal_id) is None
 
 
 @pytest.mark.parametrize(("kind", "error"), VERDICTS)
 def test_outcome_raises_the_error_of_a_transaction_that_changed_nothing(node, log, kind, error):  # noqa: F811
     proposal_id = give_up(log)
-    node.answer(0, FAILED, encode_verdict(Verdict(kind, "somebody was first")))
+    node.answer(0, FAILED, encode_apply_result(ApplyResult(kind, "somebody was first")))
     with pytest.raises(error, match="somebody was first"):
         raftlog.outcome(proposal_id)
 
@@ -69,8 +69,8 @@ def test_an_answer_that_comes_just_as_its_caller_gives_up_is_not_lost(node, log,
     given_up = raftlog.client.session.ClientSession.give_up
 
     def give_up_late(session, proposals):
-        node.answer(0, APPLIED, encode_verdict(Verdict(VerdictKind.APPLIED)))
+        node.answer(0, APPLIED, encode_apply_result(ApplyResult(ApplyStatus.APPLIED)))
         return given_up(session, proposals)
 
     monkeypatch.setattr(raftlog.client.session.ClientSession, "give_up", give_up_late)
-    assert log.commit(EMPTY_WRITE_SET, b"", None).kind is VerdictKind.APPLIED
+    assert log.commit(EMPTY_WRITE_SET, b"", None).kind is ApplyStatus.APPLIED

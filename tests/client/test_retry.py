@@ -15,7 +15,7 @@ from raftlog import retry_on_conflict
 from raftlog.client import effects, retry
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.write_lock import TransactionWriteLock
-from raftlog.state_machine.transactions.certify import Verdict, VerdictKind
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 
 ALIAS = "replicated"
 
@@ -36,7 +36,7 @@ class ConflictingLog:
     def commit(self, write_set, body, applier):
         if self.left:
             self.left -= 1
-            return Verdict(VerdictKind.CONFLICT, "a conflict that the test made")
+            return ApplyResult(ApplyStatus.CONFLICT, "a conflict that the test made")
         return self.log.commit(write_set, body, applier)
 
 
@@ -46,7 +46,7 @@ def database(make_database):
 
 
 def conflicts(database, count):
-    database.control.log = ConflictingLog(database.log, count)
+    database.interceptor.log = ConflictingLog(database.log, count)
 
 
 def insert(database):
@@ -73,7 +73,7 @@ def test_a_function_that_always_conflicts_raises_the_conflict(database):
     conflicts(database, 1000)
     with pytest.raises(TransactionConflict, match="a conflict that the test made"):
         retry_on_conflict(insert)(database)
-    assert 1 < 1000 - database.control.log.left < 20
+    assert 1 < 1000 - database.interceptor.log.left < 20
 
 
 @pytest.mark.parametrize("final", ["entry", "command", "other alias"])
@@ -195,7 +195,7 @@ urlpatterns = [
     path("swallow/", swallowing_view),
     path("write/", writing_view),
 ]
-RETRY = "raftlog.middleware.RetryConflicts"
+RETRY = "raftlog.middleware.RetryConflictsMiddleware"
 requests_settings = override_settings(ROOT_URLCONF=__name__, MIDDLEWARE=[RETRY], ALLOWED_HOSTS=["*"])
 
 
@@ -297,14 +297,14 @@ class WriteLockLog:
     holds_write_lock = False
     key_blocks = None
 
-    def __init__(self, log, verdicts=()):
+    def __init__(self, log, apply_results=()):
         self.log = log
-        self.verdicts = list(verdicts)
+        self.apply_results = list(apply_results)
         self.events = []
 
     @contextmanager
-    def cluster_write_lock(self, timeout, *, is_fence=False):
-        self.events.append("exclusive lock" if is_fence else "write lock")
+    def cluster_write_lock(self, timeout, *, is_schema_lock=False):
+        self.events.append("exclusive lock" if is_schema_lock else "write lock")
         yield True
         self.events.append("end")
 
@@ -313,10 +313,10 @@ class WriteLockLog:
 
     def commit(self, write_set, body, applier):
         self.events.append("commit")
-        if self.verdicts:
-            return Verdict(self.verdicts.pop(0), "a conflict that the test made")
-        control = applier.connection.control
-        with control.internal(), control.capture.sink.muting():  # a node would apply on its own connection
+        if self.apply_results:
+            return ApplyResult(self.apply_results.pop(0), "a conflict that the test made")
+        interceptor = applier.connection.interceptor
+        with interceptor.internal(), interceptor.capture.sink.muting():  # a node would apply on its own connection
             return self.log.commit(write_set, body, applier)
 
 
@@ -325,10 +325,10 @@ def write_locks(database):
     database.run("INSERT INTO worded VALUES ('w', 1)")
 
     def make(conflicts=0):
-        control = database.control
-        control.log = WriteLockLog(database.log, [VerdictKind.CONFLICT] * conflicts)
-        control.cluster = TransactionWriteLock(control.log)
-        return control.log.events
+        interceptor = database.interceptor
+        interceptor.log = WriteLockLog(database.log, [ApplyStatus.CONFLICT] * conflicts)
+        interceptor.cluster = TransactionWriteLock(interceptor.log)
+        return interceptor.log.events
 
     return make
 

@@ -68,7 +68,7 @@ def test_an_unused_write_lock_is_released(node):
 def test_a_write_lock_without_an_answer_leaves_no_sequence_waiting(node, monkeypatch):
     """The session gives the sequence number back. If it kept the number, later proposals would end in Overloaded."""
 
-    def killed(key, *, is_fence, timeout):
+    def killed(key, *, is_schema_lock, timeout):
         raise NodeUnavailable("the node was killed")
 
     with monkeypatch.context() as patched:
@@ -91,7 +91,7 @@ def test_a_schema_change_keeps_the_exclusive_lock_until_it_ends(node):
 
 
 def test_a_transaction_without_a_node_fails_at_its_commit(node):
-    def unavailable(key, *, is_fence, timeout):
+    def unavailable(key, *, is_schema_lock, timeout):
         raise NodeUnavailable("the node is not there")
 
     node.take_write_lock = unavailable
@@ -103,7 +103,7 @@ def test_a_transaction_without_a_node_fails_at_its_commit(node):
 def test_a_write_lock_is_renewed_while_it_is_held_and_the_renewer_ends(node, monkeypatch):
     monkeypatch.setattr(cluster_write_locks, "RENEWED_EVERY", 0.01)
     renewed = []
-    node.renew_write_lock = lambda key, *, is_fence: renewed.append((key, is_fence))
+    node.renew_write_lock = lambda key, *, is_schema_lock: renewed.append((key, is_schema_lock))
     write_locks = log_for("default")._write_locks
     with transaction.atomic():
         run("UPDATE t SET b = b + 1")
@@ -132,7 +132,7 @@ def test_a_forked_child_does_not_release_its_parents_write_lock(node):
         if not pid:
             try:
                 mine = held.of_this_thread()
-                connections["default"].connection.control.cluster.release()
+                connections["default"].connection.interceptor.cluster.release()
                 os._exit(0 if mine is None and node.released == [] else 1)
             finally:
                 os._exit(2)

@@ -22,7 +22,7 @@ class FakeSnapshot:
     def columns(self, table):
         return ["id", "v"]
 
-    def shape(self, table):
+    def table_schema(self, table):
         return SimpleNamespace(columns=["id", "v"], key=[0])
 
     def rows(self, table, after, upto, limit):

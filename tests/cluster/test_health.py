@@ -8,7 +8,7 @@ import pytest
 from raftlog.cluster.picture import picture
 from raftlog.cluster.status import health, kind_of
 from raftlog.node.live import group, quantiles
-from raftlog.runtime.measures import BUCKETS, Histogram, Marks
+from raftlog.runtime.measures import BUCKETS, Histogram, Versions
 
 
 @pytest.mark.parametrize(
@@ -61,7 +61,7 @@ def test_labels_are_drawn_away_from_the_links():
 
 
 def test_marks_count_every_entry_of_a_batch_once():
-    marks = Marks()
+    marks = Versions()
     marks.reached(after=10, index=13, now=1.0)  # entries 11 to 13
     marks.reached(after=13, index=14, now=2.0)
     marks.passed(index=13, now=1.5)
@@ -71,7 +71,7 @@ def test_marks_count_every_entry_of_a_batch_once():
 
 
 def test_entries_that_take_truncated_indices_are_counted():
-    marks = Marks()
+    marks = Versions()
     marks.reached(after=10, index=20, now=1.0)
     marks.passed(index=20, now=1.5)
     marks.forget()  # leadership was lost, and the log cut to 12

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftlog.cluster import peer_addresses as module
-from raftlog.cluster.peer_addresses import REMEMBERED, Whereabouts
+from raftlog.cluster.peer_addresses import REMEMBERED, PeerAddresses
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.exceptions import HandshakeRefused, TransportError
 from raftlog.transport.handshake import PEER, RemoteHello
@@ -63,7 +63,7 @@ def known(clock, noted, answering, looks):
             for _ in range(0 if run else 4):
                 known.next(peer)
 
-    known = Whereabouts(settings, lambda: configuration, lambda *moved: noted.append(moved), look_again)
+    known = PeerAddresses(settings, lambda: configuration, lambda *moved: noted.append(moved), look_again)
     return known
 
 

@@ -16,7 +16,7 @@ def test_following_the_log_holds_no_transaction_open(tmp_path, django_db_blocker
     use_log("default", InlineLog())
     with django_db_blocker.unblock(), sqlite_database(tmp_path, "raftlog.backends.sqlite3"):
         with closing(connection.table_reader()) as reader, reader.snapshot() as snapshot:
-            digest = snapshot.shape("warehouse_item").digest
+            digest = snapshot.table_schema("warehouse_item").digest
         name = connection.settings_dict["NAME"]
         with columns_of("default") as find, closing(sqlite3.connect(name, timeout=0)) as other:
             assert "name" in find("warehouse_item", digest).names

@@ -148,7 +148,7 @@ FACTS = {
 
 def test_the_terminal_shows_the_same_facts_as_the_cluster_page(config):
     behind = status_of("a", applied=7, commit_index=9, problems=["the disk is full: no room"], **FACTS)
-    leader = status_of("b", role="leader", write_lock={"holder": "c", "fence": True})
+    leader = status_of("b", role="leader", write_lock={"holder": "c", "schema_lock": True})
     text = io.StringIO()
     module.show(module.collect(config, asking(behind, b=leader)), Output(text))
     lines = text.getvalue().splitlines()

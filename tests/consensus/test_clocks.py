@@ -12,7 +12,7 @@ SECOND = 1_000_000
 HOUR = 3_600 * SECOND
 DECADE = 10 * 8_766 * HOUR
 EPOCH = 1_700_000_000 * SECOND
-CALM = SETTINGS.priority_calm
+CALM = SETTINGS.stabilization_period
 T = SETTINGS.election_timeout
 
 
@@ -145,7 +145,7 @@ def test_a_hand_over_that_fails_is_not_tried_again_before_the_calm_is_over():
     cluster = with_clocks({"a": HOUR, "b": 0, "c": 0})
     leader = cluster.elect("a")
     for peer in ("b", "c"):  # withdrawn peers stand for no election
-        cluster.rafts[peer].withdraw(cluster.now)
+        cluster.rafts[peer].stop_serving(cluster.now)
     refused = 0
     for _ in range(100):
         cluster.run(CALM / 100)

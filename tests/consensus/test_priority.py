@@ -9,11 +9,11 @@ from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.events import TransferAbandoned, TransferStarted
 from raftlog.consensus.messages import TimeoutNow
 from raftlog.consensus.state import Role
-from raftlog.exceptions import NotNow
+from raftlog.exceptions import LeaderBusy
 from tests.consensus.cluster import SETTINGS, Cluster
 from tests.consensus.invariants import InvariantViolated, check_state
 
-CALM = SETTINGS.priority_calm
+CALM = SETTINGS.stabilization_period
 T = SETTINGS.election_timeout
 
 
@@ -114,10 +114,10 @@ def test_a_server_leads_only_once_its_database_has_caught_up(three):
 
 
 def test_leadership_does_not_go_to_a_server_that_says_it_should_not_lead(three):
-    three.do("b", lambda raft: raft.set_unfit("its disk is full", three.now))
+    three.do("b", lambda raft: raft.set_ineligible("its disk is full", three.now))
     run(three, 2 * CALM)
     assert leads(three, "c")
-    three.do("b", lambda raft: raft.set_unfit("", three.now))
+    three.do("b", lambda raft: raft.set_ineligible("", three.now))
     run(three, CALM - 0.5)
     assert leads(three, "c")
     run(three, 1.5)
@@ -125,7 +125,7 @@ def test_leadership_does_not_go_to_a_server_that_says_it_should_not_lead(three):
 
 
 def test_leadership_does_not_go_to_a_server_that_has_withdrawn(three):
-    three.do("b", lambda raft: raft.withdraw(three.now))
+    three.do("b", lambda raft: raft.stop_serving(three.now))
     run(three, 2 * CALM)
     assert leads(three, "c")
 
@@ -200,7 +200,7 @@ def test_the_server_of_the_highest_priority_leads_in_the_end(seed):
     for _ in range(25):
         node_id = chance.choice("abc")
         reason = chance.choice(["", "", "its disk is full"])
-        cluster.do(node_id, lambda raft, reason=reason: raft.set_unfit(reason, cluster.now))
+        cluster.do(node_id, lambda raft, reason=reason: raft.set_ineligible(reason, cluster.now))
         if chance.random() < 0.3:
             cluster.partition([node_id], [other for other in "abc" if other != node_id])
         else:
@@ -208,7 +208,7 @@ def test_the_server_of_the_highest_priority_leads_in_the_end(seed):
         run(cluster, chance.choice([0.2, 1.0]))
     cluster.heal()
     for node_id in "abc":
-        cluster.do(node_id, lambda raft: raft.set_unfit("", cluster.now))
+        cluster.do(node_id, lambda raft: raft.set_ineligible("", cluster.now))
     for _ in range(200):
         run(cluster, 1.0)
         if leads(cluster, "b"):
@@ -232,8 +232,8 @@ def plain():
 
 
 def test_an_unfit_leader_takes_nothing_and_hands_over_at_once(plain):
-    plain.do("a", lambda raft: raft.set_unfit("its disk is full", plain.now))
-    with pytest.raises(NotNow, match="a leads, but takes nothing: its disk is full"):
+    plain.do("a", lambda raft: raft.set_ineligible("its disk is full", plain.now))
+    with pytest.raises(LeaderBusy, match="a leads, but takes nothing: its disk is full"):
         plain.propose("a", "one")
     assert plain.rafts["a"].change_deadline <= plain.now
     plain.run(0.02)
@@ -244,7 +244,7 @@ def test_an_unfit_leader_takes_nothing_and_hands_over_at_once(plain):
 def test_a_new_leader_commits_entries_that_the_full_disk_of_the_old_one_lacks(plain):
     plain.full_disks.add("a")
     entry = plain.propose("a", "one")
-    plain.do("a", lambda raft: raft.set_unfit("its disk is full", plain.now))
+    plain.do("a", lambda raft: raft.set_ineligible("its disk is full", plain.now))
     plain.run(0.2)
     assert plain.leader.node_id != "a"
     assert plain.leader.commit_index > entry.index
@@ -253,11 +253,11 @@ def test_a_new_leader_commits_entries_that_the_full_disk_of_the_old_one_lacks(pl
 
 def test_an_unfit_leader_stays_if_all_others_are_unfit_too(plain):
     for node_id in plain.rafts:
-        plain.do(node_id, lambda raft: raft.set_unfit("its disk is full", plain.now))
+        plain.do(node_id, lambda raft: raft.set_ineligible("its disk is full", plain.now))
     plain.run(2.0)
     assert leads(plain, "a")
     for node_id in plain.rafts:
-        plain.do(node_id, lambda raft: raft.set_unfit("", plain.now))
+        plain.do(node_id, lambda raft: raft.set_ineligible("", plain.now))
     plain.propose("a", "one")
     plain.run(0.1)
     assert leads(plain, "a")
@@ -268,7 +268,7 @@ def test_an_unfit_leader_begins_no_transfer_while_no_server_answers():
     cluster.elect("a")
     cluster.partition(["a"], ["b", "c"])
     cluster.run(0.3)
-    cluster.do("a", lambda raft: raft.set_unfit("its disk is full", cluster.now))
+    cluster.do("a", lambda raft: raft.set_ineligible("its disk is full", cluster.now))
     raft = cluster.rafts["a"]
     for progress in raft.progress.values():
         progress.acked_at = cluster.now - T
@@ -289,7 +289,7 @@ def test_a_transfer_ends_at_once_if_its_target_becomes_unfit(plain):
     plain.cut("a", "b")
     plain.do("a", lambda raft: raft.transfer_leadership("b", plain.now))
     plain.heal()
-    plain.rafts["b"].set_unfit("its disk is full", plain.now)
+    plain.rafts["b"].set_ineligible("its disk is full", plain.now)
     plain.run(0.12)
     assert leads(plain, "a")
     events = [event for event in plain.events["a"] if isinstance(event, TransferAbandoned)]
@@ -300,7 +300,7 @@ def test_a_transfer_ends_at_once_if_its_target_becomes_unfit(plain):
 
 def test_an_unfit_server_campaigns_last_but_does(plain):
     for node_id in ("b", "c"):
-        plain.rafts[node_id].set_unfit("its disk is full", plain.now)
+        plain.rafts[node_id].set_ineligible("its disk is full", plain.now)
     plain.run(0.15)
     deadlines = [plain.rafts[n].election_deadline - plain.rafts[n].last_heard_at for n in ("b", "c")]
     assert all(deadline >= 1.5 * T for deadline in deadlines)

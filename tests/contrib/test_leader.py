@@ -52,7 +52,7 @@ def test_a_function_is_not_run_while_another_process_leads(standing):
     other = another_leads("mails")
     assert work() is None
     assert not leader.election("mails").is_won
-    api.give_back(other)
+    api.release(other)
     work()
     assert ran == [1]
     assert leader.election("mails").is_won

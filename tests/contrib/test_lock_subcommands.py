@@ -16,9 +16,8 @@ from django.db import connection
 
 from raftlog import contrib
 from raftlog.contrib.locks import acquire as attempt
-from raftlog.contrib.locks import api, commands
+from raftlog.contrib.locks import api, commands, supervisor
 from raftlog.contrib.locks import run_command as running
-from raftlog.contrib.locks import supervisor as warden
 from raftlog.contrib.locks.models import Claim, Done
 from raftlog.exceptions import NoLeader
 from raftlog.management.raft import only_on_leader
@@ -70,7 +69,7 @@ def test_a_lock_that_is_not_free_gives_exit_code_75_and_runs_no_command(lock_nod
     assert "held by somebody" in errors
     assert raft("lock", "x", "--nonblocking", "--", "touch", str(tmp_path / "ran"))[0] == 75
     assert not (tmp_path / "ran").exists()
-    api.give_back(held)
+    api.release(held)
 
 
 @pytest.mark.parametrize("key", ["", "k" * 201], ids=["empty", "long"])
@@ -147,7 +146,7 @@ def test_a_signal_ends_waiting_and_leaves_the_queue(lock_node):
     assert raft("lock", "x", "--", "true")[0] == 128 + signal.SIGTERM
     thread.join()
     wait_until(lambda: not Claim.objects.filter(token=None).exists())
-    api.give_back(held)
+    api.release(held)
 
 
 def nobody_answers(prompt):
@@ -172,30 +171,30 @@ def test_raft_locks_lists_locks_and_releases_them(lock_node, monkeypatch):
     assert not Claim.objects.exists()
     with pytest.raises(CommandError, match="nobody holds 'nightly'"):
         raft("locks", "--release", "nightly", "--noinput")
-    api.give_back(held)
+    api.release(held)
 
 
 def test_release_spares_a_holder_that_came_while_the_question_was_open(lock_node, monkeypatch):
     held = [api.take(attempt.Wanted("nightly"))]
 
     def answer_late(prompt):
-        api.give_back(held.pop())
+        api.release(held.pop())
         held.append(api.take(attempt.Wanted("nightly")))
         return "yes"
 
     monkeypatch.setattr("builtins.input", answer_late)
     assert "taken away from 0" in raft("locks", "--release", "nightly")[1]
     assert Claim.objects.get().token == held[0].token
-    api.give_back(held[0])
+    api.release(held[0])
 
 
 def test_errors_name_the_wrong_option_or_the_missing_app(lock_node, monkeypatch):
     with pytest.raises(CommandError, match=r"ttl of the lock 'x' is 0.1 s"):
         raft("lock", "x", "--ttl", "0.1", "--", "true")
     monkeypatch.setattr(contrib.apps, "is_installed", lambda name: False)
-    for verb in (["lock", "x", "--", "true"], ["locks"], ["only-on-leader", "--", "true"]):
+    for subcommand in (["lock", "x", "--", "true"], ["locks"], ["only-on-leader", "--", "true"]):
         with pytest.raises(CommandError, match=r"add 'raftlog.contrib.locks' to INSTALLED_APPS"):
-            raft(*verb)
+            raft(*subcommand)
 
 
 # The warden alone
@@ -204,7 +203,7 @@ def test_errors_name_the_wrong_option_or_the_missing_app(lock_node, monkeypatch)
 def start_warden(tmp_path, script, *, grace="0.2", group="1"):
     read_end, write_end = os.pipe()
     process = subprocess.Popen(
-        [sys.executable, "-I", "-S", warden.__file__, str(read_end), grace, group, "sh", "-c", script],
+        [sys.executable, "-I", "-S", supervisor.__file__, str(read_end), grace, group, "sh", "-c", script],
         pass_fds=[read_end],
     )
     os.close(read_end)
@@ -228,7 +227,7 @@ def test_the_warden_ends_the_command_where_its_parent_is_stopped_or_dead(tmp_pat
         say(pipe, 0.5)
     else:
         os.close(pipe)
-    assert process.wait(60) == warden.LOST == running.LOST
+    assert process.wait(60) == supervisor.LOST == running.LOST
     assert log.read_text().split()[:2] == ["started", "term"]
     if how == "silent":
         os.close(pipe)

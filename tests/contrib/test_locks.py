@@ -314,7 +314,7 @@ def test_a_semaphore_lets_in_as_many_as_its_limit(lock_node):
         second = api.take(attempt.Wanted("s", limit=2, wait=1))
         with pytest.raises(locks.LockNotAcquired):
             api.take(attempt.Wanted("s", limit=2, wait=0))
-        api.give_back(second)
+        api.release(second)
         assert second.token > one.token
 
 
@@ -404,7 +404,7 @@ def test_async_code_in_a_forked_child_releases_no_lock(lock_node):
     with pytest.raises(locks.LockLost, match="a fork of that"):
         asyncio.run(main())
     assert HELD.count() == 1
-    api.give_back(fences[0])
+    api.release(fences[0])
 
 
 def test_a_fence_counts_its_time_from_before_the_request(monkeypatch):

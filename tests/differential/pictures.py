@@ -42,12 +42,12 @@ def of_sqlite(raw: sqlite3.Connection) -> Picture:
     found = cursor.execute("SELECT type, name, tbl_name, sql FROM main.sqlite_master").fetchall()
     own = [row for row in found if is_replicated(row[2])]
     picture = Picture({f"{kind} {name}: {sql}" for kind, name, _, sql in own}, {})
-    derived = Schema(raw).derived
+    virtual_tables = Schema(raw).virtual_tables
     for kind, name, _, _ in own:
-        if kind == "table" and name not in derived:
+        if kind == "table" and name not in virtual_tables:
             picture.tables[name] = _table_of_sqlite(cursor, name)
-    for name in derived.modules:
-        found = list(answers(cursor.execute, derived, name))
+    for name in virtual_tables.modules:
+        found = list(answers(cursor.execute, virtual_tables, name))
         for columns in SEARCH:
             rows = [row for row in found if len(row) == len(columns)]
             picture.tables[f"{name} {columns[-1]}"] = Table(columns, rows)

@@ -17,7 +17,7 @@ from django.db import connections, migrations, models, transaction
 from django.db.migrations.state import ProjectState
 
 from raftlog.backends.sqlite3.write_lock import watchdog
-from raftlog.client.exceptions import TurnExpired
+from raftlog.client.exceptions import WriteLockTimeout
 from tests.backends import cluster as sqlite_cluster
 from tests.backends import postgresql
 from tests.differential.steps import APP, NAMES, Step
@@ -111,7 +111,7 @@ class Side:
 
     def run_late(self, alias: str, model: type[models.Model]) -> NoReturn:
         """Write until raftlog ends the transaction, which has held the host's write lock for too long."""
-        raise TurnExpired
+        raise WriteLockTimeout
 
     def close(self) -> None:
         """Remove what was made for this side."""
@@ -171,8 +171,8 @@ class Raftlog(Side):
                 host.catch_up()
 
     def run_late(self, alias: str, model: type[models.Model]) -> NoReturn:
-        control = connections[alias].connection.control
-        watchdog.watch(control.write_lock, LATE_AFTER, control._deadline.passed)
+        interceptor = connections[alias].connection.interceptor
+        watchdog.watch(interceptor.write_lock, LATE_AFTER, interceptor._deadline.passed)
         until = time.monotonic() + MAX_LATE
         while time.monotonic() < until:
             model.objects.using(alias).update(mark=models.F("mark") + 1)

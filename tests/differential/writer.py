@@ -28,7 +28,7 @@ class Writer:
     def __init__(self, rng: random.Random, engine: str, number: int) -> None:
         self.rng = rng
         self.engine = engine
-        self._names = self._marks = number * 100  # the last numbers that new() and mark() have given
+        self._names = self._versions = number * 100  # the last numbers that new() and mark() have given
 
     @property
     def is_postgresql(self) -> bool:
@@ -41,8 +41,8 @@ class Writer:
 
     def mark(self) -> int:
         """A value for the column `mark`, by which rows are put in order and chosen."""
-        self._marks += 1
-        return self._marks
+        self._versions += 1
+        return self._versions
 
     def happens(self, share: float) -> bool:
         return self.rng.random() < share

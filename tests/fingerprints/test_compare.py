@@ -16,16 +16,16 @@ START = 10
 
 
 class Service:
-    """The service of node a. `withdrawn` has the reasons for which it was to take no more part."""
+    """The service of node a. `not_serving` has the reasons for which it was to take no more part."""
 
     def __init__(self, voters):
         servers = {node: Server("") for node in voters}
         raft = types.SimpleNamespace(node_id="a", configuration=Configuration("", servers, tuple(voters)))
-        self.state = types.SimpleNamespace(raft=raft, withdraw=self.withdraw)
-        self.withdrawn = []
+        self.state = types.SimpleNamespace(raft=raft, stop_serving=self.stop_serving)
+        self.not_serving = []
 
-    def withdraw(self, reason):
-        self.withdrawn.append(reason)
+    def stop_serving(self, reason):
+        self.not_serving.append(reason)
 
     def read_entry(self, index):
         return None
@@ -78,7 +78,7 @@ def test_a_node_has_diverged_if_a_majority_has_another_hash(monkeypatch, voters,
     assert bool(comparison.undecided) == (expected == "undecided")
     assert bool(comparison._watch.diverged) == (expected == "diverged")
     assert list(comparison.differing) == ([expected] if expected in ("b", "c") else [])
-    assert bool(comparison._service.withdrawn) == (expected == "diverged")
+    assert bool(comparison._service.not_serving) == (expected == "diverged")
     assert len(reported) == (expected == "diverged")
     if reported:
         assert (reported[0].index, reported[0].is_exact, reported[0].node_id) == (11, True, "a")
@@ -166,13 +166,13 @@ def test_a_node_that_had_diverged_before_a_restart_withdraws_at_once():
     machine = types.SimpleNamespace(watch=Watch(History(1, A), "from before"), fingerprint_since=0, alias="default")
     service = Service("abc")
     Comparison(service, machine, None, None, None)
-    assert service.withdrawn == ["from before"]
+    assert service.not_serving == ["from before"]
 
 
 def test_a_single_voter_reports_a_table_changed_by_hand_and_goes_on(monkeypatch):
     comparison, reported = made("a", {}, monkeypatch=monkeypatch)
     comparison._found("shop_order", 11)
-    assert comparison._service.withdrawn == []
+    assert comparison._service.not_serving == []
     assert not comparison._watch.diverged
     assert (reported[0].tables, reported[0].cause) == (["shop_order"], "not by an entry")
     assert "shop_order" in comparison.status()["problems"][0]

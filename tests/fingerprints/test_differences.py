@@ -18,7 +18,7 @@ from raftlog.fingerprints.secrets import hide
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata.tables import read_diverged
 from raftlog.state_machine.transactions.applier import TransactionApplier
-from raftlog.state_machine.transactions.certify import VerdictKind, decode_verdict
+from raftlog.state_machine.transactions.certify import ApplyStatus, decode_apply_result
 from raftlog.state_machine.transactions.write_set import FORMAT, Inserts, Updates, WriteSet, row_hash
 from tests.state_machine.conftest import replicated_sqlite
 from tests.state_machine.log import apply_all, batch
@@ -58,7 +58,7 @@ class Database:
             read_tables=[],
             read_rows=[],
         )
-        assert self.applier.apply_alone(self.index, write_set).kind is VerdictKind.APPLIED
+        assert self.applier.apply_alone(self.index, write_set).kind is ApplyStatus.APPLIED
         self.raw.execute("UPDATE raftlog_appliedindex SET applied_index = ?", (self.index,))
 
     def ask(self, name, arguments):
@@ -200,7 +200,7 @@ def test_a_refused_entry_is_a_conflict_if_the_majority_refused_it_too(held):
     assert not held.machine.healthy
     watch.settle(5)
     held.join()
-    assert decode_verdict(held.outcomes[0].result).kind is VerdictKind.CONFLICT
+    assert decode_apply_result(held.outcomes[0].result).kind is ApplyStatus.CONFLICT
     assert watch.value_at(5) == tentative == watch.history.value_at(5)
     assert watch.held is None
     assert held.machine.healthy

@@ -81,7 +81,7 @@ def test_the_newest_backup_in_a_storage_is_verified_listed_and_restored_by_name(
     assert json.loads(raft("backup", "--storage", "backups", "--verify", "--json"))["archived_entries"] == 0
     [found] = json.loads(raft("backup", "--storage", "backups", "--list", "--json"))["backups"]
     assert (found["name"], found["index"], found["archived_to"]) == (name, 4, None)
-    restore = ["restore", "--storage", "backups", "--replace", "--noinput", "--set-aside", "1"]
+    restore = ["restore", "--storage", "backups", "--replace", "--noinput", "--move-aside", "1"]
     with pytest.raises(CommandError, match="there is no backup other"):
         raft(*restore, "--snapshot", "other")
     assert "has the backup of entry 4" in raft(*restore, "--snapshot", name)
@@ -105,5 +105,5 @@ def test_a_restore_sets_nothing_aside_for_a_backup_that_it_cannot_use(applied, t
     else:
         settings.RAFTLOG, source = settings.RAFTLOG | {"CLUSTER": "other"}, [str(path), "--unsigned"]
     with pytest.raises(CommandError, match=text):
-        raft("restore", *source, "--replace", "--noinput", "--set-aside", "1")
+        raft("restore", *source, "--replace", "--noinput", "--move-aside", "1")
     assert not list(tmp_path.rglob("*.before-*"))

@@ -25,7 +25,7 @@ from raftlog.exceptions import (
     LogLost,
     NodeUnavailable,
 )
-from raftlog.management.commands.raft import Command, find_verbs, help_of
+from raftlog.management.commands.raft import Command, find_subcommands, help_of
 from raftlog.management.raft import add, check, run, status
 from raftlog.storage.data_directory import damaged, read_last_end
 
@@ -43,29 +43,29 @@ def raft(*arguments):
     return 0, output.getvalue()
 
 
-@pytest.mark.parametrize("name", find_verbs())
+@pytest.mark.parametrize("name", find_subcommands())
 def test_each_verb_has_help_with_its_exit_codes(name):
     parser = Command().create_parser("manage.py", "raft")
     with pytest.raises(SystemExit) as ended:
         parser.parse_args([name, "--help"])
     assert ended.value.code == 0
-    summary, details = help_of(find_verbs()[name])
+    summary, details = help_of(find_subcommands()[name])
     assert summary.endswith(".")
     assert "exit codes:" in details
-    assert {"run", "status", "only-on-leader", "check"} <= find_verbs().keys()
+    assert {"run", "status", "only-on-leader", "check"} <= find_subcommands().keys()
 
 
 def test_raft_without_a_verb_lists_all_verbs():
     code, output = raft()
     assert code == 0
     lines = output.splitlines()
-    for name, verb in find_verbs().items():
-        assert [line.split(maxsplit=1)[1] for line in lines if line.startswith(f"{name} ")] == [help_of(verb)[0]]
+    for name, subcommand in find_subcommands().items():
+        assert [line.split(maxsplit=1)[1] for line in lines if line.startswith(f"{name} ")] == [help_of(subcommand)[0]]
 
 
 @pytest.mark.parametrize(("wanted", "found"), [("status", 1), ("only-on-leader", 1), ("stat", None), ("-h", None)])
 def test_a_known_verb_is_loaded_without_the_others(wanted, found):
-    assert len(find_verbs(wanted)) == (found or len(find_verbs()))
+    assert len(find_subcommands(wanted)) == (found or len(find_subcommands()))
 
 
 # run
@@ -165,9 +165,9 @@ def test_a_bind_that_cannot_be_understood_is_refused(started):
         raft("run", "--bind", "x:y")
 
 
-@override_settings(ASGI_APPLICATION="raftlog.management.commands.raft.find_verbs")
+@override_settings(ASGI_APPLICATION="raftlog.management.commands.raft.find_subcommands")
 def test_the_projects_own_application_is_served():
-    assert run.site_application() is find_verbs
+    assert run.site_application() is find_subcommands
 
 
 @pytest.mark.processes
@@ -231,9 +231,9 @@ def settings(tmp_path):
 
 
 def test_a_folder_that_can_be_made_is_fine_and_a_file_in_its_place_is_not(settings, tmp_path):
-    assert check.folder_row(settings)[1:] == ("ok", f"{tmp_path / 'raft'} will be made")
+    assert check.directory_row(settings)[1:] == ("ok", f"{tmp_path / 'raft'} will be made")
     (tmp_path / "raft").write_text("")
-    assert check.folder_row(settings)[1] == "failed"
+    assert check.directory_row(settings)[1] == "failed"
 
 
 def test_a_port_in_use_by_another_process_is_named(settings, monkeypatch):

@@ -75,7 +75,7 @@ def peers(monkeypatch):
 
 def repair(settings, **options):
     """Repair the database. It has one row, which is in no log."""
-    options = {"from_peers": False, "noinput": True, "set_aside": 1} | options
+    options = {"from_peers": False, "noinput": True, "move_aside": 1} | options
     return repair_database(settings, Output(io.StringIO()), options)
 
 
@@ -120,7 +120,7 @@ def test_a_compacted_log_needs_a_healthy_peer(settings, database, peers, monkeyp
     repair(settings, from_peers=True)
     database.touch()
     peers[MEMBERS["b"]] = {"healthy": False, "problems": ["its database has diverged"]}
-    assert repair(settings, set_aside=None)["source"] == "a snapshot of c"
+    assert repair(settings, move_aside=None)["source"] == "a snapshot of c"
     peers[MEMBERS["c"]] = NodeUnavailable("it is down")
     database.touch()
     with pytest.raises(CommandError, match="b: its database has diverged; c: it is down"):
@@ -145,14 +145,14 @@ def test_nothing_is_touched_while_the_node_runs_or_its_log_is_damaged(settings, 
 def test_repair_changes_nothing_without_a_yes(settings, database, monkeypatch):
     monkeypatch.setattr("builtins.input", lambda question: "no")
     with pytest.raises(CommandError, match="nothing was changed"):
-        repair(settings, noinput=False, set_aside=None)
+        repair(settings, noinput=False, move_aside=None)
     assert database.exists()
 
 
-@pytest.mark.parametrize("options", [{"set_aside": None}, {"set_aside": 2}, {"set_aside": 2, "noinput": False}])
+@pytest.mark.parametrize("options", [{"move_aside": None}, {"move_aside": 2}, {"move_aside": 2, "noinput": False}])
 def test_rows_that_no_log_holds_are_set_aside_only_with_their_number(settings, database, options):
     """Rule: rows set aside."""
-    with pytest.raises(CommandError, match=r"1 table with 1 row: .* Nothing was changed.* --set-aside 1$"):
+    with pytest.raises(CommandError, match=r"1 table with 1 row: .* Nothing was changed.* --move-aside 1$"):
         repair(settings, **options)
     assert database.exists()
 
@@ -162,10 +162,10 @@ def test_a_user_confirms_with_the_number_of_rows(settings, database, monkeypatch
     asked = []
     monkeypatch.setattr("builtins.input", lambda question: asked.append(question) or answer)
     if goes:
-        repair(settings, noinput=False, set_aside=None)
+        repair(settings, noinput=False, move_aside=None)
     else:
         with pytest.raises(CommandError, match="nothing was changed"):
-            repair(settings, noinput=False, set_aside=None)
+            repair(settings, noinput=False, move_aside=None)
     assert "1 table with 1 row" in asked[0]
     assert "manage.py raft init --adopt" in asked[0]
     assert database.exists() is not goes

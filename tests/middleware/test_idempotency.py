@@ -24,7 +24,7 @@ from raftlog.middleware import Idempotency
 from raftlog.middleware import idempotency as module
 from raftlog.models import IdempotencyKey
 from raftlog.state_machine.commands.idempotency_key import IdempotencyName
-from raftlog.state_machine.transactions.certify import Verdict, VerdictKind
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.testing.inline import Inline
 from tests.state_machine.conftest import sqlite_database
 from tests.state_machine.warehouse import commands
@@ -142,7 +142,7 @@ class Users:
         return self.get_response(request)
 
 
-MIDDLEWARE = ["raftlog.middleware.RetryConflicts", f"{__name__}.Users", "raftlog.middleware.Idempotency"]
+MIDDLEWARE = ["raftlog.middleware.RetryConflictsMiddleware", f"{__name__}.Users", "raftlog.middleware.Idempotency"]
 
 
 @pytest.fixture(autouse=True)
@@ -355,11 +355,11 @@ class AnsweringLog(InlineLog):
 
 def answer_commits_with(*answers):
     connection.ensure_connection()
-    connection.connection.control.log = AnsweringLog(*answers)
+    connection.connection.interceptor.log = AnsweringLog(*answers)
 
 
 def test_a_request_that_conflicts_is_run_again():
-    answer_commits_with(Verdict(VerdictKind.CONFLICT, "a conflict that the test made"))
+    answer_commits_with(ApplyResult(ApplyStatus.CONFLICT, "a conflict that the test made"))
     assert post().content == b'{"made": 1}'
     assert len(RUNS) == 2
     assert is_replayed(post())
@@ -367,14 +367,14 @@ def test_a_request_that_conflicts_is_run_again():
 
 @override_settings(MIDDLEWARE=MIDDLEWARE[1:])
 def test_a_conflict_without_retry_conflicts_gets_500():
-    answer_commits_with(Verdict(VerdictKind.CONFLICT, "a conflict that the test made"))
+    answer_commits_with(ApplyResult(ApplyStatus.CONFLICT, "a conflict that the test made"))
     assert post().status_code == 500
     assert not is_replayed(post())
 
 
 def test_a_response_is_recorded_under_atomic_requests(monkeypatch):
     monkeypatch.setitem(connection.settings_dict, "ATOMIC_REQUESTS", True)
-    answer_commits_with(Verdict(VerdictKind.CONFLICT, "a conflict that the test made"))
+    answer_commits_with(ApplyResult(ApplyStatus.CONFLICT, "a conflict that the test made"))
     assert post("/create/").content == b'{"made": 1}'
     assert is_replayed(post("/create/"))
     assert post("/fail/", key="l").status_code == 500

@@ -64,7 +64,7 @@ urlpatterns = [
 ]
 requests_settings = override_settings(
     ROOT_URLCONF=__name__,
-    MIDDLEWARE=["raftlog.middleware.RetryConflicts", "raftlog.middleware.ReadYourWrites"],
+    MIDDLEWARE=["raftlog.middleware.RetryConflictsMiddleware", "raftlog.middleware.ReadYourWrites"],
     ALLOWED_HOSTS=["*"],
 )
 COOKIE = "raftlog_written"

@@ -122,7 +122,10 @@ def node(running):
         ROOT_URLCONF=__name__,
         ALLOWED_HOSTS=["*"],
         SESSION_ENGINE=__name__,
-        MIDDLEWARE=["raftlog.middleware.RetryConflicts", "django.contrib.sessions.middleware.SessionMiddleware"],
+        MIDDLEWARE=[
+            "raftlog.middleware.RetryConflictsMiddleware",
+            "django.contrib.sessions.middleware.SessionMiddleware",
+        ],
     ):
         yield running
 

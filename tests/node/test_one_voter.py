@@ -110,7 +110,7 @@ def test_a_process_stays_the_node_while_it_has_the_clusters_write_lock(make, set
     monkeypatch.setattr(host, "IDLE_TIME", 0.0)
     monkeypatch.setattr(host, "WRITE_LOCK_STAY", 3600.0)
     proposer = make()
-    assert proposer.take_write_lock(KEY, is_fence=False, timeout=20)
+    assert proposer.take_write_lock(KEY, is_schema_lock=False, timeout=20)
     for _ in range(10):
         clock.sleep(host.LOOK_INTERVAL)
         assert not is_free(settings)

@@ -63,7 +63,7 @@ open(os.environ["DATABASE"], "w").close()
 holder.take(ahead=True)
 with gevent.Timeout(0.01, False):
     impatient.take()  # first in the queue when it gives up
-holder.give_back()
+holder.release()
 with gevent.Timeout(20):
     following.take()
 print(impatient.held, following.held)

@@ -121,7 +121,7 @@ def fill_the_disk(cluster, tmpfs, load):
         TIMEOUT,
         "leadership is handed over, and a says why",
     )
-    assert found["a"]["unfit"] == "its disk is full"
+    assert found["a"]["ineligible"] == "its disk is full"
     assert "the disk is full; this node takes no entries" in cluster["a"].log_file.read_text()
     status, members = follow("disk-full", cluster)
     assert "the disk is full" in status

@@ -216,9 +216,12 @@ class Tutorial:
         with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as raw:
             schema = raw.execute("SELECT type, name, sql FROM sqlite_master ORDER BY 1, 2").fetchall()
             known = Schema(raw)
-            derived = [sorted(answers(raw.execute, known.derived, name), key=repr) for name in known.derived.modules]
+            virtual_tables = [
+                sorted(answers(raw.execute, known.virtual_tables, name), key=repr)
+                for name in known.virtual_tables.modules
+            ]
             counters = raw.execute("SELECT * FROM sqlite_sequence ORDER BY 1").fetchall()
-            return schema, scan(raw, known), derived, counters
+            return schema, scan(raw, known), virtual_tables, counters
 
     def output(self, node_id: str) -> str:
         return (self.folder / f"{node_id}.log").read_text()

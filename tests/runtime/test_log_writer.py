@@ -22,7 +22,7 @@ from raftlog.runtime import clock, snapshots
 from raftlog.runtime.apply import StateMachineThread
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.log_sync import log_sync_main
-from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, NoCare
+from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, NoMaintenance
 from raftlog.runtime.write_lock_queue import LEASE
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster
 from tests.runtime.scripted import ScriptedMonitor
@@ -82,7 +82,7 @@ def test_a_leader_whose_disk_is_full_hands_over_and_follows_once_there_is_room(c
     cluster.wait(lambda: cluster.raft(leader).last_applied >= last, "it takes entries again by itself")
     cluster.wait(lambda: not problems(cluster, leader), "and says that all is well")
     assert cluster.raft(leader).log.stable_index > stable
-    assert not cluster.raft(leader).unfit
+    assert not cluster.raft(leader).ineligible
     payloads = [[p for p in cluster.machines[n].applied if p[0] in CLIENT_KINDS] for n in (leader, new_leader)]
     assert payloads[0] == payloads[1]
 
@@ -95,7 +95,7 @@ def test_followers_with_full_disks_go_on_voting_and_come_back(cluster):
         cluster.log_stores[node_id].full = True
     answered = []
     cluster.servers[leader].propose(cluster.payloads(), 60.0, answered.extend)
-    cluster.wait(lambda: all(cluster.raft(n).unfit for n in others), "both notice")
+    cluster.wait(lambda: all(cluster.raft(n).ineligible for n in others), "both notice")
     assert not answered
     cluster.wait(lambda: cluster.servers[leader].best_successor() == "", "nobody is asked to lead")
     assert cluster.leaders() == [leader]
@@ -110,13 +110,13 @@ def test_a_single_voter_with_a_full_disk_says_so_to_its_callers():
         cluster.leader()
         cluster.log_stores["a"].full = True
         cluster.servers["a"].propose(cluster.payloads(), 60.0, lambda outcomes: None)
-        cluster.wait(lambda: cluster.raft("a").unfit, "the disk is noticed to be full")
+        cluster.wait(lambda: cluster.raft("a").ineligible, "the disk is noticed to be full")
         [outcome] = cluster.propose("a", cluster.payloads(), timeout=0.3)
         assert outcome.status == NOT_PROPOSED
         assert b"a leads, but takes nothing: its disk is full" in outcome.result
         assert cluster.leaders() == ["a"]
         cluster.log_stores["a"].full = False
-        cluster.wait(lambda: not cluster.raft("a").unfit, "there is room again")
+        cluster.wait(lambda: not cluster.raft("a").ineligible, "there is room again")
         [outcome] = cluster.propose("a", cluster.payloads())
         assert outcome.status == APPLIED
 
@@ -210,10 +210,10 @@ def test_a_disk_counts_as_stalled_after_an_election_timeout(leader):
         assert leader.next_deadline() <= leader.stall_deadline == 1.0
         leader.tick(0.99)
         assert not leader.disk_stalled
-        assert not leader.raft.unfit
+        assert not leader.raft.ineligible
         leader.raft.leadership.quorum_acked_at = 1.0
         leader.tick(1.0)
-        assert leader.disk_stalled == leader.raft.unfit == "the disk does not answer: a write has taken over 1 s"
+        assert leader.disk_stalled == leader.raft.ineligible == "the disk does not answer: a write has taken over 1 s"
         assert leader.stall_deadline == float("inf")
         assert leader.next_deadline() == pytest.approx(1.1), "the leader tries again soon to hand over"
 
@@ -238,7 +238,7 @@ def test_messages_of_a_newer_term_wait_while_the_disk_stalls(leader):
         assert leader.must_wait([answer, newer])
         leader.end_log_write(UnstableEntries(0, 0, EntryBatch(2, [], [])), succeeded=True)
         assert not leader.must_wait([newer])
-        assert not leader.raft.unfit
+        assert not leader.raft.ineligible
 
 
 def test_the_log_sync_thread_ends_after_the_disk_fails_in_a_compaction(leader, monkeypatch):
@@ -262,18 +262,18 @@ def test_a_disk_that_stalls_in_a_compaction_is_noticed_and_forgiven(leader):
         with leader.monitor:
             leader.monitor.now = raft.leadership.quorum_acked_at = 1.0
             leader.tick(1.0)
-            seen.append(raft.unfit)
+            seen.append(raft.ineligible)
 
     leader.log_store = Mock(compactable_to=lambda index: index, compact_to=stall, base=LogBase())
     assert snapshots.compact(leader, 1) == 1
     assert seen == ["the disk does not answer: a write has taken over 1 s"]
-    assert (leader.disk_stalled, raft.unfit, leader.stall_deadline) == ("", "", float("inf"))
+    assert (leader.disk_stalled, raft.ineligible, leader.stall_deadline) == ("", "", float("inf"))
 
 
 def test_entries_are_sent_when_their_write_lock_expires_during_apply(leader):
     leader.raft.commit_index = 1
     for key in (b"h" * 24, b"w" * 24):
-        leader.steer(lambda raft, now, key=key: leader.write_locks.take(key, False, 60.0, print, now))
+        leader.call_locked(lambda raft, now, key=key: leader.write_locks.take(key, False, 60.0, print, now))
     leader.propose([([client_payload(TRANSACTION, b"o" * 16, 1, 0, b"x")], 60.0, print)])
     assert leader.raft.log.last_index == 2
     leader.peers = {"b": Mock(take=Mock(return_value=[]))}
@@ -290,10 +290,10 @@ def test_apply_goes_on_if_a_snapshot_replaces_the_log_that_it_reads(leader):
     raft.log._drop_oldest(1)  # entry 1 is on disk only
 
     def read(first_index, last_index, max_bytes):
-        leader.steer(lambda raft, now: raft.restore_snapshot(LogBase(9, 2), now))
+        leader.call_locked(lambda raft, now: raft.restore_snapshot(LogBase(9, 2), now))
         raise LogCompacted("entry 1 is no more held: the log begins at 10")
 
     leader.log_store = Mock(read=read)
-    StateMachineThread(leader, machine, print, NoCare(), print).round()
+    StateMachineThread(leader, machine, print, NoMaintenance(), print).round()
     assert raft.lacks_database
     assert not machine.apply.called

@@ -6,7 +6,7 @@ import pytest
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.entries import COMMAND, KEY, EntryId, client_payload
 from raftlog.consensus.state import Role
-from raftlog.exceptions import NodeUnavailable, NotLeader, NotNow, Overloaded
+from raftlog.exceptions import LeaderBusy, NodeUnavailable, NotLeader, Overloaded
 from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, UNKNOWN, ForwardProposals, ForwardResponse, Outcome
 from raftlog.runtime.proposals import RETRY_INTERVAL, Proposals
 
@@ -213,14 +213,14 @@ def test_a_leader_with_too_much_uncommitted_tries_again_soon(proposals, raft):
 def test_callers_go_on_waiting_for_a_leader_that_takes_nothing_for_a_moment(proposals, raft):
     """A leader takes no proposals while it hands over, or while its disk is full."""
     raft.lead()
-    raft.error = NotNow("b leads, but takes nothing: its disk is full")
+    raft.error = LeaderBusy("b leads, but takes nothing: its disk is full")
     message = ForwardProposals(1, "c", "b", 5, [payload(1)])
     answer = proposals.propose_forwarded(message, now=0.0)
-    assert (answer.first_index, answer.reason) == (0, "not_now")
+    assert (answer.first_index, answer.reason) == (0, "leader_busy")
     assert answer.text == "b leads, but takes nothing: its disk is full"
     raft.follow("a", 2)
     proposals.submit([([payload(1)], 10.0, done)], 0.0)
-    assert refuse(proposals, proposals.take_forward("a"), "not_now", text=answer.text) == []
+    assert refuse(proposals, proposals.take_forward("a"), "leader_busy", text=answer.text) == []
     raft.follow("c", 3)
     proposals.leadership_changed(now=0.2)
     assert proposals.take_forward("c").payloads == [payload(1)]
@@ -230,12 +230,12 @@ def test_callers_go_on_waiting_for_a_leader_that_takes_nothing_for_a_moment(prop
 def test_at_its_deadline_a_caller_learns_why_the_leader_took_nothing(proposals, raft, role):
     if role == "leader":
         raft.lead()
-        raft.error = NotNow("its disk is full")
+        raft.error = LeaderBusy("its disk is full")
         proposals.submit([([payload(1)], 1.0, done)], 0.0)
     else:
         raft.follow("a", 2)
         proposals.submit([([payload(1)], 1.0, done)], 0.0)
-        refuse(proposals, proposals.take_forward("a"), "not_now", text="its disk is full")
+        refuse(proposals, proposals.take_forward("a"), "leader_busy", text="its disk is full")
     proposals.expire(now=RETRY_INTERVAL)
     [(_, [outcome])] = proposals.expire(now=1.0)
     assert outcome.status == NOT_PROPOSED

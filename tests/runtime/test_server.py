@@ -202,7 +202,7 @@ def test_where_the_sync_of_a_callers_entry_fails_all_threads_end():
         server = cluster.servers[cluster.leader()]
         cluster.log_stores[cluster.leader()].broken = True
         proposals = [(cluster.payloads(), 1.0, lambda outcomes: None)]
-        server.start_thread("caller", lambda now_doing: server.propose_here(proposals), lambda: None)
+        server.start_thread("caller", lambda set_status: server.propose_here(proposals), lambda: None)
         assert server.failed.wait(10)
         assert server.stop(5) == []
 
@@ -236,7 +236,7 @@ def test_a_leader_that_withdraws_hands_leadership_over_and_refuses():
         leader = cluster.leader()
         server = cluster.servers[leader]
         cluster.propose(leader, cluster.payloads(3))
-        server.withdraw(REASON, NodeCannotApply)
+        server.stop_serving(REASON, NodeCannotApply)
         assert server.state.raft.role is not Role.LEADER
         assert cluster.read_index(leader, 10) == (0, REASON)
         [outcome] = cluster.propose(leader, cluster.payloads())
@@ -265,11 +265,11 @@ def test_a_leader_that_withdraws_hands_leadership_over_and_refuses():
 def test_a_follower_that_withdraws_never_campaigns():
     with Cluster(3) as cluster:
         leader = cluster.leader()
-        withdrawn, other = cluster.followers()
-        cluster.servers[withdrawn].withdraw(REASON)
+        not_serving, other = cluster.followers()
+        cluster.servers[not_serving].stop_serving(REASON)
         cluster.network.crash(leader)
         cluster.wait(lambda: cluster.servers[other].state.raft.role is Role.LEADER, "the other one leads")
-        assert cluster.servers[withdrawn].state.raft.election_deadline == float("inf")
+        assert cluster.servers[not_serving].state.raft.election_deadline == float("inf")
 
 
 def test_waiting_callers_are_answered_when_a_node_withdraws():
@@ -286,7 +286,7 @@ def test_waiting_callers_are_answered_when_a_node_withdraws():
 
         node.propose(cluster.payloads(), 60, done)
         cluster.wait(lambda: len(node.state.proposals) == 1, "the proposal waits")
-        node.withdraw(REASON)
+        node.stop_serving(REASON)
         assert answered.wait(10)
         assert [outcome.status for outcome in outcomes] == [UNKNOWN]  # the entry may already be in the log
 
@@ -313,4 +313,4 @@ def test_a_node_that_has_stopped_refuses_calls_at_once():
         with pytest.raises(NodeUnavailable, match="the node is stopping"):
             server.read(60.0, print)
         with pytest.raises(NodeUnavailable, match="the node is stopping"):
-            server.take_write_lock(b"k" * 24, is_fence=False, timeout=60.0)
+            server.take_write_lock(b"k" * 24, is_schema_lock=False, timeout=60.0)

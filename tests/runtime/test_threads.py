@@ -11,7 +11,7 @@ from raftlog.runtime.threads import NodeThread
 def test_a_thread_that_raises_reports_its_name_and_error(caplog):
     deaths = []
 
-    def main(now_doing):
+    def main(set_status):
         raise OSError("disk gone")
 
     thread = NodeThread("raftlog-a-log-sync", main, lambda name, error: deaths.append((name, str(error))))
@@ -24,7 +24,7 @@ def test_a_thread_that_raises_reports_its_name_and_error(caplog):
 
 def test_a_thread_that_returns_reports_no_death():
     deaths = []
-    thread = NodeThread("raftlog-a-apply", lambda now_doing: None, lambda *death: deaths.append(death))
+    thread = NodeThread("raftlog-a-apply", lambda set_status: None, lambda *death: deaths.append(death))
     thread.start()
     assert thread.join(5)
     assert deaths == []
@@ -32,7 +32,7 @@ def test_a_thread_that_returns_reports_no_death():
 
 
 def test_a_thread_that_was_never_started_joins_at_once():
-    assert NodeThread("x", lambda now_doing: None, lambda *death: None).join(0)
+    assert NodeThread("x", lambda set_status: None, lambda *death: None).join(0)
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
@@ -45,7 +45,7 @@ def test_a_death_is_reported_whatever_else_is_broken(monkeypatch):
     monkeypatch.setattr(threads.logger, "critical", broken)
     deaths = []
 
-    def main(now_doing):
+    def main(set_status):
         raise OSError("no such disk")
 
     thread = NodeThread("raftlog-a-apply", main, lambda name, error: deaths.append((name, str(error))))

@@ -9,7 +9,7 @@ from raftlog.consensus.state import Role
 from raftlog.runtime.ports import APPLIED, ForwardProposals, WriteLockGranted, WriteLockReleased, WriteLockRequest
 from raftlog.runtime.proposals import Proposals
 from raftlog.runtime.write_lock import REPEAT, WriteLocks
-from raftlog.runtime.write_lock_queue import FENCE_HOLD_LIMIT, WriteLockQueue
+from raftlog.runtime.write_lock_queue import SCHEMA_LOCK_HOLD_LIMIT, WriteLockQueue
 from tests.runtime.cluster import Cluster
 from tests.runtime.test_proposals import FakeRaft, ended
 
@@ -122,8 +122,8 @@ def proposals(raft):
     return Proposals(raft, lambda now: 0, max_waiting=5, no_leader_timeout=4.0)
 
 
-def grant(proposals, *, is_fence=False, now=0.0):
-    proposals.write_locks.ask(KEY_OF_MINE, "b", is_fence=is_fence, is_renewal=False, now=now)
+def grant(proposals, *, is_schema_lock=False, now=0.0):
+    proposals.write_locks.ask(KEY_OF_MINE, "b", is_schema_lock=is_schema_lock, is_renewal=False, now=now)
     proposals.write_locks.grant(1, now)
 
 
@@ -168,15 +168,15 @@ def test_forwarded_proposals_are_refused_if_too_many_are_held_back(raft, proposa
 
 def test_proposals_that_a_fence_holds_back_for_too_long_are_refused(raft, proposals):
     raft.lead(2)
-    grant(proposals, is_fence=True)
+    grant(proposals, is_schema_lock=True)
     proposals.submit([([payload(OTHERS, 1)], 99.0, print)], 0.0)
     proposals.propose_forwarded(forwarded(payload(OTHERS, 2)), 0.0)
-    proposals.write_locks.ask(KEY_OF_MINE, "b", is_fence=True, is_renewal=True, now=FENCE_HOLD_LIMIT - 1)
-    [answer], answered = proposals.move_write_locks(FENCE_HOLD_LIMIT)
+    proposals.write_locks.ask(KEY_OF_MINE, "b", is_schema_lock=True, is_renewal=True, now=SCHEMA_LOCK_HOLD_LIMIT - 1)
+    [answer], answered = proposals.move_write_locks(SCHEMA_LOCK_HOLD_LIMIT)
     [(_, [outcome])] = answered
     assert b"schema change" in outcome.result
     assert raft.appended == []
-    assert (answer.first_index, answer.reason, answer.keys) == (0, "fence", [payload(OTHERS, 2)[KEY]])
+    assert (answer.first_index, answer.reason, answer.keys) == (0, "schema_lock", [payload(OTHERS, 2)[KEY]])
     # The node that has forwarded the proposals:
     other = FakeRaft()
     other.node_id = "a"
@@ -185,7 +185,7 @@ def test_proposals_that_a_fence_holds_back_for_too_long_are_refused(raft, propos
     theirs.submit([([payload(OTHERS, 1), payload(OTHERS, 2)], 9.0, print)], 0.0)
     message = theirs.take_forward("b")
     [(_, [outcome])] = theirs.forward_answered(
-        type(answer)(2, "b", "a", message.request_id, 0, "b", "fence", answer.keys), 0.1
+        type(answer)(2, "b", "a", message.request_id, 0, "b", "schema_lock", answer.keys), 0.1
     )
     assert outcome.key == payload(OTHERS, 2)[KEY]
     assert len(theirs) == 1  # the leader has appended the other proposal
@@ -205,8 +205,10 @@ def test_a_write_lock_ends_with_the_leadership_and_held_proposals_go_to_the_next
 # Whole nodes with real threads
 
 
-def take(cluster, node_id, session, sequence=1, timeout=5.0, is_fence=False):
-    return cluster.servers[node_id].take_write_lock(payload(session, sequence)[KEY], is_fence=is_fence, timeout=timeout)
+def take(cluster, node_id, session, sequence=1, timeout=5.0, is_schema_lock=False):
+    return cluster.servers[node_id].take_write_lock(
+        payload(session, sequence)[KEY], is_schema_lock=is_schema_lock, timeout=timeout
+    )
 
 
 def propose(cluster, node_id, entry):

@@ -7,7 +7,7 @@ import pytest
 
 from raftlog.consensus.entries import COMMAND, KEY, OPEN_SESSION, RESERVE, SCHEMA, TRANSACTION, client_payload
 from raftlog.runtime import write_lock_queue
-from raftlog.runtime.write_lock_queue import FENCE_HOLD_LIMIT, HOLD_LIMIT, LEASE, REPEATED_WITHIN, WriteLockQueue
+from raftlog.runtime.write_lock_queue import HOLD_LIMIT, LEASE, REPEATED_WITHIN, SCHEMA_LOCK_HOLD_LIMIT, WriteLockQueue
 
 MINE, OTHERS = b"m" * 16, b"o" * 16
 
@@ -20,8 +20,8 @@ def key(number=1, session=MINE):
     return payload(TRANSACTION, session, number)[KEY]
 
 
-def ask(queue, asked, node_id="a", is_fence=False, is_renewal=False, now=0.0):
-    return queue.ask(asked, node_id, is_fence=is_fence, is_renewal=is_renewal, now=now)
+def ask(queue, asked, node_id="a", is_schema_lock=False, is_renewal=False, now=0.0):
+    return queue.ask(asked, node_id, is_schema_lock=is_schema_lock, is_renewal=is_renewal, now=now)
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ def locked(queue):
 @pytest.fixture
 def fenced(queue):
     """A queue that has granted a fence to `key(1)`, at 0 s."""
-    ask(queue, key(1), is_fence=True)
+    ask(queue, key(1), is_schema_lock=True)
     queue.grant(7, 0.0)
     return queue
 
@@ -74,10 +74,10 @@ def test_a_write_lock_holds_back_transactions_and_a_fence_also_commands(
     kind, session, sequence, by_write_lock, by_fence
 ):
     entry = payload(kind, session, sequence)
-    for is_fence, expected in ((False, by_write_lock), (True, by_fence)):
+    for is_schema_lock, expected in ((False, by_write_lock), (True, by_fence)):
         queue = WriteLockQueue()
         assert not queue.holds_back(entry)
-        ask(queue, key(1), is_fence=is_fence)
+        ask(queue, key(1), is_schema_lock=is_schema_lock)
         queue.grant(7, 0.0)
         assert queue.holds_back(entry) is expected
         queue.release(key(1))
@@ -85,13 +85,13 @@ def test_a_write_lock_holds_back_transactions_and_a_fence_also_commands(
 
 
 def test_an_ordinary_write_lock_ends_with_its_holders_entry_and_a_fence_does_not(queue):
-    for number, is_fence in ((1, False), (2, True)):
-        ask(queue, key(number), is_fence=is_fence)
+    for number, is_schema_lock in ((1, False), (2, True)):
+        ask(queue, key(number), is_schema_lock=is_schema_lock)
         queue.grant(7, 0.0)
         queue.appended([payload(COMMAND), payload(TRANSACTION, MINE, 5)])
         assert queue.holder is not None
         queue.appended([payload(TRANSACTION, MINE, number)])
-        assert (queue.holder is not None) is is_fence
+        assert (queue.holder is not None) is is_schema_lock
 
 
 def test_a_request_that_is_repeated_after_its_entry_is_not_a_new_one(locked):
@@ -104,7 +104,7 @@ def test_a_request_that_is_repeated_after_its_entry_is_not_a_new_one(locked):
 
 def test_a_renewal_that_comes_after_the_release_is_too_late(fenced):
     fenced.release(key(1))
-    ask(fenced, key(1), is_fence=True, is_renewal=True)
+    ask(fenced, key(1), is_schema_lock=True, is_renewal=True)
     assert fenced.is_idle
 
 
@@ -139,7 +139,7 @@ def test_a_renewal_prolongs_the_lease_and_a_repetition_is_answered_again(locked)
 def test_a_renewal_of_a_forgotten_write_lock_is_taken_up_for_a_fence_only_and_goes_first(queue):
     ask(queue, key(1))
     ask(queue, key(2), is_renewal=True)
-    ask(queue, key(3), is_fence=True, is_renewal=True)
+    ask(queue, key(3), is_schema_lock=True, is_renewal=True)
     assert list(queue.waiting) == [key(3), key(1)]
 
 
@@ -190,10 +190,10 @@ def test_a_fence_goes_on_and_refuses_proposals_that_have_waited_for_too_long(fen
     fenced.hold([payload(COMMAND)], "b", 4, 0.5)
     fenced.hold([payload(TRANSACTION)], "", 0, 3.0)
     for now in (2.0, 4.0, 6.0, 8.0):
-        ask(fenced, key(1), is_fence=True, is_renewal=True, now=now)
+        ask(fenced, key(1), is_schema_lock=True, is_renewal=True, now=now)
         assert fenced.expire(now) == []
-    assert fenced.deadline == 0.5 + FENCE_HOLD_LIMIT
-    [refused] = fenced.expire(0.5 + FENCE_HOLD_LIMIT)
+    assert fenced.deadline == 0.5 + SCHEMA_LOCK_HOLD_LIMIT
+    [refused] = fenced.expire(0.5 + SCHEMA_LOCK_HOLD_LIMIT)
     assert refused.request_id == 4
     assert fenced.holder is not None
     assert fenced.expire(8.0 + LEASE) == []  # after the end of the lease, held proposals go on, and are not refused

@@ -57,17 +57,19 @@ class NodeCalls:
     def read(self, timeout: float, done: ReadDone) -> None:
         self._when_free(lambda: self.state.read(self.local_now() + timeout, done))
 
-    def take_write_lock(self, key: bytes, is_fence: bool, timeout: float, done: WriteLockDone) -> None:
+    def take_write_lock(self, key: bytes, is_schema_lock: bool, timeout: float, done: WriteLockDone) -> None:
         def take(raft: object, now: float) -> None:
-            self.state.write_locks.take(key, is_fence, now + timeout, done, now)
+            self.state.write_locks.take(key, is_schema_lock, now + timeout, done, now)
 
-        self._when_free(lambda: self.state.steer(take))
+        self._when_free(lambda: self.state.call_locked(take))
 
-    def renew_write_lock(self, key: bytes, is_fence: bool) -> None:
-        self._when_free(lambda: self.state.steer(lambda raft, now: self.state.write_locks.renew(key, is_fence, now)))
+    def renew_write_lock(self, key: bytes, is_schema_lock: bool) -> None:
+        self._when_free(
+            lambda: self.state.call_locked(lambda raft, now: self.state.write_locks.renew(key, is_schema_lock, now))
+        )
 
     def release_write_lock(self, key: bytes) -> None:
-        self._when_free(lambda: self.state.steer(lambda raft, now: self.state.write_locks.release(key)))
+        self._when_free(lambda: self.state.call_locked(lambda raft, now: self.state.write_locks.release(key)))
 
     # Peers
 
@@ -119,7 +121,7 @@ class NodeCalls:
 
     def _change_members(self, target: Configuration, based_on: int) -> None:
         before = self.state.raft.configuration_index
-        self.state.steer(lambda raft, now: raft.change_configuration(target, based_on, now))
+        self.state.call_locked(lambda raft, now: raft.change_configuration(target, based_on, now))
         if based_on != before:
             raise Violation(
                 "compare and set",
@@ -127,7 +129,9 @@ class NodeCalls:
             )
 
     def abandon_change(self, done: Callable[[str], None]) -> None:
-        self._when_free(lambda: self._ask(lambda: self.state.steer(lambda raft, now: raft.abandon_change(now)), done))
+        self._when_free(
+            lambda: self._ask(lambda: self.state.call_locked(lambda raft, now: raft.abandon_change(now)), done)
+        )
 
     def _ask(
         self, request: Callable[[], None], done: Callable[[str], None], target: Configuration | None = None

@@ -31,7 +31,7 @@ from raftlog.consensus.messages import (
 )
 from raftlog.consensus.raft import Raft
 from raftlog.exceptions import DiskFull, LogCompacted, LogDamaged, LogTruncated, StorageError, StorageFailed
-from raftlog.runtime.deferred import Afterwards, run
+from raftlog.runtime.deferred import DeferredCalls, run
 from raftlog.runtime.ports import PeerMessage
 from raftlog.runtime.timers import count_arrivals
 from raftlog.storage import Storage, open_storage
@@ -331,7 +331,7 @@ class SimulatedNode(NodeCalls):
 
     # After every step: what the notified threads do
 
-    def _settle(self) -> Afterwards:
+    def _settle(self) -> DeferredCalls:
         with self.state.monitor:
             return self.state.settle(self.state.monitor.monotonic(), wake=self.peers)
 
@@ -478,7 +478,7 @@ class SimulatedNode(NodeCalls):
 
     def _wake(self) -> None:
         state = self.state
-        afterwards: Afterwards = []
+        afterwards: DeferredCalls = []
         with state.monitor:
             count_arrivals(state)
             now = state.monitor.monotonic()

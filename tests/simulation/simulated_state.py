@@ -7,7 +7,7 @@ from collections.abc import Callable
 from raftlog.consensus.messages import RaftMessage
 from raftlog.consensus.raft import Raft
 from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.runtime.deferred import Afterwards
+from raftlog.runtime.deferred import DeferredCalls
 from raftlog.runtime.monitor import Monitor, MonitorCondition
 
 
@@ -69,7 +69,7 @@ class SimulatedSender:
         self.is_due = False
         self._raft = raft
 
-    def take(self, now: float) -> Afterwards:
+    def take(self, now: float) -> DeferredCalls:
         self.is_due = True
         return []
 

@@ -112,12 +112,12 @@ class KeyValueWorkload:
             if machine.values != machines[0].values or machine.sessions != machines[0].sessions:
                 raise Violation("machines agree", "after the end, two state machines differ")
         self._read_at_the_end(machines[0].values)
-        verdict = check(self.history, KeyValueMap(), MAX_CONFIGURATIONS)
-        if verdict.counterexample is not None:
-            violation = Violation("linearizability", verdict.counterexample.text())
-            violation.html = verdict.counterexample.html()
+        apply_result = check(self.history, KeyValueMap(), MAX_CONFIGURATIONS)
+        if apply_result.counterexample is not None:
+            violation = Violation("linearizability", apply_result.counterexample.text())
+            violation.html = apply_result.counterexample.html()
             raise violation
-        if verdict.undecided:
+        if apply_result.undecided:
             self.simulation.count("histories undecided")
 
     def _read_at_the_end(self, values: dict[str, Any]) -> None:

@@ -125,7 +125,7 @@ class SnapshotCluster(runtime.Cluster):
         service, machine = self.servers[node_id], self.machines[node_id]
         state, folder = service.state, self.folder / node_id
         tally = self.tallies[node_id] = Tally()
-        service.care = healing = Healing(
+        service.maintenance = healing = Healing(
             machine,
             _install=lambda *arguments: machine.install(*arguments),
             _raft=state.raft,

@@ -80,7 +80,7 @@ def test_a_snapshot_takes_rows_schema_marks_and_keys_back_under_an_open_connecti
     with postgresql.connect(database.connection.settings_dict) as raw:
         assert postgresql.contents(raw) == before
     entries = []
-    observers.append(lambda index, body, verdict: entries.append(index))
+    observers.append(lambda index, body, apply_result: entries.append(index))
     database.run("INSERT INTO parent (name, rank) VALUES ('after', 3)")
     database.run("UPDATE plain SET a = 'changed'")
     assert names(database) == ["after", "first"]
@@ -243,7 +243,7 @@ def with_functions(database):
 def test_functions_that_call_others_without_a_schema_are_restored_unchanged(database, tmp_path):
     with_functions(database)
     snapshot_of(tmp_path / "snapshot")
-    snapshots.rehearse_snapshot(ALIAS, tmp_path / "snapshot", is_live=True)
+    snapshots.dry_run_snapshot(ALIAS, tmp_path / "snapshot", is_live=True)
     snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
     assert database.run("SELECT bare FROM place WHERE flat(name) = 'Orleans'") == [("Orleans",)]
     assert database.run("SELECT proconfig, prosrc ~ 'Name: quoted' FROM pg_proc WHERE proname = 'flat'") == [
@@ -327,9 +327,9 @@ def test_a_rehearsal_finds_what_the_server_cannot_load_and_changes_nothing(datab
     pg_dump_that_edits("s/USING btree/USING future/", tmp_path, monkeypatch)
     snapshot_of(tmp_path / "bad")
     database.run("UPDATE parent SET name = 'newer'")
-    snapshots.rehearse_snapshot(ALIAS, tmp_path / "good", is_live=is_live)
+    snapshots.dry_run_snapshot(ALIAS, tmp_path / "good", is_live=is_live)
     with pytest.raises(SnapshotError, match=r'made by PostgreSQL .* access method "future" does not exist'):
-        snapshots.rehearse_snapshot(ALIAS, tmp_path / "bad", is_live=is_live)
+        snapshots.dry_run_snapshot(ALIAS, tmp_path / "bad", is_live=is_live)
     assert names(database) == ["newer"]
     scratch = "SELECT 'raftlog_scratch_' || oid FROM pg_database WHERE datname = current_database()"
     assert database.run(f"SELECT datname FROM pg_database WHERE datname = ({scratch})") == []

@@ -61,7 +61,7 @@ def test_a_schema_with_the_projects_functions_is_copied_checked_and_read(replica
     replicated.run("INSERT INTO word VALUES ('a'), ('b')")
     with_prices(replicated, STORED, INDEX)
     assert snapshot_of(replicated, tmp_path / "snapshot").rows["word"] == 2
-    snapshots.rehearse_snapshot(ALIAS, tmp_path / "snapshot", is_live=True)
+    snapshots.dry_run_snapshot(ALIAS, tmp_path / "snapshot", is_live=True)
 
     other = tmp_path / "other.sqlite3"
     with closing(sqlite3.connect(other)) as file:
@@ -105,9 +105,9 @@ def test_a_snapshot_whose_index_cannot_be_rebuilt_leaves_the_old_database(replic
     replicated.run("UPDATE parent SET name = 'newer'")
     release.fee = 10
     with pytest.raises(SnapshotError, match="cannot rebuild the indexes of price"):
-        snapshots.rehearse_snapshot(ALIAS, tmp_path / "snapshot", is_live=True)
+        snapshots.dry_run_snapshot(ALIAS, tmp_path / "snapshot", is_live=True)
     with pytest.raises(SnapshotError, match="cannot rebuild the indexes of price"):
-        snapshots.install_snapshot(ALIAS, tmp_path / "snapshot", set_aside=pytest.fail if is_restore else None)
+        snapshots.install_snapshot(ALIAS, tmp_path / "snapshot", move_aside=pytest.fail if is_restore else None)
     assert replicated.run("SELECT name FROM parent") == [("newer",)]
 
 

@@ -180,7 +180,7 @@ def test_a_change_of_leader_does_not_stop_a_pull(cluster):
     def other_leads():
         if cluster.leaders() == [leader]:
             with contextlib.suppress(NotLeader, ValueError):
-                cluster.servers[leader].state.steer(lambda raft, now: raft.transfer_leadership(other, now))
+                cluster.servers[leader].state.call_locked(lambda raft, now: raft.transfer_leadership(other, now))
         return cluster.leaders() == [other]
 
     cluster.wait(other_leads, "another one leads")

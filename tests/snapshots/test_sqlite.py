@@ -17,7 +17,7 @@ from raftlog.snapshots import make as snapshots
 from raftlog.snapshots import sqlite
 from raftlog.snapshots.file import BLOCK_BYTES
 from raftlog.state_machine.metadata.tables import ensure_tables
-from raftlog.state_machine.transactions.versions import Marks
+from raftlog.state_machine.transactions.versions import Versions
 from tests.backends.conftest import ALIAS, end_with, make_database
 
 __all__ = ["make_database"]  # the fixture
@@ -64,7 +64,7 @@ def test_an_open_connection_reads_the_new_content_and_captures_under_the_new_sch
     replicated.run("UPDATE parent SET name = 'changed'  WHERE rank = 1")
     assert replicated.run("SELECT later FROM parent WHERE rank = 1") == [(None,)]
     changes = []
-    replicated.log.observers[:] = [lambda index, body, verdict: changes.append(index)]
+    replicated.log.observers[:] = [lambda index, body, apply_result: changes.append(index)]
 
     snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
 
@@ -73,7 +73,7 @@ def test_an_open_connection_reads_the_new_content_and_captures_under_the_new_sch
     replicated.run("INSERT INTO child (parent_id, note) VALUES (1, 'x')")
     assert names(replicated) == ["after", "first"]
     assert len(changes) == 2
-    assert "child" in Marks(sqlite3.connect(tmp_path / "db.sqlite3")).tables()
+    assert "child" in Versions(sqlite3.connect(tmp_path / "db.sqlite3")).tables()
 
 
 def test_a_reader_keeps_its_snapshot_while_a_snapshot_is_installed(replicated, tmp_path):
@@ -127,11 +127,11 @@ def test_blocks_of_keys_are_void_once_the_database_is_another_clusters(replicate
 
     replicated.connection.close()
     replicated.log.connected = connected
-    control = replicated.control
+    interceptor = replicated.interceptor
     blocks.add("parent", 100, 64, 0)
     snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
-    control.notice_database()
-    control.notice_database()
+    interceptor.notice_database()
+    interceptor.notice_database()
     assert seen == ["d" * 32, "c" * 32]
     assert blocks.take("parent", 1, 0) is None
 

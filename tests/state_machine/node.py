@@ -18,7 +18,7 @@ class OneNode:
     def __init__(self) -> None:
         self.machine = DatabaseStateMachine("default")  # only `_thread` calls it
         self.log_time = START  # of the next entries; tests move it on
-        # What this node was asked: payloads, write locks as (key, is_fence), and the keys of released ones.
+        # What this node was asked: payloads, write locks as (key, is_schema_lock), and the keys of released ones.
         self.proposed: list[bytes] = []
         self.write_locks: list[tuple[bytes, bool]] = []
         self.released: list[bytes] = []
@@ -61,12 +61,12 @@ class OneNode:
         if not self.silent:
             done(*self.confirms())
 
-    def take_write_lock(self, key, *, is_fence, timeout):
+    def take_write_lock(self, key, *, is_schema_lock, timeout):
         """Grant the write lock at once. Without a leader, nobody holds other proposals back."""
-        self.write_locks.append((key, is_fence))
+        self.write_locks.append((key, is_schema_lock))
         return True
 
-    def renew_write_lock(self, key, *, is_fence):
+    def renew_write_lock(self, key, *, is_schema_lock):
         pass
 
     def release_write_lock(self, key):

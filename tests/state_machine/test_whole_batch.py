@@ -94,9 +94,9 @@ def fails_alone_on_djangos_engine(end):
         Item.objects.create(id=ctx.index, name="between")
         end(connection.connection)
 
-    verdict = between_two_items(ends)
+    apply_result = between_two_items(ends)
     assert [item.name for item in Item.objects.order_by("id")] == ["before", "after"]
-    assert verdict == ENDED
+    assert apply_result == ENDED
 
 
 @pytest.mark.parametrize("end", ["commit", "rollback"])

@@ -208,7 +208,7 @@ def compacted_disk():
     return powered_off(disk, written=True), storage.log.base
 
 
-def slots_of(disk):
+def buckets_of(disk):
     data = data_of(disk, f"d/{folder.BASE}")
     return sorted(range(2), key=lambda number: BASE_SLOTS.decode(bytes(data[number * SLOT_BYTES :]))[0])
 
@@ -216,7 +216,7 @@ def slots_of(disk):
 def test_a_base_by_which_segments_were_removed_is_refused_when_its_slot_is_damaged():
     """The older slot needs a segment that is gone."""
     disk, _ = compacted_disk()
-    older, newer = slots_of(disk)
+    older, newer = buckets_of(disk)
     data_of(disk, f"d/{folder.BASE}")[newer * SLOT_BYTES + 40] ^= 1
     with pytest.raises(LogDamaged, match="is missing; the log begins in it"):
         opened("d", filesystem=disk)
@@ -250,7 +250,7 @@ def test_a_reset_whose_slot_is_damaged_is_refused():
     states = []
     storage.log.reset_to(LogBase(index=10, term=7))
     state = states[0]  # both logs are there
-    _, newer = slots_of(state)
+    _, newer = buckets_of(state)
     data_of(state, f"d/{folder.BASE}")[newer * SLOT_BYTES + 40] ^= 1
     with pytest.raises(LogDamaged):
         opened("d", filesystem=state)

@@ -242,7 +242,7 @@ def test_damage_at_or_before_the_base_leaves_nothing_after_it(disk):
     path = log._open.path
     flip(damaged, path, position * SECTOR_BYTES + 90)
     plan = repair(damaged)
-    assert plan.begins_anew
+    assert plan.restarts
     storage = opened("d", filesystem=damaged)
     assert storage.log.first_index == storage.log.last_index + 1 == table.firsts[1] + 1
     assert f"d/damaged-1/{path.removeprefix('d/')}" in damaged.names
@@ -259,5 +259,5 @@ def test_a_log_that_begins_anew_keeps_no_segment_of_an_unfinished_compaction():
         storage.log.compact_to(base_at(storage.log, 95))
     damaged = powered_off(disk)
     flip(damaged, newest(damaged), SECTOR_BYTES + 100)
-    assert repair(damaged).begins_anew
+    assert repair(damaged).restarts
     assert entries_of(damaged) == []

@@ -250,11 +250,13 @@ class AttachedNode:
     def read(self, timeout: float, done: Callable[[int, str], None]) -> None:
         self._nodes.client(self._nodes.pinned).read(timeout, done)
 
-    def take_write_lock(self, key: bytes, *, is_fence: bool, timeout: float) -> bool:
-        return self._nodes.client(self._nodes.pinned).take_write_lock(key, is_fence=is_fence, timeout=timeout)
+    def take_write_lock(self, key: bytes, *, is_schema_lock: bool, timeout: float) -> bool:
+        return self._nodes.client(self._nodes.pinned).take_write_lock(
+            key, is_schema_lock=is_schema_lock, timeout=timeout
+        )
 
-    def renew_write_lock(self, key: bytes, *, is_fence: bool) -> None:
-        self._nodes.client(self._nodes.pinned).renew_write_lock(key, is_fence=is_fence)
+    def renew_write_lock(self, key: bytes, *, is_schema_lock: bool) -> None:
+        self._nodes.client(self._nodes.pinned).renew_write_lock(key, is_schema_lock=is_schema_lock)
 
     def release_write_lock(self, key: bytes) -> None:
         self._nodes.client(self._nodes.pinned).release_write_lock(key)

@@ -11,7 +11,7 @@ from typing import Any
 
 from raftlog.state_machine.transactions.fingerprint import scan
 from raftlog.state_machine.transactions.table_schema import Schema
-from raftlog.state_machine.transactions.versions import Marks
+from raftlog.state_machine.transactions.versions import Versions
 from tests.checkers import serializability
 from tests.checkers.serializability import Read, Status, Step, Transaction, Write
 from tests.torture import records
@@ -237,7 +237,7 @@ def compare_fingerprints(databases: Mapping[str, Path]) -> list[str]:
     for name, path in databases.items():
         with open_database(path) as connection:
             scanned[name] = scan(connection, Schema(connection))
-            kept = {table: marks.fingerprint for table, marks in Marks(connection).tables().items()}
+            kept = {table: marks.fingerprint for table, marks in Versions(connection).tables().items()}
         wrong = sorted(table for table, sum_ in kept.items() if scanned[name].get(table, sum_) != sum_)
         if wrong:
             found.append(f"{name} keeps other fingerprints than its rows have, of {', '.join(wrong)}")

@@ -17,12 +17,12 @@ class FakeServer:
     def __init__(self):
         self.calls = []
 
-    def ask_write_lock(self, key, is_fence, timeout, done):
-        self.calls.append(("take", key, is_fence, timeout))
+    def ask_write_lock(self, key, is_schema_lock, timeout, done):
+        self.calls.append(("take", key, is_schema_lock, timeout))
         done(True)
 
-    def renew_write_lock(self, key, *, is_fence):
-        self.calls.append(("renew", key, is_fence))
+    def renew_write_lock(self, key, *, is_schema_lock):
+        self.calls.append(("renew", key, is_schema_lock))
 
     def release_write_lock(self, key):
         self.calls.append(("release", key))
@@ -32,9 +32,9 @@ def test_the_write_locks_of_an_app_process_end_with_its_connection():
     server, answers = FakeServer(), []
     clients = ClientWriteLocks(server)
     one, two = KEY_OF_MINE, SECOND_KEY
-    clients.take("one", {"key": one, "fence": True, "timeout": 2.0}, answers.append)
-    clients.take("two", {"key": two, "fence": False, "timeout": 2.0}, answers.append)
-    clients.renew("one", {"key": one, "fence": True}, answers.append)
+    clients.take("one", {"key": one, "schema_lock": True, "timeout": 2.0}, answers.append)
+    clients.take("two", {"key": two, "schema_lock": False, "timeout": 2.0}, answers.append)
+    clients.renew("one", {"key": one, "schema_lock": True}, answers.append)
     assert answers == [True, True, None]
     clients.gone("one")
     clients.gone("three")
@@ -45,7 +45,7 @@ def test_the_write_locks_of_an_app_process_end_with_its_connection():
 def test_a_request_that_makes_no_sense_is_refused(wrong):
     server = FakeServer()
     with pytest.raises(ValueError, match=r"24 bytes|limit is"):
-        ClientWriteLocks(server).take("one", {"key": KEY_OF_MINE, "fence": False, "timeout": 1.0} | wrong, print)
+        ClientWriteLocks(server).take("one", {"key": KEY_OF_MINE, "schema_lock": False, "timeout": 1.0} | wrong, print)
     assert server.calls == []
 
 
@@ -56,7 +56,7 @@ def test_a_client_at_its_limit_of_requests_can_renew_and_release_a_write_lock():
     consumer = ClientConsumer(Inbound(Mock(), identity("b"), deferred_requests=deferred))
     consumer.put = answers.append
     names = ["never"] * MAX_REQUESTS + ["take_write_lock", "renew_write_lock", "release_write_lock"]
-    arguments = {"key": KEY_OF_MINE, "fence": False, "timeout": 1.0}
+    arguments = {"key": KEY_OF_MINE, "schema_lock": False, "timeout": 1.0}
     requests = [Request(number, name, arguments) for number, name in enumerate(names)]
     consumer.serve_messages(requests, 0.0)
     assert server.calls == [("renew", KEY_OF_MINE, False), ("release", KEY_OF_MINE)]

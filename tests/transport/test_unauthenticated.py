@@ -6,27 +6,27 @@ import socket
 from collections.abc import Callable
 
 from raftlog.transport.refusals import Refusals
-from raftlog.transport.unauthenticated import MAX_STRANGERS, Strangers
+from raftlog.transport.unauthenticated import MAX_UNAUTHENTICATED, UnauthenticatedConnections
 from tests.transport.conftest import WAIT, Answers, EchoNode, channel_to, vote
 
 
 def test_the_oldest_unproved_connection_is_dropped_and_a_proved_one_stays() -> None:
     dropped: list[int] = []
-    strangers = Strangers(Refusals(), limit=2)
+    unauthenticated = UnauthenticatedConnections(Refusals(), limit=2)
     around = [
-        strangers.entered(
+        unauthenticated.entered(
             number, {"client": ("h", 1), "extensions": {"raftlog.drop": lambda n=number: dropped.append(n)}}, ""
         )
         for number in range(5)
     ]
     around[0].__enter__()
-    strangers.leave(0)
+    unauthenticated.leave(0)
     for each in around[1:]:
         each.__enter__()
     assert dropped == [1, 2]
     for each in around:
         each.__exit__(None, None, None)
-    assert len(strangers) == 0
+    assert len(unauthenticated) == 0
 
 
 def test_a_member_connects_although_strangers_hold_many_connections(
@@ -39,7 +39,7 @@ def test_a_member_connects_although_strangers_hold_many_connections(
         f"GET /raft/peer/ HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
         "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
     ).encode()
-    idle = [socket.create_connection((host, int(port))) for _ in range(MAX_STRANGERS + 20)]
+    idle = [socket.create_connection((host, int(port))) for _ in range(MAX_UNAUTHENTICATED + 20)]
     try:
         for sock in idle:
             sock.sendall(upgrade)
@@ -50,7 +50,7 @@ def test_a_member_connects_although_strangers_hold_many_connections(
         channel.connect()
         channel.send([vote(1)])
         answers.wait(lambda: len(answers.messages) == 1)
-        assert sum(is_open(sock) for sock in idle) <= MAX_STRANGERS
+        assert sum(is_open(sock) for sock in idle) <= MAX_UNAUTHENTICATED
         channel.close()
     finally:
         for sock in idle:

@@ -3,6 +3,6 @@
 from django.apps import AppConfig
 
 
-class BatteriesConfig(AppConfig):
+class ContribConfig(AppConfig):
     name = "benchmarks.contrib"
     label = "bench_batteries"

@@ -55,7 +55,7 @@ class Altering(BaseAltering):
         return self._applier.schema.names_of(self._written)
 
     @contextmanager
-    def _taken_back(self, kept: list[KeptTable]) -> Iterator[None]:
+    def _rolled_back(self, kept: list[KeptTable]) -> Iterator[None]:
         applier, cursor = self._applier, self._cursor
         ((path,),) = cursor.execute("SELECT current_schemas(false)::text").fetchall()
         cursor.execute(f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SELECT {START}".encode())
@@ -75,18 +75,21 @@ class Altering(BaseAltering):
 
     def _disorder(self, name: str) -> None:
         """Move rows on this disk: each host has them in another order, and a statement must not depend on it."""
-        shape = self._applier.rows.shape_of(name)
-        if shape is None or shape.is_view:
+        table_schema = self._applier.rows.table_schema_of(name)
+        if table_schema is None or table_schema.is_view:
             return
         # Any column will do, but for a key that PostgreSQL always generates.
-        column = next((name for name in shape.columns if shape.takes_keys or name != shape.autoincrement), None)
+        column = next(
+            (name for name in table_schema.columns if table_schema.takes_keys or name != table_schema.autoincrement),
+            None,
+        )
         if column is None:
             return
         self._cursor.execute("SAVEPOINT disorder")
         try:
             self._cursor.execute(
-                f"UPDATE ONLY {shape.sql_name} SET {quoted(column)} = {quoted(column)} "
-                f"WHERE ctid = (SELECT ctid FROM ONLY {shape.sql_name} LIMIT 1)".encode()
+                f"UPDATE ONLY {table_schema.sql_name} SET {quoted(column)} = {quoted(column)} "
+                f"WHERE ctid = (SELECT ctid FROM ONLY {table_schema.sql_name} LIMIT 1)".encode()
             )
         except (psycopg.IntegrityError, psycopg.ProgrammingError):
             # The row breaks a constraint that is NOT VALID, or the constraint needs another search path.

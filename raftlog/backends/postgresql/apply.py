@@ -20,13 +20,13 @@ from raftlog.backends.postgresql.rows import TableRows
 from raftlog.backends.postgresql.settings import set_all
 from raftlog.backends.postgresql.setup import CANONICAL, make_tables
 from raftlog.backends.postgresql.table_schema import Schema, Table
-from raftlog.backends.postgresql.versions import Marks
+from raftlog.backends.postgresql.versions import Versions
 from raftlog.state_machine.failures import is_refusal, refusal_words
 from raftlog.state_machine.transactions.applier import BaseApplier
-from raftlog.state_machine.transactions.certify import ForeignKeyCheck, Refused, Verdict, VerdictKind
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, ForeignKeyCheck, Refused
 from raftlog.state_machine.transactions.entry import TransactionEntry
 from raftlog.state_machine.transactions.fingerprint import row_number, sum_of
-from raftlog.state_machine.transactions.table_schema import ForeignKey, TableShape, quoted
+from raftlog.state_machine.transactions.table_schema import ForeignKey, TableSchema, quoted
 from raftlog.state_machine.transactions.write_set import (
     DELETE,
     INSERT,
@@ -54,11 +54,11 @@ class TransactionApplier(BaseApplier):
 
     cursor: psycopg.Cursor
     schema: Schema
-    marks: Marks
+    versions: Versions
 
     def __init__(self, cursor: psycopg.Cursor, project_schema: str) -> None:
         schema = Schema(cursor, project_schema)
-        super().__init__(cursor, schema, TableRows(cursor, schema), Marks(cursor, project_schema))
+        super().__init__(cursor, schema, TableRows(cursor, schema), Versions(cursor, project_schema))
         self.entry_class = _Entry
         # Whether the transaction has the settings under which entries are applied; None: it may have.
         # Changes: begun(), enter(), leave(), _Entry.statement().
@@ -68,7 +68,7 @@ class TransactionApplier(BaseApplier):
 
     def make_tables(self) -> None:
         """Make raftlog's own tables. The fingerprints begin with the rows that exist. Outside a transaction."""
-        make_tables(self.cursor, lambda: self.marks.make_tables(self._scan))
+        make_tables(self.cursor, lambda: self.versions.make_tables(self._scan))
         self.schema.forget()
 
     def _scan(self) -> dict[str, bytes]:
@@ -79,7 +79,7 @@ class TransactionApplier(BaseApplier):
     # Called by the owner of the transaction
 
     def begun(self) -> None:
-        self.marks.forget()
+        self.versions.forget()
         self.is_entered = False
 
     def enter(self) -> None:
@@ -104,24 +104,24 @@ class TransactionApplier(BaseApplier):
     def prepare(self) -> None:
         self.enter()
         self.use_path(self.schema.default_path)
-        self.schema.refresh_to(self.marks.positions().last_schema)
+        self.schema.refresh_to(self.versions.positions().last_schema)
 
     def undo(self) -> None:
         self.cursor.execute("ROLLBACK TO raftlog_entry")
         self.path = None
         self.schema.forget()
 
-    def verdict_of(self, error: psycopg.Error) -> Verdict:
+    def apply_result_of(self, error: psycopg.Error) -> ApplyResult:
         # The server's own message is in its own language, and a verdict is the same on every node.
         diagnostics = error.diag
         if isinstance(error, (errors.UniqueViolation, errors.ExclusionViolation)):
             reason = f'duplicate key value violates unique constraint "{diagnostics.constraint_name}"'
-            return Verdict(VerdictKind.UNIQUE_CONFLICT, reason)
+            return ApplyResult(ApplyStatus.UNIQUE_CONFLICT, reason)
         if isinstance(error, psycopg.IntegrityError):
             violated = diagnostics.constraint_name or f"NOT NULL of column {diagnostics.column_name}"
-            return Verdict(VerdictKind.INTEGRITY, f"table {diagnostics.table_name}: {violated} does not hold")
+            return ApplyResult(ApplyStatus.INTEGRITY, f"table {diagnostics.table_name}: {violated} does not hold")
         if is_refusal(error):
-            return Verdict(VerdictKind.REFUSED, refusal_words(error))
+            return ApplyResult(ApplyStatus.REFUSED, refusal_words(error))
         raise error
 
     @contextmanager
@@ -138,17 +138,17 @@ class TransactionApplier(BaseApplier):
 
     def next_keys(self, table: str, count: int) -> list[int]:
         """The next keys of a table's counter, which moves."""
-        shape = self.schema.table(table)
-        first = self.first_free_key(shape)
+        table_schema = self.schema.table(table)
+        first = self.first_free_key(table_schema)
         last = first + count - 1
-        self.marks.set_counter(table, last)
-        self.marks.move_sequence(shape.sequence, last)
+        self.versions.set_counter(table, last)
+        self.versions.move_sequence(table_schema.sequence, last)
         return list(range(first, last + 1))
 
-    def first_free_key(self, shape: Table) -> int:
-        sql = f"SELECT max({quoted(shape.autoincrement)}) FROM {shape.sql_name}"
+    def first_free_key(self, table_schema: Table) -> int:
+        sql = f"SELECT max({quoted(table_schema.autoincrement)}) FROM {table_schema.sql_name}"
         row = self.cursor.execute(sql.encode()).fetchone()
-        return max(self.marks.counter(shape.name), row[0] if row and row[0] is not None else 0) + 1
+        return max(self.versions.counter(table_schema.name), row[0] if row and row[0] is not None else 0) + 1
 
 
 class _References(ForeignKeyCheck):
@@ -191,48 +191,48 @@ class _Entry(TransactionEntry):
 
     applier: TransactionApplier
     schema: Schema  # type: ignore[assignment]
-    marks: Marks
+    versions: Versions
     cursor: psycopg.Cursor  # type: ignore[assignment]
     reference_check = _References
 
-    def run(self) -> Verdict:
+    def run(self) -> ApplyResult:
         # Where a schema entry ran, PostgreSQL has checked its references, and nothing has changed since its base.
         self.checks_references = self.checks_references and not self.is_schema
-        verdict = super().run()
+        apply_result = super().run()
         if self.is_schema:  # else a deferred constraint would fail only at the commit
             self.cursor.execute("SET CONSTRAINTS ALL IMMEDIATE")
-        return verdict
+        return apply_result
 
-    def shape(self, number: int) -> tuple[str, Table]:
-        return super().shape(number)  # type: ignore[return-value]
+    def table_schema(self, number: int) -> tuple[str, Table]:
+        return super().table_schema(number)  # type: ignore[return-value]
 
     def switch_triggers(self, *, on: bool) -> None:
         """None fires while session_replication_role is `replica`. statement() changes that for itself."""
 
     # The steps
 
-    def insert_rows(self, shape: Table, rows: list[list[Any]]) -> None:
-        self.cursor.execute(shape.insert().encode(), ([shape.literal(image) for image in rows],))
-        self.moves_counter(shape, rows)
+    def insert_rows(self, table_schema: Table, rows: list[list[Any]]) -> None:
+        self.cursor.execute(table_schema.insert().encode(), ([table_schema.literal(image) for image in rows],))
+        self.moves_counter(table_schema, rows)
 
-    def moves_counter(self, shape: TableShape, images: Iterable[Sequence[Any]]) -> None:
-        assert isinstance(shape, Table)
-        if shape.sequence:
-            position = shape.positions[shape.autoincrement]
-            self.marks.move_sequence(shape.sequence, max(int(image[position]) for image in images))
+    def moves_counter(self, table_schema: TableSchema, images: Iterable[Sequence[Any]]) -> None:
+        assert isinstance(table_schema, Table)
+        if table_schema.sequence:
+            position = table_schema.positions[table_schema.autoincrement]
+            self.versions.move_sequence(table_schema.sequence, max(int(image[position]) for image in images))
 
     def update(self, step: Updates) -> None:
-        name, shape = self.shape(step.table)
-        width, changed = len(shape.key), step.columns
+        name, table_schema = self.table_schema(step.table)
+        width, changed = len(table_schema.key), step.columns
         keys = self.written.setdefault(name, set())
-        refers = self.checks_references and not set(changed).isdisjoint(self._positions_in_references(shape))
-        if shape.unique.isdisjoint(changed) and len({tuple(row[:width]) for row in step.rows}) == len(step.rows):
+        refers = self.checks_references and not set(changed).isdisjoint(self._positions_in_references(table_schema))
+        if table_schema.unique.isdisjoint(changed) and len({tuple(row[:width]) for row in step.rows}) == len(step.rows):
             batches = [step.rows]
         else:  # row by row, in the order that worked where the transaction ran
             batches = [[row] for row in step.rows]
         difference = 0
         for rows in batches:
-            before = self._old_images(shape, rows)
+            before = self._old_images(table_schema, rows)
             keys.update(tuple(row[:width]) for row in rows)
             if not changed:
                 continue
@@ -240,61 +240,69 @@ class _Entry(TransactionEntry):
             for row, old, new in zip(rows, before, after, strict=True):
                 for position, value in zip(changed, row[width + 1 :], strict=True):
                     new[position] = value
-                keys.add(shape.key_of(new))
+                keys.add(table_schema.key_of(new))
                 difference += row_number(new) - row_number(old)
-                self.changes.update(shape, old, new, changed)
+                self.changes.update(table_schema, old, new, changed)
                 if refers:
-                    self.references.removed(shape, old, changed)
-                    self.references.written(shape, new, changed)
-            self._write(shape, changed, rows, after)
+                    self.references.removed(table_schema, old, changed)
+                    self.references.written(table_schema, new, changed)
+            self._write(table_schema, changed, rows, after)
         if changed:
             self._fold(name, difference)
 
-    def _write(self, shape: Table, changed: Sequence[int], rows: list[list[Any]], after: list[list[Any]]) -> None:
-        literals = [shape.literal(new) for new in after]
+    def _write(
+        self, table_schema: Table, changed: Sequence[int], rows: list[list[Any]], after: list[list[Any]]
+    ) -> None:
+        literals = [table_schema.literal(new) for new in after]
         parameters: list[Any]
-        if shape.hidden_key:
-            sql, parameters = shape.update_one(changed), [shape.key_literal(rows[0])]
-        elif set(shape.key).isdisjoint(changed):
-            sql, parameters = shape.update_from_rows(changed), []
+        if table_schema.hidden_key:
+            sql, parameters = table_schema.update_one(changed), [table_schema.key_literal(rows[0])]
+        elif set(table_schema.key).isdisjoint(changed):
+            sql, parameters = table_schema.update_from_rows(changed), []
         else:
-            sql, parameters = shape.update_key(changed), shape.key_arrays(rows)
+            sql, parameters = table_schema.update_key(changed), table_schema.key_arrays(rows)
         if self.cursor.execute(sql.encode(), [literals, *parameters]).rowcount != len(rows):
-            raise Refused(VerdictKind.CONFLICT, f"a row of table {shape.name} is gone")
+            raise Refused(ApplyStatus.CONFLICT, f"a row of table {table_schema.name} is gone")
 
     def delete(self, step: Deletes) -> None:
-        name, shape = self.shape(step.table)
+        name, table_schema = self.table_schema(step.table)
         before = []
-        for rows in [[row] for row in step.rows] if shape.hidden_key else [step.rows]:
-            before += self._old_images(shape, rows)
-            parameters = [shape.key_literal(rows[0])] if shape.hidden_key else shape.key_arrays(rows)
-            self.cursor.execute(shape.delete_by_key().encode(), parameters)
-        written = [tuple(row[: len(shape.key)]) for row in step.rows]
+        for rows in [[row] for row in step.rows] if table_schema.hidden_key else [step.rows]:
+            before += self._old_images(table_schema, rows)
+            parameters = (
+                [table_schema.key_literal(rows[0])] if table_schema.hidden_key else table_schema.key_arrays(rows)
+            )
+            self.cursor.execute(table_schema.delete_by_key().encode(), parameters)
+        written = [tuple(row[: len(table_schema.key)]) for row in step.rows]
         self.written.setdefault(name, set()).update(written)
-        self.changes.add(DELETE, shape, written)
+        self.changes.add(DELETE, table_schema, written)
         self._fold(name, -sum(map(row_number, before)))
         if self.checks_references and self.references.referring_to(name):
             for old in before:
-                self.references.removed(shape, old)
+                self.references.removed(table_schema, old)
 
-    def _old_images(self, shape: Table, rows: list[list[Any]]) -> list[tuple[Any, ...]]:
+    def _old_images(self, table_schema: Table, rows: list[list[Any]]) -> list[tuple[Any, ...]]:
         """The current rows, in the order of `rows`. Raises Refused where one is gone, or has changed."""
-        width = len(shape.key)
-        if shape.hidden_key:
-            found = self.cursor.execute(shape.select_by_key().encode(), [shape.key_literal(rows[0])]).fetchall()
+        width = len(table_schema.key)
+        if table_schema.hidden_key:
+            found = self.cursor.execute(
+                table_schema.select_by_key().encode(), [table_schema.key_literal(rows[0])]
+            ).fetchall()
             images = {1: tuple(rows[0][:width])} if found else {}
         else:
-            found = self.cursor.execute(shape.select_by_key().encode(), shape.key_arrays(rows)).fetchall()
-            images = {number: shape.image(literal) for number, literal in found}
+            found = self.cursor.execute(table_schema.select_by_key().encode(), table_schema.key_arrays(rows)).fetchall()
+            images = {number: table_schema.image(literal) for number, literal in found}
         old = []
         for number, row in enumerate(rows, 1):
             image = images.get(number)
             if image is None:
-                words = f"row {row[:width]!r} of table {shape.name} is gone"
-                raise Refused(VerdictKind.CONFLICT, words, (shape.name, tuple(row[:width])) if row[width] else None)
+                words = f"row {row[:width]!r} of table {table_schema.name} is gone"
+                raise Refused(
+                    ApplyStatus.CONFLICT, words, (table_schema.name, tuple(row[:width])) if row[width] else None
+                )
             if self.compares_old and row[width] and row_hash(image) != row[width]:
-                words = f"row {row[:width]!r} of table {shape.name} is not as the transaction saw it"
-                raise Refused(VerdictKind.CONFLICT, words, (shape.name, tuple(row[:width])))
+                words = f"row {row[:width]!r} of table {table_schema.name} is not as the transaction saw it"
+                raise Refused(ApplyStatus.CONFLICT, words, (table_schema.name, tuple(row[:width])))
             old.append(image)
         return old
 
@@ -315,25 +323,25 @@ class _Entry(TransactionEntry):
 
     def sequence(self, step: SequenceSet) -> None:
         value = step.value or 0
-        if value < self.marks.counter(step.table):
+        if value < self.versions.counter(step.table):
             self.set_back.add(step.table)
-        self.marks.set_counter(step.table, value)
+        self.versions.set_counter(step.table, value)
         if sequence := self.table(step.table).sequence:
             self.cursor.execute("SELECT setval(%s, greatest(%s, 1), %s)", (sequence, value, value > 0))
 
-    def first_free_key(self, shape: Table) -> int | None:
-        return self.applier.first_free_key(shape) if shape.takes_keys else None
+    def first_free_key(self, table_schema: Table) -> int | None:
+        return self.applier.first_free_key(table_schema) if table_schema.takes_keys else None
 
     def set_counter(self, table: str, value: int | None) -> None:
-        self.marks.set_counter(table, value or 0)
-        self.marks.move_sequence(self.table(table).sequence, value or 0)
+        self.versions.set_counter(table, value or 0)
+        self.versions.move_sequence(self.table(table).sequence, value or 0)
 
     def counters(self) -> dict[str, int]:
         return {}  # counters go by the table's name, so a table that is made again keeps its own
 
     # Marks, by which later entries are certified
 
-    def captured(self, changes: Iterable[Captured], shapes: Mapping[int, TableShape]) -> bool:
+    def captured(self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]) -> bool:
         others = []
         for change in changes:
             if isinstance(change, SequenceSet):
@@ -341,23 +349,23 @@ class _Entry(TransactionEntry):
             elif not isinstance(change, SearchPath):
                 others.append(change)
             if isinstance(change, tuple) and change[0] == INSERT:
-                self.moves_counter(shapes[change[1]], [change[2]])
-        return super().captured(others, shapes)
+                self.moves_counter(table_schemas[change[1]], [change[2]])
+        return super().captured(others, table_schemas)
 
     def record(self) -> None:
         for name, keys in self.written.items() if self.is_certified else ():  # PostgreSQL has checked a command's rows
             try:
-                shape = self.schema.table(name)
+                table_schema = self.schema.table(name)
             except KeyError:  # this entry has dropped the table
                 continue
-            for positions in shape.deferrable:
-                self._check_unique(shape, positions, keys)
+            for positions in table_schema.deferrable:
+                self._check_unique(table_schema, positions, keys)
         super().record()
 
-    def _check_unique(self, shape: Table, positions: tuple[int, ...], keys: set[tuple[Any, ...]]) -> None:
+    def _check_unique(self, table_schema: Table, positions: tuple[int, ...], keys: set[tuple[Any, ...]]) -> None:
         """A trigger enforces a deferrable unique constraint, and none fires here."""
-        sql = shape.duplicates(positions)
-        parameters = [] if shape.hidden_key else shape.key_arrays([list(key) for key in sorted(keys)])
+        sql = table_schema.duplicates(positions)
+        parameters = [] if table_schema.hidden_key else table_schema.key_arrays([list(key) for key in sorted(keys)])
         if self.cursor.execute(sql.encode(), parameters).fetchone():
-            columns = ", ".join(shape.columns[position] for position in positions)
-            raise Refused(VerdictKind.UNIQUE_CONFLICT, f"{shape.name}({columns}) would not be unique")
+            columns = ", ".join(table_schema.columns[position] for position in positions)
+            raise Refused(ApplyStatus.UNIQUE_CONFLICT, f"{table_schema.name}({columns}) would not be unique")

@@ -22,7 +22,7 @@ from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
 from raftlog.backends.postgresql import connection as guarded
 from raftlog.backends.postgresql import overrides
 from raftlog.backends.postgresql.apply_port import ApplyPort
-from raftlog.backends.postgresql.interceptor import Control
+from raftlog.backends.postgresql.interceptor import StatementInterceptor
 from raftlog.backends.postgresql.reading import TableReader
 from raftlog.backends.postgresql.setup import start_session
 from raftlog.backends.postgresql.unblocker import Unblocker
@@ -61,7 +61,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         connection = guarded.Connection.connect(**conn_params, autocommit=True)
         with psycopg.Cursor(connection) as cursor:
             schema, database = start_session(cursor)
-        connection.control = Control(
+        connection.interceptor = StatementInterceptor(
             connection,
             log_for(self.alias),
             max_bytes=max_transaction_bytes(),

@@ -18,7 +18,7 @@ from psycopg.errors import Diagnostic
 
 from raftlog.backends.postgresql.setup import CAPTURED
 from raftlog.backends.postgresql.table_schema import Schema, Table
-from raftlog.state_machine.transactions.table_schema import TableShape
+from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.write_set import (
     DELETE,
     INSERT,
@@ -68,7 +68,7 @@ class Capture:
         # Number of a chunk -> the number before it, rows.
         self._chunks: dict[str, tuple[str, str]] = {}
         self._notes: dict[int, Note] = {}  # by number
-        self._old_shapes: dict[tuple[int, int], Table] = {}  # by (number of the last schema statement, OID)
+        self._old_schemas: dict[tuple[int, int], Table] = {}  # by (number of the last schema statement, OID)
         self.has_statements = False  # a schema statement was noted
         self.has_set_keys = False  # a counter of automatic keys was set, so keys in blocks may be taken
 
@@ -94,7 +94,7 @@ class Capture:
     def before_statement(self) -> None:
         """The next statement may change the schema."""
         if self.has_changes:
-            for _ in self._with_shapes(*self._cursor.execute(ROWS).fetchall()[0]):
+            for _ in self._with_schemas(*self._cursor.execute(ROWS).fetchall()[0]):
                 pass
         self._schema.forget()
 
@@ -102,17 +102,17 @@ class Capture:
         """How many changes PostgreSQL has sent so far, with those that were undone."""
         return sum(1 for _, rows in self._chunks.values() for _ in _changes(rows))
 
-    def read(self) -> tuple[list[Captured], dict[int, TableShape]]:
+    def read(self) -> tuple[list[Captured], dict[int, TableSchema]]:
         """All changes, and the shapes by the numbers that they name. Inside the transaction."""
         return self.parse(*self._cursor.execute(ROWS).fetchall()[0])
 
-    def parse(self, rows: str, last_chunk: str) -> tuple[list[Captured], dict[int, TableShape]]:
+    def parse(self, rows: str, last_chunk: str) -> tuple[list[Captured], dict[int, TableSchema]]:
         """As read(), from a row of ROWS."""
         found: list[Captured] = []
         numbers: dict[Table, int] = {}
         truncated: list[Table] = []
         path_of_apply = self._schema.default_path
-        for kind, about, before, after, path in self._with_shapes(rows, last_chunk):
+        for kind, about, before, after, path in self._with_schemas(rows, last_chunk):
             if isinstance(about, Statement):
                 path_of_apply = ""  # apply continues under the statement's own path
             elif kind in _OPERATIONS and path and path != path_of_apply:
@@ -129,7 +129,7 @@ class Capture:
                 found.append((_OPERATIONS[kind], numbers.setdefault(about, len(numbers)), values))
         return found, dict(enumerate(numbers))
 
-    def _with_shapes(self, rows: str, chunk: str) -> Iterator[tuple[str, Table | Note, str, str, str]]:
+    def _with_schemas(self, rows: str, chunk: str) -> Iterator[tuple[str, Table | Note, str, str, str]]:
         """Each change that was not undone, with its note, or with the shape of its table at that time."""
         texts, last_statement = [rows], 0
         while chunk:
@@ -141,6 +141,6 @@ class Capture:
                     last_statement = number
                 yield kind, self._notes[number], before, after, path
                 continue
-            if (last_statement, number) not in self._old_shapes:
-                self._old_shapes[last_statement, number] = self._schema.table_by_oid(number)
-            yield kind, self._old_shapes[last_statement, number], before, after, path
+            if (last_statement, number) not in self._old_schemas:
+                self._old_schemas[last_statement, number] = self._schema.table_by_oid(number)
+            yield kind, self._old_schemas[last_statement, number], before, after, path

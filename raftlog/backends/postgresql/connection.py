@@ -1,4 +1,4 @@
-"""The raw connection and its cursors: every statement goes through Control, whichever API the application uses.
+"""The raw connection and its cursors: every statement goes through StatementInterceptor, whichever API the application uses.
 
 Thread-safety: one thread at a time uses the connection, as Django has it.
 """
@@ -13,27 +13,27 @@ import psycopg
 from django.db.backends.postgresql import base as stock
 from psycopg.generators import PQGen  # type: ignore[attr-defined]
 
-from raftlog.backends.postgresql.interceptor import Control
+from raftlog.backends.postgresql.interceptor import StatementInterceptor
 from raftlog.backends.postgresql.statements import TWO_PHASE_REFUSAL
 from raftlog.client.exceptions import NotReplicable
 
 
 class GuardedCursor:
-    """Mixed into Django's cursors: gives each statement to Control, which runs it or refuses it."""
+    """Mixed into Django's cursors: gives each statement to StatementInterceptor, which runs it or refuses it."""
 
     connection: Connection
 
     def execute(self, query: Any, params: Any = None, **keywords: Any) -> Any:
         run = super().execute  # type: ignore[misc]
         if isinstance(self, psycopg.ServerCursor):  # PostgreSQL keeps its rows for as long as the transaction is open
-            self.connection.control.named_cursors += 1
-        self.connection.control.execute(query, params, self, lambda sql, values: run(sql, values, **keywords))
+            self.connection.interceptor.named_cursors += 1
+        self.connection.interceptor.execute(query, params, self, lambda sql, values: run(sql, values, **keywords))
         return self
 
     def executemany(self, query: Any, params_seq: Iterable[Any], **keywords: Any) -> None:
         run = super().executemany  # type: ignore[misc]
         rows = list(params_seq)
-        self.connection.control.execute(query, None, self, lambda sql, _: run(sql, rows, **keywords))
+        self.connection.interceptor.execute(query, None, self, lambda sql, _: run(sql, rows, **keywords))
 
     def stream(self, query: Any, params: Any = None, **keywords: Any) -> Iterator[Any]:
         # Other statements may run between two rows, so all rows are fetched at once.
@@ -43,7 +43,7 @@ class GuardedCursor:
     @contextmanager
     def copy(self, statement: Any, params: Any = None, **keywords: Any) -> Iterator[Any]:
         copy = super().copy  # type: ignore[misc]
-        with self.connection.control.copying(statement), copy(statement, params, **keywords) as opened:
+        with self.connection.interceptor.copying(statement), copy(statement, params, **keywords) as opened:
             yield opened
 
 
@@ -64,43 +64,43 @@ class NamedServerBindingCursor(GuardedCursor, psycopg.ServerCursor):
 
 
 class Connection(psycopg.Connection):
-    """To psycopg it is always in autocommit mode. Control sends BEGIN, and decides how a transaction ends."""
+    """To psycopg it is always in autocommit mode. StatementInterceptor sends BEGIN, and decides how a transaction ends."""
 
-    control: Control  # set by DatabaseWrapper.get_new_connection(), once
+    interceptor: StatementInterceptor  # set by DatabaseWrapper.get_new_connection(), once
 
     @property
     def autocommit(self) -> bool:
-        return not self.control.manual
+        return not self.interceptor.manual
 
     @autocommit.setter
     def autocommit(self, value: bool) -> None:
         self.set_autocommit(value)
 
     def set_autocommit(self, value: bool) -> None:
-        self.control.set_manual(not value)
+        self.interceptor.set_manual(not value)
 
     def commit(self) -> None:
         self._check_open()
-        self.control.commit()
+        self.interceptor.commit()
 
     def rollback(self) -> None:
-        self.control.check_end()
-        self.control.rollback()
+        self.interceptor.check_end()
+        self.interceptor.rollback()
         self._check_open()
 
     def close(self) -> None:
-        if hasattr(self, "control"):
-            self.control.close()
+        if hasattr(self, "interceptor"):
+            self.interceptor.close()
         super().close()
 
     def _check_open(self) -> None:
         if self.closed:
-            self.control.rollback()
+            self.interceptor.rollback()
             raise psycopg.OperationalError("the connection is closed")  # psycopg's own words, as without raftlog
 
     def _start_query(self) -> PQGen[None]:
-        # The statements of a cursor that was made by other means do not go through Control.
-        if hasattr(self, "control") and not self.control.internal_depth:
+        # The statements of a cursor that was made by other means do not go through StatementInterceptor.
+        if hasattr(self, "interceptor") and not self.interceptor.internal_depth:
             raise NotReplicable("raftlog does not see the statements of this cursor; use connection.cursor()")
         return super()._start_query()
 

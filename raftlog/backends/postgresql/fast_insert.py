@@ -126,7 +126,7 @@ class KnownTable(NamedTuple):
 _known: weakref.WeakKeyDictionary[Table, KnownTable | None] = weakref.WeakKeyDictionary()
 
 
-class UntriedRows:
+class FastInsert:
     """Takes new rows of one connection without running them first."""
 
     def __init__(self, transaction: Transaction, keys: TransactionKeys) -> None:
@@ -138,15 +138,15 @@ class UntriedRows:
     def takes(self, table: str, count: int) -> bool:
         """Whether the next statement may add `count` untried rows, alone or in its transaction."""
         transaction = self._transaction
-        if not self._may_hold(count) or transaction.cluster.is_wanted(is_exposed=False):
+        if not self._may_hold(count) or transaction.cluster.is_wanted(can_conflict=False):
             return False
         with transaction.request():
             # Without a snapshot, a shape is read only just after a look. Else it may be of a much newer schema.
-            is_known = transaction.held and any(shape.name == table for shape in transaction.held.free)
-            shape = transaction.schema.find(table) if is_known or transaction.look() else None
-            if shape is not None and shape not in _known:
-                _known[shape] = self._read(shape)
-        return shape is not None and _known[shape] is not None
+            is_known = transaction.held and any(table_schema.name == table for table_schema in transaction.held.free)
+            table_schema = transaction.schema.find(table) if is_known or transaction.look() else None
+            if table_schema is not None and table_schema not in _known:
+                _known[table_schema] = self._read(table_schema)
+        return table_schema is not None and _known[table_schema] is not None
 
     def _may_hold(self, count: int) -> bool:
         transaction = self._transaction
@@ -155,24 +155,29 @@ class UntriedRows:
         return count + (transaction.held.count if transaction.held else 0) <= MAX_HELD
 
     def add(self, table: str, rows: Sequence[dict[str, Any]]) -> list[int] | None:
-        """See the method of SQLite's UntriedRows."""
+        """See the method of SQLite's FastInsert."""
         transaction = self._transaction
         # A field's pre_save() may have used the connection since takes(). Then base and shapes are newer, both.
         if not self._may_hold(len(rows)):
             return None
         with transaction.request():
-            held, shape = transaction.held or Held(transaction.base, transaction.books), transaction.schema.find(table)
-            known, blocks = _known.get(shape) if shape else None, transaction.log.key_blocks
-            if shape is None or known is None or blocks is None or shape.autoincrement in rows[0]:
+            held, table_schema = (
+                transaction.held or Held(transaction.base, transaction.metadata_oid),
+                transaction.schema.find(table),
+            )
+            known, blocks = _known.get(table_schema) if table_schema else None, transaction.log.key_blocks
+            if table_schema is None or known is None or blocks is None or table_schema.autoincrement in rows[0]:
                 return None
             if not (keys := self._keys.take_or_reserve(blocks, table, len(rows))):
                 return None
             try:
-                images = [_image(known, {**row, shape.autoincrement: key}) for key, row in zip(keys, rows, strict=True)]
-                self._check(held, shape, known, images, keys)
+                images = [
+                    _image(known, {**row, table_schema.autoincrement: key}) for key, row in zip(keys, rows, strict=True)
+                ]
+                self._check(held, table_schema, known, images, keys)
                 if transaction.in_autocommit:
-                    return keys if propose_rows(transaction, held.base, shape, images) else None
-                held.add(shape, images)
+                    return keys if propose_rows(transaction, held.base, table_schema, images) else None
+                held.add(table_schema, images)
                 transaction.held, transaction.state = held, State.BEGUN
                 return keys
             except Uncertain:
@@ -183,18 +188,20 @@ class UntriedRows:
                 if not transaction.held:
                     self._keys.unused(keys)  # unless the rows have them, or may have them
 
-    def _check(self, held: Held, shape: Table, known: KnownTable, images: list[list[Any]], keys: list[int]) -> None:
+    def _check(
+        self, held: Held, table_schema: Table, known: KnownTable, images: list[list[Any]], keys: list[int]
+    ) -> None:
         """Raise Uncertain unless an INSERT of these rows would pass now. At most one query asks for all rows."""
         new: set[Values] = set()
         conditions = [_MAY_INSERT]
-        parameters: list[Any] = [quoted(shape.name), shape.sql_name, keys[0]]
+        parameters: list[Any] = [quoted(table_schema.name), table_schema.sql_name, keys[0]]
 
         def values(columns: Sequence[str]) -> list[tuple[Any, ...]]:
-            found = (tuple([image[shape.positions[name]] for name in columns]) for image in images)
+            found = (tuple([image[table_schema.positions[name]] for name in columns]) for image in images)
             return [each for each in found if None not in each]
 
         def count(table: str, columns: Sequence[str], own: Sequence[str], given: list[tuple[Any, ...]]) -> str:
-            casts = [shape.types[shape.positions[name]] for name in own]
+            casts = [table_schema.types[table_schema.positions[name]] for name in own]
             arrays = [f"${at}::{cast}[]" for at, cast in enumerate(casts, len(parameters) + 1)]
             parameters.extend(map(list, zip(*given, strict=True)))
             among = f"= ANY ({arrays[0]})" if len(arrays) == 1 else f"IN (SELECT * FROM unnest({', '.join(arrays)}))"
@@ -202,40 +209,44 @@ class UntriedRows:
 
         for columns in known.unique:
             given = values(columns)
-            own = {(shape.name, columns, each) for each in given}
+            own = {(table_schema.name, columns, each) for each in given}
             if len(own) < len(given) or not own.isdisjoint(held.taken):
                 raise Uncertain
             new |= own
-            if given and columns != (shape.autoincrement,):
-                conditions.append(f"{count(shape.sql_name, columns, columns, given)} = 0")
-        for key in shape.foreign_keys:
+            if given and columns != (table_schema.autoincrement,):
+                conditions.append(f"{count(table_schema.sql_name, columns, columns, given)} = 0")
+        for key in table_schema.foreign_keys:
             parents = {(key.parent, key.parent_columns, each) for each in values(key.columns)} - new - held.taken
             if parents:
                 parent, given = self._transaction.schema.sql_name(key.parent), [each for _, _, each in parents]
                 conditions.append(f"{count(parent, key.parent_columns, key.columns, given)} = {len(given)}")
             new |= parents
-        free = held.free.get(shape, range(0))
+        free = held.free.get(table_schema, range(0))
         if len(conditions) > 1 or keys[0] not in free or keys[-1] not in free:
-            own_key = quoted(shape.autoincrement)  # raw SQL may have given a reserved key to a row
-            sql = f"SELECT {' AND '.join(conditions)}, min({own_key}) FROM ONLY {shape.sql_name} WHERE {own_key} >= $3"
+            own_key = quoted(table_schema.autoincrement)  # raw SQL may have given a reserved key to a row
+            sql = f"SELECT {' AND '.join(conditions)}, min({own_key}) FROM ONLY {table_schema.sql_name} WHERE {own_key} >= $3"
             ((is_allowed, taken),) = self._raw.execute(sql, parameters).fetchall()
             free = range(keys[0], taken or 1 << 63)
             if not is_allowed or keys[-1] not in free:
                 raise Uncertain
-        held.free[shape] = free
+        held.free[table_schema] = free
         held.taken |= new
 
-    def _read(self, shape: Table) -> KnownTable | None:
+    def _read(self, table_schema: Table) -> KnownTable | None:
         def rows(sql: str) -> list[Any]:
-            return self._cursor.execute(sql, [shape.sql_name]).fetchall()
+            return self._cursor.execute(sql, [table_schema.sql_name]).fetchall()
 
         columns, unique = [Column(*row) for row in rows(_COLUMNS)], [tuple(names) for (names,) in rows(_UNIQUE)]
-        if shape.is_opaque or not rows(_PLAIN) or any(column.type_name not in _TYPES for column in columns):
+        if table_schema.is_opaque or not rows(_PLAIN) or any(column.type_name not in _TYPES for column in columns):
             return None
         # The names differ for a table with a generated column, and after a change of the schema just now.
-        if tuple(column.name for column in columns) != shape.columns or set(chain(*unique)).difference(shape.columns):
+        if tuple(column.name for column in columns) != table_schema.columns or set(chain(*unique)).difference(
+            table_schema.columns
+        ):
             return None
-        if (shape.autoincrement,) not in unique or any(len(key.columns) > 1 for key in shape.foreign_keys):
+        if (table_schema.autoincrement,) not in unique or any(
+            len(key.columns) > 1 for key in table_schema.foreign_keys
+        ):
             return None
         return KnownTable(columns, unique)
 

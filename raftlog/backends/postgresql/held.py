@@ -17,11 +17,11 @@ Values = tuple[str, tuple[str, ...], tuple[str | None, ...]]  # a table, some co
 
 @dataclass
 class Held:
-    """The rows of one transaction. Only UntriedRows changes the fields."""
+    """The rows of one transaction. Only FastInsert changes the fields."""
 
     # The applied index before the first row was checked, and the OID of raftlog_appliedindex at that time.
     base: int
-    books: int
+    metadata_oid: int
     # The images of each INSERT, in order. Neighbours of one table are joined.
     inserts: list[tuple[Table, list[list[str | None]]]] = field(default_factory=list)
     count: int = 0  # of all images
@@ -30,8 +30,8 @@ class Held:
     # Table -> keys that no row had at some moment since `base`. The session may insert into each of these tables.
     free: dict[Table, range] = field(default_factory=dict)
 
-    def add(self, shape: Table, images: list[list[str | None]]) -> None:
-        if not self.inserts or self.inserts[-1][0] is not shape:
-            self.inserts.append((shape, []))
+    def add(self, table_schema: Table, images: list[list[str | None]]) -> None:
+        if not self.inserts or self.inserts[-1][0] is not table_schema:
+            self.inserts.append((table_schema, []))
         self.inserts[-1][1].extend(images)
         self.count += len(images)

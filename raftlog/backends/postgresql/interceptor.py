@@ -1,4 +1,4 @@
-"""Control decides what happens to each statement of one connection: read, capture, replay or refuse.
+"""StatementInterceptor decides what happens to each statement of one connection: read, capture, replay or refuse.
 
 The connection's thread runs this, with no lock.
 
@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import psycopg
 from psycopg import sql as psycopg_sql
 
-from raftlog.backends.postgresql.fast_insert import UntriedRows
+from raftlog.backends.postgresql.fast_insert import FastInsert
 from raftlog.backends.postgresql.keys import TransactionKeys
 from raftlog.backends.postgresql.settings import own_names
 from raftlog.backends.postgresql.settings import read as read_settings
@@ -44,16 +44,18 @@ class Call(NamedTuple):
     parameters: Any
     info: StatementInfo
     cursor: Any  # the application's
-    send: Callable[[str, Any], object]  # runs a text with parameters through that cursor, without asking Control
+    send: Callable[
+        [str, Any], object
+    ]  # runs a text with parameters through that cursor, without asking StatementInterceptor
 
 
-class Control(Transaction):
+class StatementInterceptor(Transaction):
     """Every statement of one raw connection passes through here."""
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
         self.keys: TransactionKeys = TransactionKeys(self)
-        self.untried_rows = UntriedRows(self, self.keys)
+        self.fast_insert = FastInsert(self, self.keys)
         # The session's own values of settings that differ while entries are applied. Changes: applying().
         self._own_settings: dict[str, str] = {}
         # Words that may name settings that the project has made in this session. It only grows.
@@ -175,7 +177,7 @@ class Control(Transaction):
         if not self.applies:
             if info.lasting_names is None:
                 raise NotReplicable(LASTING_REFUSAL)
-            self.observed.add(info, call.parameters)
+            self.read_set.add(info, call.parameters)
         self._try(call)
         if info.restarts:
             self.capture.note(None)
@@ -190,22 +192,24 @@ class Control(Transaction):
     def _before_write(self, info: StatementInfo) -> None:
         if not self.capture.has_changes and not self.held:
             was_settled = self.cluster.is_settled
-            is_exposed = not self._attempt and (info.has_targets or bool(self.observed) or self._draws_keys(info))
-            self.cluster.before_write(attempt=self._attempt, is_exposed=is_exposed)
+            can_conflict = not self._attempt and (info.has_targets or bool(self.read_set) or self._draws_keys(info))
+            self.cluster.before_write(attempt=self._attempt, can_conflict=can_conflict)
             if not was_settled and self.cluster.is_held and self.state is State.OPEN:
                 self.renew_snapshot()
         elif info.word in ("INSERT", "COPY") and not self.cluster.is_settled and not self._attempt:
-            self.cluster.before_write(attempt=0, is_exposed=self._draws_keys(info))
+            self.cluster.before_write(attempt=0, can_conflict=self._draws_keys(info))
 
     def _draws_keys(self, info: StatementInfo) -> bool:
         """Whether an INSERT may take keys from a sequence. Another host's sequence may give the same ones."""
         if info.inserts_into is None:
             return True
         table, columns = info.inserts_into
-        shape = self.schema.find(table)
-        if shape is None:  # a view, a partitioned table
+        table_schema = self.schema.find(table)
+        if table_schema is None:  # a view, a partitioned table
             return True
-        return shape.is_opaque or bool(shape.autoincrement and shape.autoincrement.lower() not in columns)
+        return table_schema.is_opaque or bool(
+            table_schema.autoincrement and table_schema.autoincrement.lower() not in columns
+        )
 
     def _try(self, call: Call) -> None:
         try:
@@ -220,7 +224,7 @@ class Control(Transaction):
         """Note a failed statement. Raises a better error, if there is one. request() names conflicts."""
         self._check_size()
         if isinstance(error, psycopg.IntegrityError):
-            self.observed.failed(info)
+            self.read_set.failed(info)
             self.collided()
         if error.sqlstate == NOT_CAPTURING:
             raise NotReplicable(str(error.diag.message_primary)) from None
@@ -260,7 +264,7 @@ class Control(Transaction):
                 if info.kind is Kind.WRITE and not self.applies:
                     self._before_write(info)
                 self.ensure_open()
-                self.observed.add(info, None)
+                self.read_set.add(info, None)
             try:
                 yield
             except BaseException as error:
@@ -280,11 +284,11 @@ class Control(Transaction):
             "WHERE c.oid = to_regclass(%s)",
             (name,),
         ).fetchone()
-        shape = self.schema.table_by_oid(found[0]) if found and found[0] else None
-        if shape is None or not shape.sequence:
+        table_schema = self.schema.table_by_oid(found[0]) if found and found[0] else None
+        if table_schema is None or not table_schema.sequence:
             return
-        ((last, is_called),) = self.execute_internally(f"SELECT last_value, is_called FROM {shape.sequence}")
-        self.capture.note(SequenceSet(shape.name, last if is_called else (last - 1 or None)))
+        ((last, is_called),) = self.execute_internally(f"SELECT last_value, is_called FROM {table_schema.sequence}")
+        self.capture.note(SequenceSet(table_schema.name, last if is_called else (last - 1 or None)))
 
     def _replay(self, call: Call) -> None:
         """Run a statement that every host will run, too."""

@@ -14,7 +14,7 @@ from typing import Final
 from raftlog.backends.keys import TakenKeys
 from raftlog.backends.postgresql.transaction import Transaction
 from raftlog.client.key_blocks import KeyBlocks
-from raftlog.state_machine.transactions.certify import VerdictKind
+from raftlog.state_machine.transactions.certify import ApplyStatus
 from raftlog.state_machine.transactions.write_set import SequenceSet
 
 _IS_LOCKED: Final = (
@@ -63,13 +63,13 @@ class TransactionKeys(TakenKeys):
             if not missing:
                 break
             size = missing + max(drawn - last, 0)
-            verdict = self._transaction.log.reserve(table, size)
-            if verdict.kind is not VerdictKind.APPLIED:
-                return None if verdict.kind is VerdictKind.CONFLICT else epoch
-            first, last = max(verdict.first_key, drawn + 1), verdict.first_key + size - 1
+            apply_result = self._transaction.log.reserve(table, size)
+            if apply_result.kind is not ApplyStatus.APPLIED:
+                return None if apply_result.kind is ApplyStatus.CONFLICT else epoch
+            first, last = max(apply_result.first_key, drawn + 1), apply_result.first_key + size - 1
             if first <= last:
-                blocks.add(table, first, last - first + 1, verdict.key_epoch)
-            epoch = max(epoch, verdict.key_epoch)
+                blocks.add(table, first, last - first + 1, apply_result.key_epoch)
+            epoch = max(epoch, apply_result.key_epoch)
         return epoch
 
     def _drawn(self, table: str) -> int:
@@ -90,14 +90,14 @@ class TransactionKeys(TakenKeys):
         """The next keys, as this transaction sees the table. Its entry moves the counter, which voids all blocks."""
         transaction = self._transaction
         drawn = self._drawn(table)
-        shape = transaction.schema.table(table)
-        first = max(transaction.applier.first_free_key(shape), drawn + 1)
+        table_schema = transaction.schema.table(table)
+        first = max(transaction.applier.first_free_key(table_schema), drawn + 1)
         last = first + count - 1
-        if shape.sequence:
-            transaction.applier.cursor.execute("SELECT setval(%s, %s)", (shape.sequence, last))
+        if table_schema.sequence:
+            transaction.applier.cursor.execute("SELECT setval(%s, %s)", (table_schema.sequence, last))
         transaction.capture.note(SequenceSet(table, last))
         return list(range(first, last + 1))
 
     def _takes_keys(self, table: str) -> bool:
-        shape = self._transaction.schema.find(table)
-        return shape is not None and shape.takes_keys  # else the statement itself will say what is wrong
+        table_schema = self._transaction.schema.find(table)
+        return table_schema is not None and table_schema.takes_keys  # else the statement itself will say what is wrong

@@ -12,8 +12,8 @@ from django.db.backends.postgresql.compiler import (
 )
 
 from raftlog.backends.creation import InlineTestDatabases
-from raftlog.backends.fast_insert import UntriedInserts
-from raftlog.backends.overrides import FencedSchemaEditor, OwnTablesHidden
+from raftlog.backends.fast_insert import FastInsertCompiler
+from raftlog.backends.overrides import LockingSchemaEditor, OwnTablesHidden
 
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
 
@@ -30,9 +30,9 @@ class DatabaseOperations(operations.DatabaseOperations):
     compiler_module = __name__
 
 
-class DatabaseSchemaEditor(FencedSchemaEditor, schema.DatabaseSchemaEditor):
-    """See FencedSchemaEditor."""
+class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
+    """See LockingSchemaEditor."""
 
 
-class SQLInsertCompiler(UntriedInserts, compiler.SQLInsertCompiler):
-    """See UntriedInserts."""
+class SQLInsertCompiler(FastInsertCompiler, compiler.SQLInsertCompiler):
+    """See FastInsertCompiler."""

@@ -37,7 +37,7 @@ class Lock(NamedTuple):
     mode: str
 
 
-class Observed:
+class ReadSet:
     """Tables and rows that the statements of one transaction have read. The lists and sets only grow."""
 
     def __init__(self, schema: Schema) -> None:
@@ -74,9 +74,9 @@ class Observed:
         if info.has_targets:
             self._target_words |= info.words
 
-    def inserted(self, shape: Table) -> None:
+    def inserted(self, table_schema: Table) -> None:
         """Untried rows were written to this table, which reads nothing."""
-        self._inserting_words.add(shape.name)
+        self._inserting_words.add(table_schema.name)
 
     def keep(self, reads: Reads) -> None:
         """The transaction was begun again, so the locks of its earlier reads are gone."""
@@ -124,17 +124,17 @@ class Observed:
     def _settle_lookups(self, reads: Reads, targets_only: bool) -> set[str]:
         keyed = set()
         for number, (info, values) in enumerate(self._lookups):
-            shape = self._lookup_table(info, values)
-            if shape is None:
+            table_schema = self._lookup_table(info, values)
+            if table_schema is None:
                 self._add_words(info)
                 if number < self._lost_lookups:
                     self._lost_words |= info.words
                 continue
-            keyed.add(shape.name)
+            keyed.add(table_schema.name)
             if info.has_targets or not targets_only:
-                reads.rows.update({(shape.name, (str(value),)): shape for value in values})
+                reads.rows.update({(table_schema.name, (str(value),)): table_schema for value in values})
             if info.locks:
-                reads.locked_rows.update({(shape.name, (str(value),)): shape for value in values})
+                reads.locked_rows.update({(table_schema.name, (str(value),)): table_schema for value in values})
         return keyed
 
     def _lookup_table(self, info: StatementInfo, values: Sequence[Any]) -> Table | None:
@@ -143,10 +143,15 @@ class Observed:
         if not info.calls.isdisjoint(self._schema.functions()):
             return None
         table, column = info.by_column
-        shape = self._schema.find(table)  # None: a view, a partitioned table
-        if shape is None or shape.is_opaque or len(shape.key) != 1 or shape.columns[shape.key[0]] != column:
+        table_schema = self._schema.find(table)  # None: a view, a partitioned table
+        if (
+            table_schema is None
+            or table_schema.is_opaque
+            or len(table_schema.key) != 1
+            or table_schema.columns[table_schema.key[0]] != column
+        ):
             return None
-        return shape if all(type(value) is shape.lookup_type for value in values) else None
+        return table_schema if all(type(value) is table_schema.lookup_type for value in values) else None
 
     def _tables_named(self, words: set[str]) -> set[str]:
         names = self._schema.table_names()

@@ -15,7 +15,7 @@ from psycopg.rows import tuple_row
 from raftlog.backends.postgresql.row_text import Image, fields
 from raftlog.backends.postgresql.setup import CANONICAL, own_schema
 from raftlog.backends.postgresql.table_schema import Schema, Table
-from raftlog.backends.postgresql.versions import Marks
+from raftlog.backends.postgresql.versions import Versions
 from raftlog.backends.reading import BaseSnapshot
 from raftlog.state_machine.computed import SEARCH_EVERY_SCHEMA, computed_by_postgresql
 from raftlog.state_machine.transactions.table_schema import quoted
@@ -52,16 +52,16 @@ class TableReader:
 class Snapshot(BaseSnapshot):
     """See BaseSnapshot."""
 
-    _marks: Marks
+    _versions: Versions
 
     def __init__(self, cursor: psycopg.Cursor[Any]) -> None:
         schema = own_schema(cursor)
-        super().__init__(Schema(cursor, schema), Marks(cursor, schema))
+        super().__init__(Schema(cursor, schema), Versions(cursor, schema))
         self._cursor = cursor
 
     @property
     def applied_index(self) -> int:
-        index: int = self._value(f"SELECT applied_index FROM {self._marks.own}raftlog_appliedindex")
+        index: int = self._value(f"SELECT applied_index FROM {self._versions.own}raftlog_appliedindex")
         return index
 
     def _value(self, sql: str) -> Any:
@@ -70,9 +70,9 @@ class Snapshot(BaseSnapshot):
         return row[0]
 
     def kept(self) -> dict[str, bytes]:
-        if not self._value(f"SELECT to_regclass('{self._marks.own}raftlog_tables') IS NOT NULL"):
+        if not self._value(f"SELECT to_regclass('{self._versions.own}raftlog_tables') IS NOT NULL"):
             return {}
-        return {name: marks.fingerprint for name, marks in self._marks.tables().items()}
+        return {name: versions.fingerprint for name, versions in self._versions.tables().items()}
 
     def tables(self) -> list[str]:
         names: list[str] = self._schema.table_names()
@@ -84,44 +84,50 @@ class Snapshot(BaseSnapshot):
         return sorted([*super().computing_tables(), *views])
 
     def last_written(self, table: str, key: list[Any]) -> int:
-        shape = self.shape(table)
-        is_view = shape is not None and shape.is_view  # it has no marks, but REFRESH is a schema entry
-        return self._marks.positions().last_schema if is_view else super().last_written(table, key)
+        table_schema = self.table_schema(table)
+        is_view = table_schema is not None and table_schema.is_view  # it has no marks, but REFRESH is a schema entry
+        return self._versions.positions().last_schema if is_view else super().last_written(table, key)
 
-    def _computed(self, shape: Table) -> dict[str, str]:
-        return {} if shape.is_view else computed_by_postgresql(self._cursor, shape.sql_name)
+    def _computed(self, table_schema: Table) -> dict[str, str]:
+        return {} if table_schema.is_view else computed_by_postgresql(self._cursor, table_schema.sql_name)
 
     def _images(
-        self, shape: Table, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
+        self, table_schema: Table, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
     ) -> Iterator[Image]:
         """`limit` does not hold for a table without a key, since its equal rows cannot be told apart."""
-        key = shape.image_text if shape.hidden_key else f"({', '.join(shape.names(shape.key, 'raftlog_row.'))})"
+        key = (
+            table_schema.image_text
+            if table_schema.hidden_key
+            else f"({', '.join(table_schema.names(table_schema.key, 'raftlog_row.'))})"
+        )
         parameters: list[Any] = []
         for _, bound in bounds:
-            parameters += [shape.key_literal(bound)] if shape.hidden_key else bound
-        conditions = [f"{key} {operator} {self._bound(shape)}" for operator, _ in bounds]
+            parameters += [table_schema.key_literal(bound)] if table_schema.hidden_key else bound
+        conditions = [f"{key} {operator} {self._bound(table_schema)}" for operator, _ in bounds]
         where = f"WHERE {' AND '.join(conditions)}" if conditions else ""
-        last = "" if shape.hidden_key else f"LIMIT {limit}"
-        order = key if shape.hidden_key else key[1:-1]
-        rows = f"FROM ONLY {shape.sql_name} AS raftlog_row {where} ORDER BY {order} {last}"
+        last = "" if table_schema.hidden_key else f"LIMIT {limit}"
+        order = key if table_schema.hidden_key else key[1:-1]
+        rows = f"FROM ONLY {table_schema.sql_name} AS raftlog_row {where} ORDER BY {order} {last}"
         if not computed:
-            found = self._cursor.execute(f"SELECT {shape.as_text()} {rows}".encode(), parameters or None)
-            return (shape.image(literal) for (literal,) in found)
+            found = self._cursor.execute(f"SELECT {table_schema.as_text()} {rows}".encode(), parameters or None)
+            return (table_schema.image(literal) for (literal,) in found)
         # An index may pass the whole row to a function, under the table's name.
-        (name,) = self._cursor.execute("SELECT relname FROM pg_class WHERE oid = %s::regclass", (shape.sql_name,))
+        (name,) = self._cursor.execute(
+            "SELECT relname FROM pg_class WHERE oid = %s::regclass", (table_schema.sql_name,)
+        )
         values = f"SELECT ROW({', '.join(computed)})::text FROM (SELECT raftlog_row.*) AS {quoted(name[0])}"
-        sql = f"SELECT {shape.as_text()}, ({values.replace('%', '%%') if parameters else values}) {rows}"
+        sql = f"SELECT {table_schema.as_text()}, ({values.replace('%', '%%') if parameters else values}) {rows}"
         both = self._cursor.execute(sql.encode(), parameters or None).fetchall()
-        return (shape.image(literal) + fields(more) for literal, more in both)
+        return (table_schema.image(literal) + fields(more) for literal, more in both)
 
-    def _bound(self, shape: Table) -> str:
-        if shape.hidden_key:
+    def _bound(self, table_schema: Table) -> str:
+        if table_schema.hidden_key:
             return "%s"
-        return f"({', '.join(f'%s::text::{shape.types[position]}' for position in shape.key)})"
+        return f"({', '.join(f'%s::text::{table_schema.types[position]}' for position in table_schema.key)})"
 
-    def _image(self, shape: Table, key: list[Any]) -> list[Any] | None:
-        parameters = [shape.key_literal(key)] if shape.hidden_key else shape.key_arrays([key])
-        found = self._cursor.execute(shape.select_by_key().encode(), parameters).fetchall()
+    def _image(self, table_schema: Table, key: list[Any]) -> list[Any] | None:
+        parameters = [table_schema.key_literal(key)] if table_schema.hidden_key else table_schema.key_arrays([key])
+        found = self._cursor.execute(table_schema.select_by_key().encode(), parameters).fetchall()
         if not found:
             return None
-        return list(key) if shape.hidden_key else list(shape.image(found[0][1]))
+        return list(key) if table_schema.hidden_key else list(table_schema.image(found[0][1]))

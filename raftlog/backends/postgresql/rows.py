@@ -31,26 +31,30 @@ class TableRows:
         self._cursor = cursor
         self._schema = schema
 
-    def shape_of(self, name: str) -> Table | None:
+    def table_schema_of(self, name: str) -> Table | None:
         return self._schema.find(name)
 
-    def images(self, shape: Table, *, in_order: bool = False) -> Iterator[Image]:
+    def images(self, table_schema: Table, *, in_order: bool = False) -> Iterator[Image]:
         order = ""
         if in_order:
-            key = [shape.image_text] if shape.hidden_key else shape.names(shape.key, "raftlog_row.")
+            key = (
+                [table_schema.image_text]
+                if table_schema.hidden_key
+                else table_schema.names(table_schema.key, "raftlog_row.")
+            )
             order = f" ORDER BY {', '.join(key)}"
-        sql = f"SELECT {shape.as_text()} FROM ONLY {shape.sql_name} AS raftlog_row{order}"
+        sql = f"SELECT {table_schema.as_text()} FROM ONLY {table_schema.sql_name} AS raftlog_row{order}"
         for (literal,) in self._cursor.stream(sql.encode()):
-            yield shape.image(literal)
+            yield table_schema.image(literal)
 
-    def keeps_sum(self, shape: Table) -> bool:
-        return not shape.is_view
+    def keeps_sum(self, table_schema: Table) -> bool:
+        return not table_schema.is_view
 
     @contextmanager
-    def old_rows_may_stay(self, shape: Table) -> Iterator[None]:
+    def old_rows_may_stay(self, table_schema: Table) -> Iterator[None]:
         """Inside, rows that break a constraint that is NOT VALID can be written again."""
-        constraints = self._cursor.execute(_NOT_VALID, (shape.sql_name,)).fetchall()
-        table = f"ALTER TABLE {shape.sql_name}"
+        constraints = self._cursor.execute(_NOT_VALID, (table_schema.sql_name,)).fetchall()
+        table = f"ALTER TABLE {table_schema.sql_name}"
         for name, _, _ in constraints:
             self._cursor.execute(f"{table} DROP CONSTRAINT {quoted(name)}".encode())
         yield
@@ -58,38 +62,42 @@ class TableRows:
             self._cursor.execute(f"{table} ADD CONSTRAINT {quoted(name)} {definition}".encode())
             if comment is not None:
                 text = psycopg.sql.quote(comment)
-                self._cursor.execute(f"COMMENT ON CONSTRAINT {quoted(name)} ON {shape.sql_name} IS {text}".encode())
+                self._cursor.execute(
+                    f"COMMENT ON CONSTRAINT {quoted(name)} ON {table_schema.sql_name} IS {text}".encode()
+                )
 
-    def set_column(self, shape: Table, position: int, value: str | None) -> None:
-        (name,) = shape.names([position])
-        sql = f"UPDATE ONLY {shape.sql_name} SET {name} = %s::text::{shape.types[position]}"
+    def set_column(self, table_schema: Table, position: int, value: str | None) -> None:
+        (name,) = table_schema.names([position])
+        sql = f"UPDATE ONLY {table_schema.sql_name} SET {name} = %s::text::{table_schema.types[position]}"
         self._cursor.execute(f"{sql} WHERE {name}::text IS DISTINCT FROM %s".encode(), (value, value))
 
-    def set_columns(self, shape: Table, columns: Sequence[int], rows: Sequence[Sequence[Any]]) -> None:
+    def set_columns(self, table_schema: Table, columns: Sequence[int], rows: Sequence[Sequence[Any]]) -> None:
         literals = []
         for row in rows:
-            image: list[Any] = [None] * len(shape.columns)
-            for position, value in zip((*shape.key, *columns), row, strict=True):
+            image: list[Any] = [None] * len(table_schema.columns)
+            for position, value in zip((*table_schema.key, *columns), row, strict=True):
                 image[position] = value
-            literals.append(shape.literal(image))
-        self._cursor.execute(shape.update_from_rows(columns).encode(), (literals,))
+            literals.append(table_schema.literal(image))
+        self._cursor.execute(table_schema.update_from_rows(columns).encode(), (literals,))
 
-    def replace(self, shape: Table, doomed: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]) -> None:
+    def replace(self, table_schema: Table, doomed: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]) -> None:
         """No trigger fires, so rows that refer to these stay as they are."""
-        if shape.is_view:
-            self._refill(shape, doomed, images)
+        if table_schema.is_view:
+            self._refill(table_schema, doomed, images)
             return
-        size = 1 if shape.hidden_key else BATCH
+        size = 1 if table_schema.hidden_key else BATCH
         for start in range(0, len(doomed), size):
-            rows = [shape.key_of(image) for image in doomed[start : start + size]]
-            parameters = [shape.key_literal(rows[0])] if shape.hidden_key else shape.key_arrays(rows)
-            self._cursor.execute(shape.delete_by_key().encode(), parameters)
-        self._insert(shape, images)
+            rows = [table_schema.key_of(image) for image in doomed[start : start + size]]
+            parameters = (
+                [table_schema.key_literal(rows[0])] if table_schema.hidden_key else table_schema.key_arrays(rows)
+            )
+            self._cursor.execute(table_schema.delete_by_key().encode(), parameters)
+        self._insert(table_schema, images)
 
-    def _insert(self, shape: Table, images: Sequence[Sequence[Any]]) -> None:
+    def _insert(self, table_schema: Table, images: Sequence[Sequence[Any]]) -> None:
         for start in range(0, len(images), BATCH):
-            literals = [shape.literal(image) for image in images[start : start + BATCH]]
-            self._cursor.execute(shape.insert().encode(), (literals,))
+            literals = [table_schema.literal(image) for image in images[start : start + BATCH]]
+            self._cursor.execute(table_schema.insert().encode(), (literals,))
 
     def _refill(self, view: Table, doomed: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]) -> None:
         """PostgreSQL fills a materialized view only by its query. So for this moment the catalog calls it a table.

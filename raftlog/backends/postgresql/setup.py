@@ -199,7 +199,7 @@ def cluster_id_of(cursor: psycopg.Cursor, own: str) -> str:
     return str(row[0]) if row else ""
 
 
-def make_tables(cursor: psycopg.Cursor, make_marks: Callable[[], None]) -> None:
+def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> None:
     """Make raftlog's tables, functions and triggers where they are missing. Outside a transaction."""
     cursor.execute("BEGIN READ WRITE")
     try:
@@ -215,7 +215,7 @@ def make_tables(cursor: psycopg.Cursor, make_marks: Callable[[], None]) -> None:
         for statement in (_ADD, _CAPTURE, _CAPTURE_TRUNCATE, _ROW_TEXT, _WATCH, _INSTALL, _COUNTERS):
             cursor.execute(statement.encode())
         cursor.execute("SELECT raftlog.install()")
-        make_marks()
+        make_versions()
         cursor.execute(*in_own_schema)
         cursor.execute(_GRANTS)
         cursor.execute("COMMIT")

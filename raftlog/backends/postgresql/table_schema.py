@@ -22,7 +22,7 @@ import msgspec
 import psycopg
 
 from raftlog.backends.postgresql.row_text import Image, fields, record
-from raftlog.state_machine.transactions.table_schema import OWN_TABLES_SQL, ForeignKey, TableShape, quoted
+from raftlog.state_machine.transactions.table_schema import OWN_TABLES_SQL, ForeignKey, TableSchema, quoted
 
 # In these types, equal values have equal texts, so that a parameter names a row.
 _LOOKUP_TYPES: Final = {"int2": int, "int4": int, "int8": int, "varchar": str, "text": str}
@@ -130,8 +130,8 @@ class _Column(NamedTuple):
 
 
 @dataclass(frozen=True, eq=False)
-class Table(TableShape):
-    """A TableShape whose statements are PostgreSQL's."""
+class Table(TableSchema):
+    """A TableSchema whose statements are PostgreSQL's."""
 
     # Quoted, with its schema.
     sql_name: str
@@ -311,8 +311,8 @@ class Schema:
 
     def table(self, name: str) -> Table:
         """Raises KeyError where there is none of this name."""
-        shape = self._catalog.by_name.get(name)
-        return shape or self._load("n.nspname = %s AND c.relname = %s", *self._split(name))
+        table_schema = self._catalog.by_name.get(name)
+        return table_schema or self._load("n.nspname = %s AND c.relname = %s", *self._split(name))
 
     def table_by_oid(self, oid: int) -> Table:
         return self._catalog.by_oid.get(oid) or self._load("c.oid = %s", oid)
@@ -388,7 +388,7 @@ class Schema:
         is_one_column = len(key) == 1 and stored[key[0]].is_deterministic
         automatic = [row for row in stored if row.is_automatic]
         described = [name, [row.name for row in rows], [row.declared for row in rows], list(key)]
-        shape = Table(
+        table_schema = Table(
             name=name,
             columns=tuple(positions),
             key=key or tuple(range(len(stored))),
@@ -411,9 +411,9 @@ class Schema:
             deferrable=deferrable,
             may_name_objects=not all(_BUILT_IN_VALUE.match(row.cast) for row in stored),
         )
-        shape = self._catalog.by_oid.setdefault(oid, shape)
-        self._catalog.by_name[name] = shape
-        return shape
+        table_schema = self._catalog.by_oid.setdefault(oid, table_schema)
+        self._catalog.by_name[name] = table_schema
+        return table_schema
 
     def _indexes(
         self, oid: int, by_number: dict[int, int], width: int

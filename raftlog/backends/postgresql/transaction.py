@@ -23,7 +23,7 @@ from raftlog.backends.postgresql.apply import TransactionApplier
 from raftlog.backends.postgresql.capture import ROWS, START, Capture
 from raftlog.backends.postgresql.context import Context
 from raftlog.backends.postgresql.held import Held
-from raftlog.backends.postgresql.read_set import ADVISORY, LOCKS, Lock, Observed
+from raftlog.backends.postgresql.read_set import ADVISORY, LOCKS, Lock, ReadSet
 from raftlog.backends.postgresql.setup import ADVISORY_KEY, cluster_id_of
 from raftlog.backends.postgresql.statements import ADVISORY_REFUSAL
 from raftlog.backends.postgresql.unblocker import Unblocker
@@ -31,9 +31,9 @@ from raftlog.backends.transaction import BaseTransaction, Reads, State
 from raftlog.client import effects
 from raftlog.client.exceptions import NotReplicable, TransactionConflict, UniqueConflict
 from raftlog.client.transaction_log import TransactionLog
-from raftlog.state_machine.transactions.certify import Refused, Verdict, VerdictKind, check_unchanged_since
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, Refused, check_unchanged_since
 from raftlog.state_machine.transactions.versions import decode_recent
-from raftlog.state_machine.transactions.write_set import UNTRIED, Inserts, StepBuilder, WriteSet
+from raftlog.state_machine.transactions.write_set import FAST_INSERT, Inserts, StepBuilder, WriteSet
 
 _BEGIN: Final = f"BEGIN ISOLATION LEVEL REPEATABLE READ READ WRITE; SELECT {START}, marks, tableoid FROM "
 ATTEMPTS: Final = 10  # to read the row of raftlog_appliedindex
@@ -73,20 +73,20 @@ class Transaction(BaseTransaction):
         self.internal_depth = 0
         self.applier = TransactionApplier(self._cursor, schema)
         self.altering = Altering(self.applier)
-        self._own = self.applier.marks.own  # stands before the names of raftlog's tables
+        self._own = self.applier.versions.own  # stands before the names of raftlog's tables
         self.schema = self.applier.schema
         self.capture = Capture(self._cursor, self.schema)
-        self.observed = Observed(self.schema)
+        self.read_set = ReadSet(self.schema)
         self._database = database  # its name for known.py
         # Table -> see key_epoch(). Connections share it. _see() replaces it, and key_epoch() adds to it.
         self._key_epochs: dict[str, int] = {}
         # A statement broke a constraint. collided() sets it, until a rollback to a savepoint or the transaction's end.
         self._has_collided = False
         self.context = Context()
-        # Rows that PostgreSQL has not seen. Invariant: then the state is BEGUN. Changes: UntriedRows.add(), begin().
+        # Rows that PostgreSQL has not seen. Invariant: then the state is BEGUN. Changes: FastInsert.add(), begin().
         self.held: Held | None = None
-        self.books = 0  # the OID of raftlog_appliedindex. Changes: _see()
-        self._attempt = 0  # of the statement that Control._run_alone() runs; else 0
+        self.metadata_oid = 0  # the OID of raftlog_appliedindex. Changes: _see()
+        self._attempt = 0  # of the statement that StatementInterceptor._run_alone() runs; else 0
         self.named_cursors = 0  # how many GuardedCursor has opened since _reset(); a rollback would end them
         # None but for the connection of the state machine. Changes: ApplyPort.cancel_blockers().
         self.unblocker: Unblocker | None = None
@@ -95,7 +95,7 @@ class Transaction(BaseTransaction):
 
     @contextmanager
     def internal(self) -> Iterator[None]:
-        """Inside, statements are raftlog's own, or Control has let them pass."""
+        """Inside, statements are raftlog's own, or StatementInterceptor has let them pass."""
         self.internal_depth += 1
         try:
             yield
@@ -134,12 +134,16 @@ class Transaction(BaseTransaction):
         """Another statement has to see the rows that wait. They passed their checks, so a failure is a conflict."""
         self.held = None
         try:
-            if self.books != held.books:  # it may be another cluster's, with other indexes and keys
-                raise Refused(VerdictKind.CONFLICT, "a snapshot was installed")
-            check_unchanged_since(self.applier.marks, held.base, (), (), [shape.name for shape in held.free])
-            for shape, images in held.inserts:
-                self.observed.inserted(shape)
-                self._cursor.execute(shape.insert().encode(), ([shape.literal(image) for image in images],))
+            if self.metadata_oid != held.metadata_oid:  # it may be another cluster's, with other indexes and keys
+                raise Refused(ApplyStatus.CONFLICT, "a snapshot was installed")
+            check_unchanged_since(
+                self.applier.versions, held.base, (), (), [table_schema.name for table_schema in held.free]
+            )
+            for table_schema, images in held.inserts:
+                self.read_set.inserted(table_schema)
+                self._cursor.execute(
+                    table_schema.insert().encode(), ([table_schema.literal(image) for image in images],)
+                )
         except BaseException as error:
             kind = TransactionConflict
             if isinstance(error, errors.UniqueViolation):
@@ -166,7 +170,7 @@ class Transaction(BaseTransaction):
                     self.applier.make_tables()
         raise OperationalError("the row of raftlog_appliedindex is gone: restore the database from a peer or a backup")
 
-    def _see(self, marks: bytes, table: int) -> int:
+    def _see(self, versions: bytes, table: int) -> int:
         """Use the process's cache for the state with these marks (known.py). Returns the applied index.
 
         `table` is the OID of raftlog_appliedindex. An installed snapshot changes it, and all other OIDs. If the
@@ -179,7 +183,7 @@ class Transaction(BaseTransaction):
             with self.internal():
                 self.log.connected(cluster_id_of(self._cursor, self._own))
             database = known.note(self.log, self._database, table)
-        recent, self.books = decode_recent(marks), table
+        recent, self.metadata_oid = decode_recent(versions), table
         self.schema.share(recent.last_schema, database.catalogs.after(recent.last_schema))
         self._key_epochs = database.key_epochs.after(recent.last_key_epoch)
         return recent.applied
@@ -204,7 +208,7 @@ class Transaction(BaseTransaction):
             if not has_looked and not self.look():
                 return 0
             if table not in self._key_epochs:
-                self._key_epochs[table] = self.applier.marks.table(table).key_epoch
+                self._key_epochs[table] = self.applier.versions.table(table).key_epoch
             return self._key_epochs[table]
 
     def next_keys(self, table: str, count: int) -> list[int]:
@@ -251,7 +255,7 @@ class Transaction(BaseTransaction):
         for sql, parameters in statements:
             psycopg.ClientCursor(self.connection).execute(sql, parameters)
 
-    def _commit_entry(self, write_set: WriteSet, body: bytes) -> Verdict:
+    def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         if not self.log.holds_write_lock:
             return self.log.commit(write_set, body, self.applier)
         # A connection that applies its own entries must be alone in the database.
@@ -263,10 +267,12 @@ class Transaction(BaseTransaction):
 
     def _gather(self) -> WriteSet | None:
         if self.held:
-            if self.look() and self.books == self.held.books:
+            if self.look() and self.metadata_oid == self.held.metadata_oid:
                 builder, self.base = StepBuilder({}), self.held.base
-                builder.steps += [Inserts(builder.table_of(shape), images) for shape, images in self.held.inserts]
-                return self.write_set(builder, Reads(), UNTRIED)
+                builder.steps += [
+                    Inserts(builder.table_of(table_schema), images) for table_schema, images in self.held.inserts
+                ]
+                return self.write_set(builder, Reads(), FAST_INSERT)
             self.begin()  # this raises the conflict
         if not self.capture.has_changes:
             return None
@@ -276,12 +282,12 @@ class Transaction(BaseTransaction):
             raise NotReplicable(f"a function or trigger took {ADVISORY_REFUSAL}")
         cursor.nextset()
         cursor.nextset()
-        changes, shapes = self.capture.parse(*cursor.fetchall()[0])
-        builder = StepBuilder(shapes)
+        changes, table_schemas = self.capture.parse(*cursor.fetchall()[0])
+        builder = StepBuilder(table_schemas)
         builder.add_all(changes)
         if not builder.changes_anything:
             return None
-        return self.write_set(builder, self.observed.settle(locks, targets_only=self.snapshot_isolation))
+        return self.write_set(builder, self.read_set.settle(locks, targets_only=self.snapshot_isolation))
 
     def _roll_back_locally(self) -> None:
         # A begin() that fails leaves a failed transaction in PostgreSQL, and the state is not OPEN.
@@ -312,7 +318,7 @@ class Transaction(BaseTransaction):
         self.capture.clear()
         self.altering.clear()
         self.keys.used()
-        self.observed = Observed(self.schema)
+        self.read_set = ReadSet(self.schema)
         self.cluster.release()
 
     def restart_capture(self) -> None:
@@ -335,17 +341,17 @@ class Transaction(BaseTransaction):
             return
         base = self.base
         locks = [lock for lock in map(Lock._make, self.execute_internally(LOCKS)) if lock.kind != ADVISORY]
-        reads = self.observed.settle(locks, targets_only=False)
+        reads = self.read_set.settle(locks, targets_only=False)
         self.execute_internally("ROLLBACK")
         self.begin()
         self._send_again(self.context.statements())
         try:
             with self.internal():
-                check_unchanged_since(self.applier.marks, base, sorted(reads.tables), list(reads.rows), ())
+                check_unchanged_since(self.applier.versions, base, sorted(reads.tables), list(reads.rows), ())
         except Refused as refused:
             self.die(TransactionConflict(f"{refused}, and now it wants to write; {_AGAIN}"))
             self.raise_if_dead()
-        self.observed.keep(reads)
+        self.read_set.keep(reads)
 
     # Errors
 
@@ -372,7 +378,7 @@ class Transaction(BaseTransaction):
 
     def after_rollback_to_savepoint(self) -> None:
         """Go on only if this snapshot shows the unique value that a statement met."""
-        self.observed.rolled_back_to_savepoint()
+        self.read_set.rolled_back_to_savepoint()
         if self.capture.has_statements:
             self.schema.forget()
         if self._has_collided and not self.applies:

@@ -12,12 +12,16 @@ from typing import Any, Final
 import psycopg
 from psycopg.sql import SQL
 
-from raftlog.state_machine.transactions import versions as marks
+from raftlog.state_machine.transactions import versions
 from raftlog.state_machine.transactions.table_schema import quoted
 
 # Table -> its columns with their types. The first one is the key.
 _COLUMNS: Final = {
-    "raftlog_tables": {"name": "text", **dict.fromkeys(marks.TableMarks._fields, "bigint"), "fingerprint": "bytea"},
+    "raftlog_tables": {
+        "name": "text",
+        **dict.fromkeys(versions.TableVersions._fields, "bigint"),
+        "fingerprint": "bytea",
+    },
     "raftlog_slots": {"slot": "int", "changed": "bigint"},
 }
 # A command may have set a role that can only read the counters.
@@ -31,7 +35,7 @@ FROM unnest(%s::text[], %s::bigint[]) AS given (name, value) JOIN pg_sequence q 
 WHERE given.value BETWEEN q.seqmin AND q.seqmax AND coalesce(pg_sequence_last_value(q.seqrelid), 0) < given.value"""
 
 
-class Marks(marks.Marks):
+class Versions(versions.Versions):
     """`schema` holds raftlog's tables. Each statement names it, since a session may look for names elsewhere."""
 
     vendor = "postgresql"
@@ -66,8 +70,8 @@ class Marks(marks.Marks):
         self._cursor.execute(sql, (list(self._sequences), list(self._sequences.values()), newest))
         return super().close(index)
 
-    def _stored_slot(self, slots: Sequence[int]) -> Any:
-        return self._rows("SELECT max(changed) FROM {}raftlog_slots WHERE slot = ANY(%s)", list(slots))[0][0]
+    def _stored_bucket(self, buckets: Sequence[int]) -> Any:
+        return self._rows("SELECT max(changed) FROM {}raftlog_slots WHERE slot = ANY(%s)", list(buckets))[0][0]
 
     def _store(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
         if rows:

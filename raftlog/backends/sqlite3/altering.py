@@ -30,7 +30,7 @@ class Altering(BaseAltering):
         return self._written
 
     @contextmanager
-    def _taken_back(self, kept: list[KeptTable]) -> Iterator[None]:
+    def _rolled_back(self, kept: list[KeptTable]) -> Iterator[None]:
         cursor = self._cursor
         cursor.execute("BEGIN IMMEDIATE")
         try:
@@ -39,6 +39,6 @@ class Altering(BaseAltering):
         finally:
             if cursor.connection.in_transaction:
                 cursor.execute("ROLLBACK")
-            self._applier.marks.forget()
+            self._applier.versions.forget()
             self._applier.schema.forget()
             self._capture.rolled_back()

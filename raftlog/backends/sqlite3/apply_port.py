@@ -13,9 +13,9 @@ from typing import Any, Final
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
 from raftlog.backends.apply_port import BaseApplyPort
-from raftlog.backends.sqlite3.interceptor import Control
-from raftlog.state_machine.port import Mode, RunAgain
-from raftlog.state_machine.transactions.certify import Verdict, VerdictKind
+from raftlog.backends.sqlite3.interceptor import StatementInterceptor
+from raftlog.state_machine.port import Mode, RetryBatch
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.write_set import WriteSet, decode_write_set
 
@@ -34,116 +34,118 @@ class _OwnCursor(SQLiteCursorWrapper):
 class ApplyPort(BaseApplyPort):
     """See BaseApplyPort."""
 
-    _control: Control
+    _interceptor: StatementInterceptor
 
-    def __init__(self, control: Control) -> None:
-        super().__init__(control)
+    def __init__(self, interceptor: StatementInterceptor) -> None:
+        super().__init__(interceptor)
         self._data_version = -1  # PRAGMA data_version at the last was_changed_elsewhere(); -1: none yet
         # Whether short_transaction() is open.
         self._is_short = False
-        control.applies = control.authorizer.applies = control.write_lock.goes_first = True
+        interceptor.applies = interceptor.authorizer.applies = interceptor.write_lock.goes_first = True
         # The application's host checks the limit. Here, a local setting would decide a verdict.
-        self._max_bytes, control.capture.sink.max_bytes = control.capture.sink.max_bytes, NO_LIMIT
-        # For raftlog's own tables. Its statements do not go through Control.
-        self._own = control.connection.cursor(_OwnCursor)
+        self._max_bytes, interceptor.capture.sink.max_bytes = interceptor.capture.sink.max_bytes, NO_LIMIT
+        # For raftlog's own tables. Its statements do not go through StatementInterceptor.
+        self._own = interceptor.connection.cursor(_OwnCursor)
         self._own.row_factory = None
-        with control.internal():
-            if not control.tables_exist():
-                control.write_lock.take()
+        with interceptor.internal():
+            if not interceptor.tables_exist():
+                interceptor.write_lock.take()
                 try:
-                    control.applier.make_tables()
+                    interceptor.applier.make_tables()
                 finally:
-                    control.write_lock.give_back()
+                    interceptor.write_lock.release()
 
     def leave(self) -> None:
         """The connection is an application's again."""
-        control = self._control
-        control.applies = control.authorizer.applies = control.write_lock.goes_first = False
-        control.capture.sink.max_bytes = self._max_bytes
-        control.applier.marks.forget()
+        interceptor = self._interceptor
+        interceptor.applies = interceptor.authorizer.applies = interceptor.write_lock.goes_first = False
+        interceptor.capture.sink.max_bytes = self._max_bytes
+        interceptor.applier.versions.forget()
 
     def waits_for(self) -> str:
-        return self._control.write_lock.waits_for()
+        return self._interceptor.write_lock.waits_for()
 
     @contextlib.contextmanager
     def short_transaction(self) -> Iterator[Any]:
         """See TransactionPort."""
-        control = self._control
-        control.read_ahead()
-        control.file.check()
-        control.write_lock.take()
+        interceptor = self._interceptor
+        interceptor.read_ahead()
+        interceptor.file.check()
+        interceptor.write_lock.take()
         try:
             with (
-                control.internal(),
-                control.capture.sink.muting(),
-                control.applier.transaction(),
-                control.applier.schema.fixed(),
+                interceptor.internal(),
+                interceptor.capture.sink.muting(),
+                interceptor.applier.transaction(),
+                interceptor.applier.schema.fixed(),
             ):
                 self._is_short = True
                 yield self._own
         finally:
             self._is_short = False
-            control.write_lock.give_back()
+            interceptor.write_lock.release()
 
     @contextlib.contextmanager
     def foreign_keys_for(self, body: bytes) -> Iterator[None]:
         """See TransactionPort."""
-        control = self._control
-        with control.internal():
-            wanted = control.applier.enforcement(decode_write_set(body), 1)[0]
-            control._cursor.execute(f"PRAGMA foreign_keys = {wanted}")
+        interceptor = self._interceptor
+        with interceptor.internal():
+            wanted = interceptor.applier.enforcement(decode_write_set(body), 1)[0]
+            interceptor._cursor.execute(f"PRAGMA foreign_keys = {wanted}")
         try:
             yield
         finally:
-            with control.internal():
-                control._cursor.execute("PRAGMA foreign_keys = ON")
+            with interceptor.internal():
+                interceptor._cursor.execute("PRAGMA foreign_keys = ON")
 
-    def apply(self, index: int, body: bytes, mode: Mode) -> Verdict:
+    def apply(self, index: int, body: bytes, mode: Mode) -> ApplyResult:
         if self._is_short:  # short_transaction() has prepared the connection
             return self._apply(index, decode_write_set(body), mode)
-        with self._control.internal(), self._control.capture.sink.muting():
+        with self._interceptor.internal(), self._interceptor.capture.sink.muting():
             return self._apply(index, decode_write_set(body), mode)
 
-    def _apply(self, index: int, write_set: WriteSet, mode: Mode) -> Verdict:
-        control = self._control
-        if mode is not Mode.ALONE and not control.applier.enforcement(write_set, 1)[1]:
-            raise RunAgain(Mode.ALONE)  # it needs another PRAGMA foreign_keys, which no transaction can change
+    def _apply(self, index: int, write_set: WriteSet, mode: Mode) -> ApplyResult:
+        interceptor = self._interceptor
+        if mode is not Mode.ALONE and not interceptor.applier.enforcement(write_set, 1)[1]:
+            raise RetryBatch(Mode.ALONE)  # it needs another PRAGMA foreign_keys, which no transaction can change
         if mode is not Mode.ALONE or not write_set.is_schema:
-            return control.applier.apply(index, write_set, mode)
-        control._cursor.execute("SAVEPOINT raftlog_triggers")
+            return interceptor.applier.apply(index, write_set, mode)
+        interceptor._cursor.execute("SAVEPOINT raftlog_triggers")
         self._drop_triggers()
-        verdict = control.applier.apply(index, write_set)
-        if verdict.kind is not VerdictKind.APPLIED:
-            control._cursor.execute("ROLLBACK TO raftlog_triggers")
-            control.capture.sync()
-        control._cursor.execute("RELEASE raftlog_triggers")
-        return verdict
+        apply_result = interceptor.applier.apply(index, write_set)
+        if apply_result.kind is not ApplyStatus.APPLIED:
+            interceptor._cursor.execute("ROLLBACK TO raftlog_triggers")
+            interceptor.capture.sync()
+        interceptor._cursor.execute("RELEASE raftlog_triggers")
+        return apply_result
 
     def _drop_triggers(self) -> None:
         """A schema statement fails where a trigger names something that it drops. So drop all TEMP triggers."""
-        control = self._control
-        control.capture.drop()
+        interceptor = self._interceptor
+        interceptor.capture.drop()
         sql = "SELECT name FROM sqlite_temp_master WHERE type = 'trigger'"
-        for (name,) in control._cursor.execute(sql).fetchall():
-            control._cursor.execute(f"DROP TRIGGER temp.{quoted(name)}")
+        for (name,) in interceptor._cursor.execute(sql).fetchall():
+            interceptor._cursor.execute(f"DROP TRIGGER temp.{quoted(name)}")
 
     def record(self, index: int) -> None:
-        control = self._control
-        control.applier.effects = b"", []
-        if control.capture.sink.changes:
-            with control.internal():
-                control.applier.record_captured(index, control.capture.sink.changes, control.capture.sink.shapes)
-            control.capture.sink.cut(0)
+        interceptor = self._interceptor
+        interceptor.applier.effects = b"", []
+        if interceptor.capture.sink.changes:
+            with interceptor.internal():
+                interceptor.applier.record_captured(
+                    index, interceptor.capture.sink.changes, interceptor.capture.sink.table_schemas
+                )
+            interceptor.capture.sink.cut(0)
 
     def was_changed_elsewhere(self) -> bool:
         """Raises DatabaseReplaced where the path now names another file, or none."""
-        self._control.file.check()
-        with self._control.internal():
-            (version,) = self._control._cursor.execute("PRAGMA data_version").fetchone()
+        self._interceptor.file.check()
+        with self._interceptor.internal():
+            (version,) = self._interceptor._cursor.execute("PRAGMA data_version").fetchone()
         before, self._data_version = self._data_version, version
         return bool(version != before)
 
     def void_reserved_keys(self, index: int) -> None:
-        with self._control.internal():
-            self._control.applier.schema.refresh()
+        with self._interceptor.internal():
+            self._interceptor.applier.schema.refresh()
         super().void_reserved_keys(index)

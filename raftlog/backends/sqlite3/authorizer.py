@@ -14,9 +14,9 @@ from raftlog.backends.sqlite3 import pragmas
 from raftlog.backends.sqlite3.connection_lock import ConnectionLock
 from raftlog.backends.sqlite3.statements import StatementInfo
 from raftlog.backends.statements import Kind
-from raftlog.state_machine.transactions.sqlite_settings import can_switch_triggers_off, cannot_derive
+from raftlog.state_machine.transactions.sqlite_settings import can_switch_triggers_off, cannot_replay_virtual
 from raftlog.state_machine.transactions.table_schema import OWN_TABLES, OWN_TRIGGER_PREFIX
-from raftlog.state_machine.transactions.virtual_tables import NONE, Derived
+from raftlog.state_machine.transactions.virtual_tables import NONE, VirtualTables
 
 _REFUSED_ACTIONS: Final = {
     sqlite3.SQLITE_ATTACH: "ATTACH: what another file holds is not replicated; use a database alias of its own",
@@ -34,7 +34,7 @@ _ROW_ACTIONS: Final = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, s
 
 
 class Authorizer:
-    """The callback of one connection. Control sets the fields for each statement, with the connection's lock held.
+    """The callback of one connection. StatementInterceptor sets the fields for each statement, with the connection's lock held.
 
     As a context manager it takes that lock, and allows every action: the statements inside are raftlog's own. Nests.
     """
@@ -58,8 +58,8 @@ class Authorizer:
         self.captured: dict[str, int] = {}
         self.missing: set[str] = set()
         # Tables whose rows nothing captures. SQLite guards its `shadows`: only their modules write to them.
-        self.derived: Derived = NONE
-        # Why the last statement was refused; "": it was not. The callback sets it, and Control clears it.
+        self.virtual_tables: VirtualTables = NONE
+        # Why the last statement was refused; "": it was not. The callback sets it, and StatementInterceptor clears it.
         self.refusal = ""
 
     def __enter__(self) -> None:
@@ -98,15 +98,15 @@ class Authorizer:
 
     def _note_read_by(self, inner: str, table: str, info: StatementInfo) -> None:
         """`inner`: a trigger or a view of the project's schema."""
-        is_derived = table in self.derived or (inner, table) in self.derived.own_rows
-        if self.allows_triggers and table not in OWN_TABLES and not is_derived:
+        is_virtual = table in self.virtual_tables or (inner, table) in self.virtual_tables.own_rows
+        if self.allows_triggers and table not in OWN_TABLES and not is_virtual:
             info.trigger_reads.add(table)
 
     def _refusal_of(self, action: int, first: str, second: str | None, info: StatementInfo | None) -> str:
         if action in _ROW_ACTIONS:
             # A virtual table that is opened describes itself so. A statement cannot: SQLite itself refuses that.
             is_description = action == sqlite3.SQLITE_UPDATE and first == "sqlite_master"
-            return "" if is_description or first in self.derived.shadows else self._row_refusal(first, info)
+            return "" if is_description or first in self.virtual_tables.shadows else self._row_refusal(first, info)
         if action in _REFUSED_ACTIONS:
             return _REFUSED_ACTIONS[action]
         if action == sqlite3.SQLITE_PRAGMA:
@@ -124,7 +124,7 @@ class Authorizer:
     def _schema_refusal(self, action: int, first: str, second: str | None, info: StatementInfo) -> str:
         if action == sqlite3.SQLITE_CREATE_VTABLE:
             self.modules.add(str(second))
-            lack = cannot_derive()
+            lack = cannot_replay_virtual()
             return f"virtual table {first} {lack}" if lack else ""
         if action == sqlite3.SQLITE_CREATE_TRIGGER:
             info.makes_trigger = True
@@ -147,10 +147,12 @@ class Authorizer:
             return "" if info.sets_sequence else "name sqlite_sequence in the statement that changes it"
         if table.startswith("sqlite_"):
             return f"{table} belongs to SQLite, which alone writes to it; leave it out"
-        if table in self.derived:
+        if table in self.virtual_tables:
             return ""
         info.writes.add(table)
         if self.is_replayed or table in self.captured:
             return ""
         self.missing.add(table)
-        return f"table {table} has no triggers yet"  # no user sees this: Control makes them and runs it again
+        return (
+            f"table {table} has no triggers yet"  # no user sees this: StatementInterceptor makes them and runs it again
+        )

@@ -3,7 +3,7 @@
 ENGINE = "raftlog.backends.sqlite3". It has two OPTIONS more than the stock backend:
 
 - "isolation": "serializable" (the default) or "snapshot";
-- "turn_limit": seconds for which one transaction may hold the host's write lock (default 30; None: no limit).
+- "write_lock_timeout": seconds for which one transaction may hold the host's write lock (default 30; None: no limit).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from raftlog.backends.sqlite3.connection import Connection, Cursor
 from raftlog.backends.sqlite3.connection_lock import gate
 from raftlog.backends.sqlite3.file import DatabaseFile, begin_filling, end_filling, is_complete, opened
 from raftlog.backends.sqlite3.forking import transactions, wrappers
-from raftlog.backends.sqlite3.interceptor import Control
+from raftlog.backends.sqlite3.interceptor import StatementInterceptor
 from raftlog.backends.sqlite3.reading import TableReader
 from raftlog.backends.sqlite3.write_lock import WriteLock
 from raftlog.backends.transaction import State
@@ -32,7 +32,7 @@ from raftlog.runtime import forks
 from raftlog.state_machine.sqlite_connection import SideConnection
 from raftlog.storage.access import make_database
 
-DEFAULT_TURN_LIMIT: Final = 30.0  # seconds
+DEFAULT_WRITE_LOCK_TIMEOUT: Final = 30.0  # seconds
 
 
 class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
@@ -55,7 +55,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def get_connection_params(self) -> dict[str, Any]:
         params = super().get_connection_params()
-        self._turn_limit = params.pop("turn_limit", DEFAULT_TURN_LIMIT)
+        self._write_lock_timeout = params.pop("write_lock_timeout", DEFAULT_WRITE_LOCK_TIMEOUT)
         params["isolation_level"] = None
         params["factory"] = self._make_connection
         return params
@@ -64,30 +64,30 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         super().connect()
         wrappers.add(self)
         # Signal handlers and the option init_command have run. They would run for the next connection, too.
-        self.connection.control.has_own_settings = False
+        self.connection.interceptor.has_own_settings = False
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> Connection:
         if conn_params["factory"] is SideConnection:
             return super().get_new_connection(conn_params)  # type: ignore[no-any-return]
         self._opened_with = (log_for(self.alias), self.settings_dict["NAME"], dict(self.settings_dict["OPTIONS"]))
-        while not self._makes_file and (control := kept.take(self._opened_with)) is not None:
-            if not control.has_lost_its_file():
-                return control.connection
-            control.close()
+        while not self._makes_file and (interceptor := kept.take(self._opened_with)) is not None:
+            if not interceptor.has_lost_its_file():
+                return interceptor.connection
+            interceptor.close()
         new: Connection = super().get_new_connection(conn_params)
         return new
 
     def _close(self) -> None:
         """Called by Django's close(). The raw connection stays open if it can serve as a new one: see kept.py."""
-        control: Control | None = self.connection and self.connection.control
+        interceptor: StatementInterceptor | None = self.connection and self.connection.interceptor
         is_spoiled = self._makes_file or self.in_atomic_block or self.errors_occurred
         # A test database, whose log holds the write lock, is removed after its close().
-        if control is None or is_spoiled or control.has_own_settings or control.log.holds_write_lock:
+        if interceptor is None or is_spoiled or interceptor.has_own_settings or interceptor.log.holds_write_lock:
             super()._close()  # type: ignore[misc]
             return
         with self.wrap_database_errors:
-            control.rest()
-        kept.keep(self._opened_with, control)
+            interceptor.rest()
+        kept.keep(self._opened_with, interceptor)
 
     def _make_connection(self, *args: Any, **kwargs: Any) -> Connection:
         in_memory = self.is_in_memory_db()
@@ -107,12 +107,14 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
                 connection.cursor(sqlite3.Cursor).execute("PRAGMA journal_mode = WAL")
             write_lock = self._make_write_lock(f":memory:{id(connection)}")
             options = {"max_bytes": max_transaction_bytes(), "snapshot_isolation": self._snapshot_isolation}
-            connection.control = control = Control(connection, write_lock, log, file, **options)
-            if not log.holds_write_lock or self._turn_limit != DEFAULT_TURN_LIMIT:  # tests have no limit by default
-                control.turn_limit = self._turn_limit
-            control.is_of_node = self._makes_file
-            transactions.add(control)
-        control.notice_database()
+            connection.interceptor = interceptor = StatementInterceptor(connection, write_lock, log, file, **options)
+            if (
+                not log.holds_write_lock or self._write_lock_timeout != DEFAULT_WRITE_LOCK_TIMEOUT
+            ):  # tests have no limit by default
+                interceptor.write_lock_timeout = self._write_lock_timeout
+            interceptor.is_of_node = self._makes_file
+            transactions.add(interceptor)
+        interceptor.notice_database()
         return connection
 
     def _make_write_lock(self, unshared: str) -> WriteLock:
@@ -132,7 +134,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def _cursor(self, name: str | None = None) -> Any:
         forks.notice()
-        if self.connection is not None and self.connection.control.has_lost_its_file():
+        if self.connection is not None and self.connection.interceptor.has_lost_its_file():
             self.close()  # and open the new file
         return super()._cursor(name)  # type: ignore[misc]
 
@@ -144,7 +146,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         """In a forked child: close the connection that the thread has inherited, unless a transaction is open."""
         if self.connection is None or self.in_atomic_block or self.is_in_memory_db():
             return
-        if self.connection.control.state is State.IDLE:
+        if self.connection.interceptor.state is State.IDLE:
             self.fetch_open_results()
             super()._close()  # type: ignore[misc]
             self.connection = None
@@ -169,27 +171,27 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def fetch_open_results(self) -> None:
         if self.connection is not None:
-            self.connection.control.read_ahead()
+            self.connection.interceptor.read_ahead()
 
     @contextlib.contextmanager
     def replaying(self) -> Iterator[None]:
         """Inside, each statement goes into the entry as such (rule: schema entries)."""
         self.ensure_connection()
-        control: Control = self.connection.control
-        control.replays_next = True
+        interceptor: StatementInterceptor = self.connection.interceptor
+        interceptor.replays_next = True
         try:
             yield
         finally:
-            control.replays_next = False
+            interceptor.replays_next = False
 
     def reserve_automatic_keys(self, table: str, count: int) -> None:
         """Reserve so many keys, if the transaction may still wait for the log."""
         self.ensure_connection()
-        self.connection.control.keys.reserve(table, count)
+        self.connection.interceptor.keys.reserve(table, count)
 
     def _set_autocommit(self, autocommit: bool) -> None:
-        control: Control = self.connection.control
+        interceptor: StatementInterceptor = self.connection.interceptor
         with self.wrap_database_errors:
-            if autocommit and control.manual and control.state is not State.IDLE:
-                control.commit()  # as the sqlite3 module does when isolation_level becomes None
-        control.manual = not autocommit
+            if autocommit and interceptor.manual and interceptor.state is not State.IDLE:
+                interceptor.commit()  # as the sqlite3 module does when isolation_level becomes None
+        interceptor.manual = not autocommit

@@ -1,7 +1,7 @@
 """Capture: records the rows that a transaction changes, for its entry in the log (rule: order of changes).
 
 TEMP triggers hand each changed row to a function of the connection. A table has no such triggers before the first
-statement that writes to it. The authorizer refuses that statement, Control has the triggers made, and SQLite prepares
+statement that writes to it. The authorizer refuses that statement, StatementInterceptor has the triggers made, and SQLite prepares
 the statement again. So a foreign key's action, an upsert or a view needs no code of its own. A rollback takes back the
 triggers that its transaction made.
 
@@ -24,7 +24,7 @@ from django.db.utils import IntegrityError
 from raftlog.backends.sqlite3.replaced import in_parts, replacing_triggers
 from raftlog.client.exceptions import NotReplicable, too_large
 from raftlog.state_machine.transactions.certify import ForeignKeyCheck
-from raftlog.state_machine.transactions.table_schema import Schema, TableShape, UnsupportedTable, quoted
+from raftlog.state_machine.transactions.table_schema import Schema, TableSchema, UnsupportedTable, quoted
 from raftlog.state_machine.transactions.write_set import DELETE, INSERT, UPDATE, Assigned, Captured, is_same
 
 # So many changes are measured at a time against the limit on a transaction's size.
@@ -35,7 +35,7 @@ _TRIGGERS_LIKE: Final = "SELECT name FROM sqlite_temp_master WHERE type = 'trigg
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def shape_of(schema: Schema, table: str) -> TableShape | None:
+def table_schema_of(schema: Schema, table: str) -> TableSchema | None:
     """None for a view, and for a table that is missing or cannot be written. Its statement will say what is wrong."""
     try:
         return schema.table(table)
@@ -43,11 +43,11 @@ def shape_of(schema: Schema, table: str) -> TableShape | None:
         return None
 
 
-def trigger_statements(number: int, shape: TableShape) -> Iterator[str]:
+def trigger_statements(number: int, table_schema: TableSchema) -> Iterator[str]:
     """CREATE statements for the triggers of one table. The function knows the table by `number`."""
-    table = quoted(shape.name)
-    old = [f"OLD.{quoted(column)}" for column in shape.columns]
-    new = [f"NEW.{quoted(column)}" for column in shape.columns]
+    table = quoted(table_schema.name)
+    old = [f"OLD.{quoted(column)}" for column in table_schema.columns]
+    new = [f"NEW.{quoted(column)}" for column in table_schema.columns]
     for name, event, operation, values in (
         (_ON_INSERT, "INSERT", INSERT, new),
         (_ON_UPDATE, "UPDATE", UPDATE, old + new),
@@ -57,24 +57,24 @@ def trigger_statements(number: int, shape: TableShape) -> Iterator[str]:
         calls = "".join(f"SELECT raftlog_part({part}); " for part in before)
         calls += f"SELECT raftlog_capture({operation}, {number}, {last});"
         yield f'CREATE TEMP TRIGGER "{name}_{number}" AFTER {event} ON main.{table} FOR EACH ROW BEGIN {calls} END'
-    for position in shape.watched or ():
+    for position in table_schema.watched or ():
         yield (
-            f'CREATE TEMP TRIGGER "raftlog_s{position}_{number}" BEFORE UPDATE OF {quoted(shape.columns[position])} '
+            f'CREATE TEMP TRIGGER "raftlog_s{position}_{number}" BEFORE UPDATE OF {quoted(table_schema.columns[position])} '
             f"ON main.{table} FOR EACH ROW BEGIN SELECT raftlog_sets({number}, {position}); END"
         )
 
 
 def changed_rows(
-    changes: Iterable[Captured], shapes: Mapping[int, TableShape]
-) -> Iterator[tuple[TableShape, Any, Any]]:
+    changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]
+) -> Iterator[tuple[TableSchema, Any, Any]]:
     """The shape, the old image and the new image of each changed row. An image is None where there is no such row."""
     for change in changes:
         if not isinstance(change, tuple):
             continue
         operation, number, values = change
-        width = len(shapes[number].columns)
+        width = len(table_schemas[number].columns)
         old, new = values[:width], values[-width:]
-        yield shapes[number], None if operation == INSERT else old, None if operation == DELETE else new
+        yield table_schemas[number], None if operation == INSERT else old, None if operation == DELETE else new
 
 
 class RowSink:
@@ -87,17 +87,19 @@ class RowSink:
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes  # ApplyPort lifts the limit while the connection applies the log.
         # Whether changed rows are ignored: raftlog itself changes them, or a statement that is replayed does. If
-        # neither this nor `enabled` is set, a changed row is an error. Changes: muting(), Control._replay().
+        # neither this nor `enabled` is set, a changed row is an error. Changes: muting(), StatementInterceptor._replay().
         self.muted = False
         # Number of a table's triggers -> the shape of its rows. Changes: Capture, Transaction.pause().
-        self.shapes: dict[int, TableShape] = {}
+        self.table_schemas: dict[int, TableSchema] = {}
         self.clear()
 
     def clear(self, *, enabled: bool = False) -> None:
-        self.changes: list[Captured] = []  # in order, without undone ones; Control, Capture and pause() add, too
+        self.changes: list[
+            Captured
+        ] = []  # in order, without undone ones; StatementInterceptor, Capture and pause() add, too
         # Whether changed rows are recorded: a transaction writes. Changes: as `muted`, and Transaction.pause().
         self.enabled = enabled
-        # Raised inside a trigger. SQLite hides it behind an error of its own; Control raises it again.
+        # Raised inside a trigger. SQLite hides it behind an error of its own; StatementInterceptor raises it again.
         self.error: Exception | None = None
         # The values of a wide row that have come so far: see on_part().
         self._parts: tuple[Any, ...] = ()
@@ -145,7 +147,7 @@ class RowSink:
     def _not_enabled(self, table: int) -> None:
         self._parts = ()
         if not self.muted:
-            name = self.shapes[table].name
+            name = self.table_schemas[table].name
             self.error = NotReplicable(
                 f"a row of {name} was changed outside of a transaction of this backend; use Django's cursor"
             )
@@ -155,7 +157,7 @@ class RowSink:
         self._bytes += sum(len(_encode(change)) for change in self.changes[self._measured :])
         self._measured = len(self.changes)
         if self._bytes > self.max_bytes:
-            self.error = too_large(len(self.changes), self._bytes, self.max_bytes, self.shapes[table].name)
+            self.error = too_large(len(self.changes), self._bytes, self.max_bytes, self.table_schemas[table].name)
             raise self.error
 
     @contextmanager
@@ -205,24 +207,24 @@ class Capture:
         # Whether only the present transaction needs those: see_replaced() sets it, and the next renew() drops them.
         self._has_replaced = False
 
-    def add_rows(self, shape: TableShape, images: Iterable[Sequence[Any]]) -> None:
+    def add_rows(self, table_schema: TableSchema, images: Iterable[Sequence[Any]]) -> None:
         """Record new rows that SQLite has not seen yet. No trigger has the number of their table."""
-        number = self._untried.setdefault(shape.name, -1 - len(self._untried))
-        self.sink.shapes[number] = shape
+        number = self._untried.setdefault(table_schema.name, -1 - len(self._untried))
+        self.sink.table_schemas[number] = table_schema
         for image in images:
             self.sink.changes.append((INSERT, number, tuple(image)))
 
     def check_foreign_keys(self) -> None:
         """Raises IntegrityError. SQLite checks deferred foreign keys at COMMIT, which never comes (rule: verdicts)."""
         check = ForeignKeyCheck(self._cursor, self.schema)
-        for shape, old, new in changed_rows(self.sink.changes, self.sink.shapes):
-            if not shape.foreign_keys and not check.referring_to(shape.name):
+        for table_schema, old, new in changed_rows(self.sink.changes, self.sink.table_schemas):
+            if not table_schema.foreign_keys and not check.referring_to(table_schema.name):
                 continue
             changed = [at for at in range(len(old)) if not is_same(old[at], new[at])] if old and new else None
             if old is not None:
-                check.removed(shape, old, changed)
+                check.removed(table_schema, old, changed)
             if new is not None:
-                check.written(shape, new, changed)
+                check.written(table_schema, new, changed)
         if words := check.dangling():
             raise IntegrityError(f"FOREIGN KEY constraint failed: {words}")
 
@@ -232,12 +234,12 @@ class Capture:
             self.installed[table] = 0
             return
         self._choose_recursion()
-        shape = self.schema.table(table)
+        table_schema = self.schema.table(table)
         number = next(self._numbers)
-        replacing = replacing_triggers(self._cursor, number, shape) if self.sees_replaced else ()
-        for statement in [*trigger_statements(number, shape), *replacing]:
+        replacing = replacing_triggers(self._cursor, number, table_schema) if self.sees_replaced else ()
+        for statement in [*trigger_statements(number, table_schema), *replacing]:
             self._cursor.execute(statement)
-        self.sink.shapes[number] = shape
+        self.sink.table_schemas[number] = table_schema
         self.installed[table] = number
         self._dirty = True
 
@@ -277,7 +279,7 @@ class Capture:
             return
         names = self._cursor.execute(_TRIGGERS_LIKE, (f"{_ON_DELETE}_*",)).fetchall()
         numbers = [int(name.rpartition("_")[2]) for (name,) in names]
-        self.installed = {self.sink.shapes[number].name: number for number in numbers}
+        self.installed = {self.sink.table_schemas[number].name: number for number in numbers}
         self.schema.forget()
         if numbers:  # the rollback may have brought triggers back, but not the settings that drop() has changed
             self._set_recursion(on=not self.schema.has_triggers())
@@ -293,19 +295,21 @@ class Capture:
         for table in sorted(wanted - set(self.installed)):
             with suppress(KeyError, UnsupportedTable):  # the transaction had made the table, or made it anew
                 self.install(table)
-        self._forget_old_shapes()
+        self._forget_old_schemas()
 
-    def _forget_old_shapes(self) -> None:
+    def _forget_old_schemas(self) -> None:
         self._dirty = False
         used = set(self.installed.values())
-        self.sink.shapes = {number: shape for number, shape in self.sink.shapes.items() if number in used}
+        self.sink.table_schemas = {
+            number: table_schema for number, table_schema in self.sink.table_schemas.items() if number in used
+        }
 
     def committed(self) -> None:
         """The state machine has committed a transaction: its triggers stay, and fit the schema."""
         if self._dirty:
             self.schema.refresh()
             self._version = self.schema.version
-            self._forget_old_shapes()
+            self._forget_old_schemas()
 
     def renew(self) -> None:
         """Drop the triggers if the schema has changed since they were made. Outside a transaction, with the write lock.

@@ -1,4 +1,4 @@
-"""Cursors and the raw connection: every statement goes through Control, whichever API the application uses."""
+"""Cursors and the raw connection: every statement goes through StatementInterceptor, whichever API the application uses."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from raftlog.client.exceptions import NotReplicable
 
 
 class GuardedCursor(sqlite3.Cursor):
-    """A cursor whose statements go through Control, which resets both fields for each statement.
+    """A cursor whose statements go through StatementInterceptor, which resets both fields for each statement.
 
     The callers of run(), read_ahead() and lose() hold the connection's lock. The other methods take it.
     """
@@ -28,11 +28,11 @@ class GuardedCursor(sqlite3.Cursor):
     _loss: Exception | None = None
 
     def execute(self, sql: str, parameters: Any = ()) -> GuardedCursor:
-        self.connection.control.execute(self, sql, parameters)
+        self.connection.interceptor.execute(self, sql, parameters)
         return self
 
     def executemany(self, sql: str, parameters: Iterable[Any]) -> GuardedCursor:
-        self.connection.control.executemany(self, sql, list(parameters))
+        self.connection.interceptor.executemany(self, sql, list(parameters))
         return self
 
     def executescript(self, script: str) -> GuardedCursor:
@@ -43,10 +43,10 @@ class GuardedCursor(sqlite3.Cursor):
             statement += part + ";"
             if sqlite3.complete_statement(statement):
                 if statement.strip(" \t\r\n;"):
-                    self.connection.control.execute(self, statement, ())
+                    self.connection.interceptor.execute(self, statement, ())
                 statement = ""
         if statement.strip(" \t\r\n;"):
-            self.connection.control.execute(self, statement.rstrip(";"), ())
+            self.connection.interceptor.execute(self, statement.rstrip(";"), ())
         return self
 
     def run(self, sql: str, parameters: Any) -> None:
@@ -68,13 +68,13 @@ class GuardedCursor(sqlite3.Cursor):
             self._loss = loss
 
     def _fetch(self, fetch: Callable[..., Any], *arguments: Any) -> Any:
-        with self.connection.control.lock:
+        with self.connection.interceptor.lock:
             if self._loss is not None:
                 raise self._loss
             return fetch(*arguments)
 
     def close(self) -> None:
-        with self.connection.control.lock:
+        with self.connection.interceptor.lock:
             super().close()
 
     def fetchone(self) -> Any:
@@ -106,7 +106,7 @@ class Cursor(SQLiteCursorWrapper, GuardedCursor):  # type: ignore[misc]  # Guard
 class Connection(sqlite3.Connection):
     """The raw connection. Its shortcuts make guarded cursors, too."""
 
-    control: Any  # a Control; DatabaseWrapper sets it once, right after it has opened the connection
+    interceptor: Any  # a StatementInterceptor; DatabaseWrapper sets it once, right after it has opened the connection
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         # raftlog's own cursors, and the application's. Unlike a WeakSet, such a set can be copied by any thread.
@@ -131,11 +131,11 @@ class Connection(sqlite3.Connection):
         return self.cursor().executemany(sql, parameters)
 
     def commit(self) -> None:
-        self.control.commit()
+        self.interceptor.commit()
 
     def rollback(self) -> None:
-        self.control.check_end()
-        self.control.rollback()
+        self.interceptor.check_end()
+        self.interceptor.rollback()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> Literal[False]:
         # The sqlite3 module's own would end SQLite's transaction, and leave the captured changes for the next commit.
@@ -159,9 +159,9 @@ class Connection(sqlite3.Connection):
         self.set_trace_callback(None)
 
     def close(self) -> None:
-        with self.control.lock:
-            self.control.rollback()
-            self.control.close()
+        with self.interceptor.lock:
+            self.interceptor.rollback()
+            self.interceptor.close()
 
     def close_files(self) -> None:
         """SQLite keeps the files of a closed connection open until its last statement has ended."""

@@ -14,11 +14,11 @@ from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
 from raftlog.backends.fast_insert import Uncertain, propose_rows
-from raftlog.backends.sqlite3.capture import shape_of
+from raftlog.backends.sqlite3.capture import table_schema_of
 from raftlog.backends.sqlite3.keys import TransactionKeys
 from raftlog.backends.sqlite3.transaction import Transaction, UniqueValues
 from raftlog.state_machine.transactions.certify import has_row
-from raftlog.state_machine.transactions.table_schema import TableShape, affinity, quoted
+from raftlog.state_machine.transactions.table_schema import TableSchema, affinity, quoted
 from raftlog.state_machine.transactions.versions import Recent
 from raftlog.state_machine.transactions.write_set import Value
 
@@ -65,7 +65,7 @@ def _as_number(text: str, affinity: str) -> Value:
 class KnownTable(NamedTuple):
     """A table whose new rows SQLite stores as they are given."""
 
-    shape: TableShape
+    table_schema: TableSchema
     affinities: list[str]
     # Columns that no two rows may have alike, group by group, apart from the key.
     unique: list[tuple[str, ...]]
@@ -75,7 +75,7 @@ class KnownTable(NamedTuple):
     may_refuse: bool
 
 
-class UntriedRows:
+class FastInsert:
     """Takes new rows of one connection without running them first. takes() and add() take its lock."""
 
     # The positions of the log when _look_at() last looked at the schema. It is set once takes() has returned True.
@@ -93,12 +93,12 @@ class UntriedRows:
     def takes(self, table: str, count: int) -> bool:
         """Whether the next statement may add `count` untried rows, alone or in its transaction."""
         transaction = self._transaction
-        if transaction.applies or transaction.log.holds_write_lock or transaction.cluster.is_fenced:
+        if transaction.applies or transaction.log.holds_write_lock or transaction.cluster.has_schema_lock:
             return False
         is_alone = transaction.in_autocommit
         if not is_alone and (not transaction.may_hold(count) or self._tables.get(table, self) is None):
             return False
-        if transaction.cluster.is_wanted(is_exposed=not is_alone and bool(transaction.observed)):
+        if transaction.cluster.is_wanted(can_conflict=not is_alone and bool(transaction.read_set)):
             return False
         if is_alone and not transaction.file.is_same():
             return False
@@ -124,35 +124,37 @@ class UntriedRows:
             try:
                 images = [self._image(known, key, row, unique) for key, row in zip(keys, rows, strict=True)]
                 if is_alone:
-                    return keys if propose_rows(transaction, self._positions.applied, known.shape, images) else None
+                    return (
+                        keys if propose_rows(transaction, self._positions.applied, known.table_schema, images) else None
+                    )
             except Uncertain:
                 return None
             finally:
                 if is_alone:
                     self._keys.unused(keys)  # unless the rows have them, or may have them
             transaction.base = self._positions.applied
-            transaction.capture.add_rows(known.shape, images)
+            transaction.capture.add_rows(known.table_schema, images)
             transaction.held |= unique
             return keys
 
     def _image(self, known: KnownTable, key: int, row: dict[str, Any], unique: set[UniqueValues]) -> list[Value]:
         """The row as it will be stored. Adds its unique values to those of the rows before it. Raises Uncertain."""
-        shape = known.shape
-        own: UniqueValues = (shape.name, (shape.autoincrement,), (key,))
-        if shape.autoincrement in row or own in self._transaction.held or not self._is_free(shape, key):
+        table_schema = known.table_schema
+        own: UniqueValues = (table_schema.name, (table_schema.autoincrement,), (key,))
+        if table_schema.autoincrement in row or own in self._transaction.held or not self._is_free(table_schema, key):
             raise Uncertain
         unique.add(own)
-        row[shape.autoincrement] = key
-        if row.keys() != shape.positions.keys() or None in map(row.get, known.required):
+        row[table_schema.autoincrement] = key
+        if row.keys() != table_schema.positions.keys() or None in map(row.get, known.required):
             raise Uncertain
-        image = list(map(stored, map(row.get, shape.columns), known.affinities))
+        image = list(map(stored, map(row.get, table_schema.columns), known.affinities))
         for columns in known.unique:
-            own = (shape.name, columns, tuple([image[shape.positions[column]] for column in columns]))
+            own = (table_schema.name, columns, tuple([image[table_schema.positions[column]] for column in columns]))
             if None not in own[2] and self._is_there(own, unique):
                 raise Uncertain
             unique.add(own)
-        for each in shape.foreign_keys:
-            values = tuple([image[shape.positions[column]] for column in each.columns])
+        for each in table_schema.foreign_keys:
+            values = tuple([image[table_schema.positions[column]] for column in each.columns])
             if None not in values and not self._is_there((each.parent, each.parent_columns, values), unique):
                 raise Uncertain
         return image
@@ -160,14 +162,14 @@ class UntriedRows:
     def _is_there(self, values: UniqueValues, new: set[UniqueValues]) -> bool:
         return values in new or values in self._transaction.held or has_row(self._transaction._cursor, *values)
 
-    def _is_free(self, shape: TableShape, key: int) -> bool:
+    def _is_free(self, table_schema: TableSchema, key: int) -> bool:
         """Raw SQL may have given a reserved key to a row. Keys ascend, so one query serves many rows."""
-        if key not in self._free.get(shape.name, ()):
-            column = quoted(shape.autoincrement)
-            sql = f"SELECT min({column}) FROM main.{quoted(shape.name)} WHERE {column} BETWEEN ? AND ?"
+        if key not in self._free.get(table_schema.name, ()):
+            column = quoted(table_schema.autoincrement)
+            sql = f"SELECT min({column}) FROM main.{quoted(table_schema.name)} WHERE {column} BETWEEN ? AND ?"
             [(taken,)] = self._transaction._cursor.execute(sql, (key, _MAX_KEY)).fetchall()
-            self._free[shape.name] = range(key, _MAX_KEY if taken is None else int(taken))
-        return key in self._free[shape.name]
+            self._free[table_schema.name] = range(key, _MAX_KEY if taken is None else int(taken))
+        return key in self._free[table_schema.name]
 
     def _look_at(self, table: str) -> KnownTable | None:
         """Read the applied index, and the schema where it has changed."""
@@ -181,7 +183,7 @@ class UntriedRows:
             if not transaction.tables_exist():
                 return None
             # The index is read first. So a change of the schema that is not seen here has a higher one.
-            self._positions, self._free = transaction.applier.marks.positions(), {}
+            self._positions, self._free = transaction.applier.versions.positions(), {}
             schema.refresh()  # Transaction.pause() notices later changes
             if schema.version != self._version:
                 transaction.notice_database()
@@ -196,14 +198,21 @@ class UntriedRows:
         The same holds for a table with an expression. Its error is no verdict, and would stop apply on every host.
         """
         schema = self._transaction.capture.schema
-        shape = shape_of(schema, table)
+        table_schema = table_schema_of(schema, table)
         definition, unique = schema.definition(table), schema.unique_indexes(table)
         declared, required = schema.declared_types(table), schema.required(table)
-        if shape is None or not shape.autoincrement or table in schema.triggered or schema.has_computed_index(table):
+        if (
+            table_schema is None
+            or not table_schema.autoincrement
+            or table in schema.triggered
+            or schema.has_computed_index(table)
+        ):
             return None
         if _UNCERTAIN.search(_FIELD_CHECKS.sub("", definition)) or not all(is_exact for _, is_exact in unique):
             return None
-        if declared.keys() != shape.positions.keys():  # it has a generated column
+        if declared.keys() != table_schema.positions.keys():  # it has a generated column
             return None
-        affinities = [affinity(declared[name]) for name in shape.columns]
-        return KnownTable(shape, affinities, [each for each, _ in unique], required, bool(_REFUSES.search(definition)))
+        affinities = [affinity(declared[name]) for name in table_schema.columns]
+        return KnownTable(
+            table_schema, affinities, [each for each, _ in unique], required, bool(_REFUSES.search(definition))
+        )

@@ -80,7 +80,7 @@ def opened(path: str, connect: Callable[[str], Raw]) -> tuple[Raw, DatabaseFile]
         connection = connect(f"file:{quote(path)}?mode=rw")
         if file.is_same():
             return connection, file
-        sqlite3.Connection.close(connection)  # it has no Control yet
+        sqlite3.Connection.close(connection)  # it has no StatementInterceptor yet
     raise DatabaseReplaced(
         f"the database file {path} was replaced {ATTEMPTS} times while it was opened; nothing was done. Try again"
     )

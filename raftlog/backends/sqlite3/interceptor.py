@@ -1,4 +1,4 @@
-"""Control decides what happens to each statement of one connection: read, capture, replay or refuse.
+"""StatementInterceptor decides what happens to each statement of one connection: read, capture, replay or refuse.
 
 Rules: order of changes, key blocks, schema entries, host's write lock.
 
@@ -16,7 +16,7 @@ from typing import Any, Final
 from django.db.utils import OperationalError
 
 from raftlog.backends.sqlite3.connection import GuardedCursor
-from raftlog.backends.sqlite3.fast_insert import UntriedRows
+from raftlog.backends.sqlite3.fast_insert import FastInsert
 from raftlog.backends.sqlite3.keys import TransactionKeys
 from raftlog.backends.sqlite3.statements import StatementInfo, describe, savepoint_name
 from raftlog.backends.sqlite3.transaction import Transaction
@@ -26,20 +26,20 @@ from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.transactions.sqlite_settings import read_pragmas
 from raftlog.state_machine.transactions.table_schema import FILL_OTHERWISE, UnsupportedTable, quoted
-from raftlog.state_machine.transactions.virtual_tables import read_derived
+from raftlog.state_machine.transactions.virtual_tables import read_virtual_tables
 from raftlog.state_machine.transactions.write_set import SequenceSet, Statement
 
 MAX_STATEMENTS: Final = 4096  # whose descriptions are kept
 MAX_REDONE: Final = 64  # changes that a transaction makes again to get the cluster's write lock
 
 
-class Control(Transaction):
+class StatementInterceptor(Transaction):
     """Every statement of one raw connection passes through here. Each public method takes the connection's lock."""
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
         self.keys: TransactionKeys = TransactionKeys(self)
-        self.untried_rows = UntriedRows(self, self.keys)
+        self.fast_insert = FastInsert(self, self.keys)
         # Statements go into the entry as such, as the copy of a table does. Changes: DatabaseWrapper.replaying().
         self.replays_next = False
         self._statements: dict[str, StatementInfo] = {}  # by text; only the connection's thread uses it
@@ -123,7 +123,7 @@ class Control(Transaction):
         authorizer = self.authorizer
         authorizer.preparing = info
         failure = self._failure_of(cursor, sql, parameters)
-        if authorizer.refusal and self._learn_derived():
+        if authorizer.refusal and self._learn_virtual_tables():
             # A module that opens a derived table prepares to write, too. The authorizer did not know this table.
             failure = self._failure_of(cursor, sql, parameters)
         if authorizer.refusal and info.kind is Kind.READ:
@@ -131,7 +131,7 @@ class Control(Transaction):
         elif failure is not None:
             self._fail(failure, info)
         if self.state is not State.IDLE and info.kind is Kind.READ:
-            self.observed.add(info, parameters)
+            self.read_set.add(info, parameters)
 
     def _failure_of(self, cursor: GuardedCursor, sql: str, parameters: Any) -> sqlite3.Error | None:
         self.authorizer.refusal = ""
@@ -141,12 +141,12 @@ class Control(Transaction):
             return error
         return None
 
-    def _learn_derived(self) -> bool:
+    def _learn_virtual_tables(self) -> bool:
         """Read the derived tables anew for the authorizer. Returns whether they have changed."""
-        known = self.authorizer.derived
+        known = self.authorizer.virtual_tables
         with self.internal():
-            self.authorizer.derived = read_derived(lambda query: self._cursor.execute(query).fetchall())
-        return self.authorizer.derived != known
+            self.authorizer.virtual_tables = read_virtual_tables(lambda query: self._cursor.execute(query).fetchall())
+        return self.authorizer.virtual_tables != known
 
     def _write(self, cursor: GuardedCursor, sql: str, runs: list[Any], info: StatementInfo, *, is_many: bool) -> None:
         """Run the statement once for each item of `runs`, which are its parameters. `is_many`: by executemany()."""
@@ -155,10 +155,10 @@ class Control(Transaction):
         if self.in_autocommit:
             self.alone(run, sql)
             return
-        is_exposed = not info.adds_rows_only or self._draws_keys(info)
+        can_conflict = not info.adds_rows_only or self._draws_keys(info)
         if self.state is not State.WRITING:
-            self._start_writing(is_exposed=is_exposed)
-        elif is_exposed and self._wants_cluster_write_lock():
+            self._start_writing(can_conflict=can_conflict)
+        elif can_conflict and self._wants_cluster_write_lock():
             self.pause(self.cluster.take)
         run()
 
@@ -166,7 +166,7 @@ class Control(Transaction):
         """The transaction has added rows, and now it changes others. Nobody would run it again after a conflict."""
         if self.applies or self.cluster.is_settled or len(self.capture.sink.changes) > MAX_REDONE:
             return False
-        return self.can_pause() and self.cluster.is_wanted(is_exposed=True)
+        return self.can_pause() and self.cluster.is_wanted(can_conflict=True)
 
     def _draws_keys(self, info: StatementInfo) -> bool:
         """Whether an INSERT may take keys from a table's own counter. Another host may take the same ones."""
@@ -176,7 +176,7 @@ class Control(Transaction):
             return True
         table, columns = info.inserts_into
         with self.internal():
-            if self.capture.schema.has_triggers() or self.capture.schema.derived.named(table):
+            if self.capture.schema.has_triggers() or self.capture.schema.virtual_tables.named(table):
                 return True
         key = self.counted_column(table)
         return bool(key) and key.lower() not in columns
@@ -204,7 +204,7 @@ class Control(Transaction):
         self._undone_to = len(self.capture.sink.changes)
         while True:
             authorizer.preparing, authorizer.may_write = info, True
-            authorizer.captured, authorizer.derived = self.capture.installed, self.capture.schema.derived
+            authorizer.captured, authorizer.virtual_tables = self.capture.installed, self.capture.schema.virtual_tables
             authorizer.refusal = ""
             authorizer.missing = set()
             try:
@@ -219,7 +219,7 @@ class Control(Transaction):
             self._install(authorizer.missing)
         if not self.applies:
             for parameters in runs:
-                self.observed.add(info, parameters)
+                self.read_set.add(info, parameters)
 
     def _install(self, tables: set[str]) -> None:
         with self.internal():
@@ -245,14 +245,14 @@ class Control(Transaction):
 
     def _one_by_one(self, info: StatementInfo, sql: str, runs: list[Any]) -> Iterator[Any]:
         """Yield the parameters of each run. A run that has written to a derived table becomes a step of the entry."""
-        derived = self.capture.schema.derived
+        virtual_tables = self.capture.schema.virtual_tables
         for parameters in runs:
             # SQLite undoes only the run that failed. The runs before it stay captured.
             self._undone_to = len(self.capture.sink.changes)
             steps = []
-            if derived.named(info.target):
+            if virtual_tables.named(info.target):
                 with self.internal():
-                    steps.append(travelling(self._cursor, derived, info, sql, parameters))
+                    steps.append(travelling(self._cursor, virtual_tables, info, sql, parameters))
             yield parameters
             self.capture.sink.changes += steps
 
@@ -294,7 +294,7 @@ class Control(Transaction):
             cursor.read_ahead()
             self.capture.sink.muted = False
             self.capture.sink.enabled = self.state is State.WRITING
-        if info.makes_trigger and (refused := self.capture.schema.derived.refused):
+        if info.makes_trigger and (refused := self.capture.schema.virtual_tables.refused):
             reason = f"{min(refused.values())}, so other hosts cannot follow it. {FILL_OTHERWISE}"
             if self.applies:  # the transaction holds other entries, too
                 self._savepoint(Kind.ROLLBACK_TO, "raftlog_statement")
@@ -312,26 +312,26 @@ class Control(Transaction):
         """
         with self.lock:
             if self.state is State.BEGUN and not self.applies:
-                self.cluster.before_write(attempt=0, is_exposed=True)
-            observed = self.observed
-            observed.locks = True
+                self.cluster.before_write(attempt=0, can_conflict=True)
+            read_set = self.read_set
+            read_set.locks = True
         try:
             yield
         finally:
-            observed.locks = False
+            read_set.locks = False
 
-    def fence(self) -> None:
+    def lock_schema(self) -> None:
         """The cluster's write lock comes through the log, so do not wait for it with this host's write lock."""
         with self.lock:
             self.changes_schema = True
             self.end_deadline()
             if self.state in (State.IDLE, State.BEGUN):
-                super().fence()
+                super().lock_schema()
 
-    def unfence(self) -> None:
+    def unlock_schema(self) -> None:
         with self.lock:
             self.changes_schema = False
-            super().unfence()
+            super().unlock_schema()
 
     # Transaction control
 
@@ -373,7 +373,7 @@ class Control(Transaction):
         del self._savepoints[place + 1 :]
         if self.state is State.WRITING:
             if not self.applies:
-                self.observed.undone(self.capture.sink.changes[length:], self.capture.sink.shapes)
+                self.read_set.undone(self.capture.sink.changes[length:], self.capture.sink.table_schemas)
             self.capture.sink.cut(length)
             with self.internal():
                 self.capture.sync()
@@ -393,6 +393,6 @@ class Control(Transaction):
         if self.authorizer.refusal:
             raise NotReplicable(self.authorizer.refusal) from None
         if isinstance(error, sqlite3.IntegrityError) and self.state is not State.IDLE:
-            self.observed.failed(info)
+            self.read_set.failed(info)
             self.keys.collided()
         raise error

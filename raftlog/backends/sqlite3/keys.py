@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftlog.backends.keys import TakenKeys
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.client.key_blocks import KeyBlocks
-from raftlog.state_machine.transactions.certify import VerdictKind
+from raftlog.state_machine.transactions.certify import ApplyStatus
 
 
 class TransactionKeys(TakenKeys):
@@ -59,8 +59,8 @@ class TransactionKeys(TakenKeys):
     def _refill(self, blocks: KeyBlocks, table: str, count: int, epoch: int) -> int:
         """Wait for the log to reserve the keys that the block lacks. Returns the epoch of the table's counter."""
         if missing := blocks.missing(table, count, epoch):
-            verdict = self._transaction.log.reserve(table, missing)
-            if verdict.kind is VerdictKind.APPLIED:
-                blocks.add(table, verdict.first_key, missing, verdict.key_epoch)
-                return max(epoch, verdict.key_epoch)
+            apply_result = self._transaction.log.reserve(table, missing)
+            if apply_result.kind is ApplyStatus.APPLIED:
+                blocks.add(table, apply_result.first_key, missing, apply_result.key_epoch)
+                return max(epoch, apply_result.key_epoch)
         return epoch

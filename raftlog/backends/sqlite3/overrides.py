@@ -1,6 +1,6 @@
 """Changes that the SQLite backend makes to Django's own classes, beside raftlog/backends/overrides.py.
 
-The connection's thread runs these classes. Control takes the connection's lock for them.
+The connection's thread runs these classes. StatementInterceptor takes the connection's lock for them.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from django.db.models.sql.compiler import SQLAggregateCompiler, SQLDeleteCompile
 from django.utils.functional import cached_property
 
 from raftlog.backends.creation import InlineTestDatabases
-from raftlog.backends.fast_insert import UntriedInserts
-from raftlog.backends.overrides import FencedSchemaEditor, OwnTablesHidden
+from raftlog.backends.fast_insert import FastInsertCompiler
+from raftlog.backends.overrides import LockingSchemaEditor, OwnTablesHidden
 
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
 
@@ -87,7 +87,7 @@ class DatabaseOperations(operations.DatabaseOperations):
         return size
 
 
-class DatabaseSchemaEditor(FencedSchemaEditor, schema.DatabaseSchemaEditor):
+class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
     """Copies of whole tables travel as statements (rule: schema entries)."""
 
     connection: Any
@@ -115,11 +115,11 @@ class SQLCompiler(compiler.SQLCompiler):
         if not self.query.select_for_update:
             return super().execute_sql(*arguments, **keywords)
         self.connection.ensure_connection()
-        with self.connection.connection.control.reading_to_write():
+        with self.connection.connection.interceptor.reading_to_write():
             return super().execute_sql(*arguments, **keywords)
 
 
-class SQLInsertCompiler(UntriedInserts):
+class SQLInsertCompiler(FastInsertCompiler):
     """A reserved key is skipped if a row has it already, from raw SQL for instance."""
 
     def run_sql(self, returning_fields: Any) -> Any:

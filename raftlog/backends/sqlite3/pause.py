@@ -16,15 +16,15 @@ from typing import Any
 from raftlog.backends.sqlite3.capture import changed_rows
 from raftlog.client.exceptions import UniqueConflict
 from raftlog.state_machine.transactions.sqlite_settings import switch_triggers
-from raftlog.state_machine.transactions.table_schema import Schema, TableShape, quoted
+from raftlog.state_machine.transactions.table_schema import Schema, TableSchema, quoted
 from raftlog.state_machine.transactions.virtual_tables import Copies
-from raftlog.state_machine.transactions.write_set import Captured, Derive, SequenceSet, columns_to_set
+from raftlog.state_machine.transactions.write_set import Captured, SequenceSet, VirtualWrite, columns_to_set
 
 
 def redo(
     cursor: sqlite3.Cursor,
     changes: Sequence[Captured],
-    shapes: Mapping[int, TableShape],
+    table_schemas: Mapping[int, TableSchema],
     savepoints: Sequence[tuple[str, int]],
     schema: Schema,
 ) -> None:
@@ -38,9 +38,9 @@ def redo(
     try:
         start = 0
         for name, stop in [*savepoints, (None, len(changes))]:
-            copies.make(schema.derived)
+            copies.make(schema.virtual_tables)
             for change in changes[start:stop]:
-                for sql, parameters in _statements(change, shapes):
+                for sql, parameters in _statements(change, table_schemas):
                     cursor.execute(sql, parameters)
             copies.drop()  # before the savepoint, or a rollback to it would bring them back
             if name is not None:
@@ -55,20 +55,20 @@ def redo(
             switch_triggers(cursor.connection, on=True)
 
 
-def _statements(change: Captured, shapes: Mapping[int, TableShape]) -> Iterator[tuple[str, Sequence[Any]]]:
+def _statements(change: Captured, table_schemas: Mapping[int, TableSchema]) -> Iterator[tuple[str, Sequence[Any]]]:
     if isinstance(change, SequenceSet):
         yield "DELETE FROM main.sqlite_sequence WHERE name = ?", (change.table,)
         if change.value is not None:
             yield "INSERT INTO main.sqlite_sequence (name, seq) VALUES (?, ?)", (change.table, change.value)
         return
-    if isinstance(change, Derive):
+    if isinstance(change, VirtualWrite):
         yield from ((change.sql, parameters) for parameters in change.runs)
         return
     assert isinstance(change, tuple), "a schema change was paused: this is a bug in raftlog"
-    for shape, old, new in changed_rows([change], shapes):
+    for table_schema, old, new in changed_rows([change], table_schemas):
         if new is None:
-            yield shape.delete_by_key(), shape.key_of(old)
+            yield table_schema.delete_by_key(), table_schema.key_of(old)
         elif old is None:
-            yield shape.insert(), new
-        elif changed := columns_to_set(shape, change[2]):
-            yield shape.update_by_key(changed), [*(new[column] for column in changed), *shape.key_of(old)]
+            yield table_schema.insert(), new
+        elif changed := columns_to_set(table_schema, change[2]):
+            yield table_schema.update_by_key(changed), [*(new[column] for column in changed), *table_schema.key_of(old)]

@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from raftlog.backends.sqlite3.capture import changed_rows, shape_of
+from raftlog.backends.sqlite3.capture import changed_rows, table_schema_of
 from raftlog.backends.sqlite3.statements import EVERYTHING, Equality, StatementInfo
 from raftlog.backends.statements import Kind
 from raftlog.backends.transaction import Reads
-from raftlog.state_machine.transactions.table_schema import MANY_VALUES, Schema, TableShape, is_replicated
+from raftlog.state_machine.transactions.table_schema import MANY_VALUES, Schema, TableSchema, is_replicated
 from raftlog.state_machine.transactions.write_set import Captured
 
 # After so many runs of statements their reads are worked out, so that a long reader needs little memory.
@@ -21,14 +21,14 @@ _KEPT: Final = 512
 Rows = dict[tuple[str, tuple[Any, ...]], Any]
 
 
-class Observed:
+class ReadSet:
     """Tables and rows that the statements of one transaction have read. Callers hold the connection's lock."""
 
     def __init__(self, schema: Schema) -> None:
         self._schema = schema
         # Runs of statements that are still to be worked out: (statement, parameters, whether it is a target, a lock).
         self._runs: list[tuple[StatementInfo, Any, bool, bool]] = []
-        # A select_for_update() query is running. Its reads count under snapshot isolation, too. Changes: Control.
+        # A select_for_update() query is running. Its reads count under snapshot isolation, too. Changes: StatementInterceptor.
         self.locks = False
         self._reads = Reads()  # all reads that are worked out; a rollback to a savepoint takes none back.
         # The reads of writing statements and select_for_update() alone: all that counts under snapshot isolation.
@@ -47,7 +47,11 @@ class Observed:
         runs, self._runs = self._runs, []
         for info, parameters, is_target, is_lock in runs:
             # At apply such a table would drop a row unseen, if another entry took its unique value. So it is read.
-            resolving = {name for name in info.writes if (shape := shape_of(self._schema, name)) and shape.resolves}
+            resolving = {
+                name
+                for name in info.writes
+                if (table_schema := table_schema_of(self._schema, name)) and table_schema.resolves
+            }
             tables = info.tables_read() | resolving
             found = None if resolving else self._found_by_key(info, parameters, tables)
             if is_lock:
@@ -70,57 +74,57 @@ class Observed:
 
     def _replicated(self, tables: set[str]) -> set[str]:
         if EVERYTHING in tables:
-            return {*self._schema.table_names(), *self._schema.derived.modules}
-        return set(filter(is_replicated, self._schema.derived.read_with(tables)))
+            return {*self._schema.table_names(), *self._schema.virtual_tables.modules}
+        return set(filter(is_replicated, self._schema.virtual_tables.read_with(tables)))
 
     def failed(self, info: StatementInfo) -> None:
         """A statement met a row that was there already, and so the transaction has read it."""
         for reads in (self._reads, self._targets):
             reads.tables |= info.reads | info.writes
 
-    def undone(self, changes: Iterable[Captured], shapes: Mapping[int, TableShape]) -> None:
+    def undone(self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]) -> None:
         """A savepoint takes these changes back.
 
         The transaction has read that a key or unique value was free, and that foreign keys let the changes pass.
         """
         tables = self._reads.tables
-        for shape, old, new in changed_rows(changes, shapes):
-            if old is None and new is not None and shape.unique.issubset(shape.key):
-                self._reads.rows[shape.name, shape.key_of(new)] = shape
+        for table_schema, old, new in changed_rows(changes, table_schemas):
+            if old is None and new is not None and table_schema.unique.issubset(table_schema.key):
+                self._reads.rows[table_schema.name, table_schema.key_of(new)] = table_schema
             elif new is not None:
-                tables.add(shape.name)
+                tables.add(table_schema.name)
             if new is not None:
-                tables.update(key.parent for key in shape.foreign_keys)
+                tables.update(key.parent for key in table_schema.foreign_keys)
             if old is not None:
-                tables.update(key.table for key in self._schema.referring_to(shape.name))
+                tables.update(key.table for key in self._schema.referring_to(table_schema.name))
 
     def _found_by_key(self, info: StatementInfo, parameters: Any, tables: set[str]) -> Rows | None:
         """The rows that a run has looked at; None: it may have looked at every row of `tables`."""
         if info.by_column is None or isinstance(parameters, Mapping) or not isinstance(parameters, Sequence):
             return None
         table, equalities = info.by_column
-        shape = shape_of(self._schema, table) if tables == {table} else None
-        if shape is None:
+        table_schema = table_schema_of(self._schema, table) if tables == {table} else None
+        if table_schema is None:
             return None
-        keys = _keys_of(shape, equalities, parameters)
-        return None if keys is None else dict.fromkeys(((shape.name, key) for key in keys), shape)
+        keys = _keys_of(table_schema, equalities, parameters)
+        return None if keys is None else dict.fromkeys(((table_schema.name, key) for key in keys), table_schema)
 
 
 def _keys_of(
-    shape: TableShape, equalities: Sequence[Equality], parameters: Sequence[Any]
+    table_schema: TableSchema, equalities: Sequence[Equality], parameters: Sequence[Any]
 ) -> list[tuple[Any, ...]] | None:
     """Keys of the rows that meet one of the conditions; else values of a column by which rows are looked up.
 
     See shapes.Lookup. None: the conditions name neither.
     """
-    key_column = shape.columns[shape.key[0]] if len(shape.key) == 1 else ""
+    key_column = table_schema.columns[table_schema.key[0]] if len(table_schema.key) == 1 else ""
     for equality in equalities:
         values = parameters[equality.start : equality.stop]
-        if equality.column == key_column and all(type(value) is shape.lookup_type for value in values):
+        if equality.column == key_column and all(type(value) is table_schema.lookup_type for value in values):
             return [(value,) for value in values]
     for equality in equalities:
         values = parameters[equality.start : equality.stop]
-        for lookup in shape.lookups:
+        for lookup in table_schema.lookups:
             if lookup.column == equality.column and all(type(value) is lookup.type for value in values):
                 return [MANY_VALUES, *((lookup.column, value) for value in values)]
     return None

@@ -14,8 +14,8 @@ from typing import Any, Final
 from raftlog.backends.reading import BaseSnapshot
 from raftlog.state_machine.computed import computed_by_sqlite, has_computed_keys
 from raftlog.state_machine.sqlite_connection import connect
-from raftlog.state_machine.transactions.table_schema import Schema, TableShape, quoted
-from raftlog.state_machine.transactions.versions import Marks
+from raftlog.state_machine.transactions.table_schema import Schema, TableSchema, quoted
+from raftlog.state_machine.transactions.versions import Versions
 from raftlog.state_machine.transactions.virtual_contents import answers, is_whole, keeps_content
 
 PAUSE_STEPS: Final = 100_000  # of SQLite's virtual machine, between two pauses of a long statement
@@ -43,7 +43,7 @@ class Snapshot(BaseSnapshot):
     """See BaseSnapshot."""
 
     def __init__(self, connection: sqlite3.Connection) -> None:
-        super().__init__(Schema(connection), Marks(connection.cursor()))
+        super().__init__(Schema(connection), Versions(connection.cursor()))
         self._connection = connection
 
     @property
@@ -57,17 +57,19 @@ class Snapshot(BaseSnapshot):
             return {}
         # A table that cannot be replicated has at most the sum of its rows from before it became so. A derived one has
         # marks, and no sum.
-        unsupported = {*self._schema.table_names(), *self._schema.derived.modules} - set(self.tables())
-        return {name: marks.fingerprint for name, marks in self._marks.tables().items() if name not in unsupported}
+        unsupported = {*self._schema.table_names(), *self._schema.virtual_tables.modules} - set(self.tables())
+        return {
+            name: versions.fingerprint for name, versions in self._versions.tables().items() if name not in unsupported
+        }
 
     def tables(self) -> list[str]:
-        return [shape.name for shape in self._schema.supported_tables()]
+        return [table_schema.name for table_schema in self._schema.supported_tables()]
 
     def answers(self) -> Iterator[tuple[str, Iterator[Sequence[Any]], bool]]:
-        run, derived = self._connection.execute, self._schema.derived
-        for name in sorted(derived.modules):
-            if keeps_content(derived, name):
-                yield name, answers(run, derived, name), is_whole(run, derived, name)
+        run, virtual_tables = self._connection.execute, self._schema.virtual_tables
+        for name in sorted(virtual_tables.modules):
+            if keeps_content(virtual_tables, name):
+                yield name, answers(run, virtual_tables, name), is_whole(run, virtual_tables, name)
 
     def stale_indexes(self, pause: Callable[[], None]) -> dict[str, str]:
         self._connection.execute("PRAGMA ignore_check_constraints = ON")
@@ -86,19 +88,19 @@ class Snapshot(BaseSnapshot):
         finally:
             self._connection.set_progress_handler(None, 0)
 
-    def _computed(self, shape: TableShape) -> dict[str, str]:
-        return computed_by_sqlite(self._connection, shape.name)
+    def _computed(self, table_schema: TableSchema) -> dict[str, str]:
+        return computed_by_sqlite(self._connection, table_schema.name)
 
     def _images(
-        self, shape: TableShape, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
+        self, table_schema: TableSchema, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
     ) -> list[Any]:
-        key = ", ".join(quoted(shape.columns[position]) for position in shape.key)
+        key = ", ".join(quoted(table_schema.columns[position]) for position in table_schema.key)
         conditions = [f"({key}) {operator} ({', '.join('?' * len(bound))})" for operator, bound in bounds]
         where = f"WHERE {' AND '.join(conditions)}" if conditions else ""
-        selected = ", ".join(f"+{value}" for value in [*map(quoted, shape.columns), *computed])
-        sql = f"SELECT {selected} FROM main.{quoted(shape.name)} {where} ORDER BY {key} LIMIT {limit}"
+        selected = ", ".join(f"+{value}" for value in [*map(quoted, table_schema.columns), *computed])
+        sql = f"SELECT {selected} FROM main.{quoted(table_schema.name)} {where} ORDER BY {key} LIMIT {limit}"
         return self._connection.execute(sql, [value for _, bound in bounds for value in bound]).fetchall()
 
-    def _image(self, shape: TableShape, key: list[Any]) -> list[Any] | None:
-        found = self._connection.execute(shape.select_by_key(), key).fetchall()
+    def _image(self, table_schema: TableSchema, key: list[Any]) -> list[Any] | None:
+        found = self._connection.execute(table_schema.select_by_key(), key).fetchall()
         return list(found[0]) if found else None

@@ -93,8 +93,8 @@ def describe(sql: str) -> StatementInfo:
     """Raises ValueError, which says why, for a statement that is never allowed."""
     tokens = sqlite_tokens(sql)
     words = Words(tokens)
-    verb = words.main_verb()
-    word = words[verb]
+    subcommand = words.main_subcommand()
+    word = words[subcommand]
     if word == "VACUUM":
         raise ValueError(
             "VACUUM gives new rowids to tables without a primary key on this host alone; do without it, since SQLite "
@@ -103,13 +103,13 @@ def describe(sql: str) -> StatementInfo:
     kind = _KINDS.get(word, Kind.OTHER)
     if kind is Kind.ROLLBACK and words.has(("TO",)):
         kind = Kind.ROLLBACK_TO
-    clause = words[verb + 2] if words[verb + 1] == "OR" else ""
+    clause = words[subcommand + 2] if words[subcommand + 1] == "OR" else ""
     if kind is Kind.WRITE and clause in ("FAIL", "ROLLBACK"):
         raise ValueError(
             f"OR {clause} leaves part of a failed statement behind, or ends the transaction; "
             "use OR ABORT, OR IGNORE or OR REPLACE"
         )
-    has_second_table = _has_second_table(words, verb)
+    has_second_table = _has_second_table(words, subcommand)
     has_conflict_clause = clause in ("IGNORE", "REPLACE") or words.has(("ON",), ("CONFLICT",))
     return StatementInfo(
         kind,
@@ -124,13 +124,13 @@ def describe(sql: str) -> StatementInfo:
     )
 
 
-def _has_second_table(words: Words, verb: int) -> bool:
+def _has_second_table(words: Words, subcommand: int) -> bool:
     """Whether a statement names a second table: by SELECT, WITH, UPDATE … FROM or `x IN table`."""
-    if verb and words[0] == "WITH":
+    if subcommand and words[0] == "WITH":
         return True
-    if any(words[place] == "SELECT" for place in range(verb + 1, len(words))):
+    if any(words[place] == "SELECT" for place in range(subcommand + 1, len(words))):
         return True
-    if words[verb] == "UPDATE" and words.has(("FROM",)):
+    if words[subcommand] == "UPDATE" and words.has(("FROM",)):
         return True
     return any(words[place] == "IN" and words[place + 1] != "(" for place in range(len(words)))
 

@@ -15,23 +15,23 @@ from typing import Any, Final
 from raftlog.backends.sqlite3 import modules
 from raftlog.backends.sqlite3.altering import Altering
 from raftlog.backends.sqlite3.authorizer import Authorizer
-from raftlog.backends.sqlite3.capture import Capture, changed_rows, shape_of
+from raftlog.backends.sqlite3.capture import Capture, changed_rows, table_schema_of
 from raftlog.backends.sqlite3.connection import Connection
 from raftlog.backends.sqlite3.connection_lock import ConnectionLock, Deadline
 from raftlog.backends.sqlite3.file import DatabaseFile, cluster_id_of
 from raftlog.backends.sqlite3.pause import redo
-from raftlog.backends.sqlite3.read_set import Observed
+from raftlog.backends.sqlite3.read_set import ReadSet
 from raftlog.backends.sqlite3.write_lock import WriteLock, watchdog
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects
-from raftlog.client.exceptions import TransactionConflict, TurnExpired, run_again
+from raftlog.client.exceptions import TransactionConflict, WriteLockTimeout, retry_error
 from raftlog.client.node_log import NodeLog
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.conf import load_settings
 from raftlog.state_machine.transactions.applier import TransactionApplier
-from raftlog.state_machine.transactions.certify import Refused, Verdict, check_unchanged_since
+from raftlog.state_machine.transactions.certify import ApplyResult, Refused, check_unchanged_since
 from raftlog.state_machine.transactions.sqlite_settings import guard_shadows
-from raftlog.state_machine.transactions.table_schema import TableShape, quoted
+from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
 from raftlog.state_machine.transactions.versions import Recent
 from raftlog.state_machine.transactions.write_set import FOREIGN_KEYS_OFF, Statement, StepBuilder, WriteSet
 
@@ -54,20 +54,20 @@ class Transaction(BaseTransaction):
         self.connection = connection
         self.file = file
         self.write_lock = write_lock
-        self.turn_limit: float | None = None  # the option of that name; the wrapper sets it
+        self.write_lock_timeout: float | None = None  # the option of that name; the wrapper sets it
         self.lock = ConnectionLock(self._raise_if_expired)
         self.authorizer = Authorizer(self.lock)
         self.capture = Capture(connection, self.max_bytes)
         self.applier = TransactionApplier(connection)
-        self.observed = Observed(self.capture.schema)
+        self.read_set = ReadSet(self.capture.schema)
         # raftlog's own, for use inside internal().
         self._cursor = connection.cursor(sqlite3.Cursor)
         self._cursor.row_factory = None
         self.altering = Altering(self._cursor, self.applier, self.capture)
-        # Each open savepoint, and how many changes came before it. Changes: Control, pause(), _reset().
+        # Each open savepoint, and how many changes came before it. Changes: StatementInterceptor, pause(), _reset().
         self._savepoints: list[tuple[str, int]] = []
         # Keys and unique values of captured rows that SQLite has not seen yet (rule: untried rows). Changes:
-        # UntriedRows.add(), _roll_back_locally().
+        # FastInsert.add(), _roll_back_locally().
         self.held: set[UniqueValues] = set()
         self._has_tables = False  # tables_exist() has found raftlog's tables; it stays true
         # schema_version and the cluster's id when notice_database() last looked.
@@ -75,16 +75,16 @@ class Transaction(BaseTransaction):
         self._noticed_cluster = ""
         # Table -> the state of the database in which key_epoch() read its epoch, and that epoch.
         self._epochs: dict[str, tuple[object, int]] = {}
-        # PRAGMA foreign_keys; None: SQLite must be asked. Control.execute() sets None at each PRAGMA.
+        # PRAGMA foreign_keys; None: SQLite must be asked. StatementInterceptor.execute() sets None at each PRAGMA.
         self._enforced: bool | None = None
         # The time limit of the last transaction that began to write. None: it has none, or its interrupt was raised.
         self._deadline: Deadline | None = None
-        # A schema editor is open: no deadline ends its transactions. Changes: Control.fence(), Control.unfence().
+        # A schema editor is open: no deadline ends its transactions. Changes: StatementInterceptor.lock_schema(), StatementInterceptor.unlock_schema().
         self.changes_schema = False
         # The node's own connection. Changes: set by the wrapper that opens it.
         self.is_of_node = False
         # The application may have set a PRAGMA since the connection was opened. Changes: DatabaseWrapper.connect(),
-        # Control.execute().
+        # StatementInterceptor.execute().
         self.has_own_settings = True
         connection.set_authorizer(self.authorizer)
         guard_shadows(connection)
@@ -107,8 +107,8 @@ class Transaction(BaseTransaction):
     def counted_column(self, table: str) -> str:
         """The column whose keys come from a counter (AUTOINCREMENT), as Django's automatic keys do; "": none."""
         with self.internal():
-            shape = shape_of(self.capture.schema, table)
-        return shape.autoincrement if shape else ""
+            table_schema = table_schema_of(self.capture.schema, table)
+        return table_schema.autoincrement if table_schema else ""
 
     def notice_database(self) -> bool:
         """Whether an installed snapshot has made this another cluster's database since the last call.
@@ -139,9 +139,9 @@ class Transaction(BaseTransaction):
         with self.internal():
             if not self.tables_exist():
                 return 0
-            state = (self._noticed_version, (positions or self.applier.marks.positions()).last_key_epoch)
+            state = (self._noticed_version, (positions or self.applier.versions.positions()).last_key_epoch)
             if table not in self._epochs or self._epochs[table][0] != state:
-                self._epochs[table] = (state, self.applier.marks.table(table).key_epoch)
+                self._epochs[table] = (state, self.applier.versions.table(table).key_epoch)
             return self._epochs[table][1]
 
     def tables_exist(self) -> bool:
@@ -163,7 +163,7 @@ class Transaction(BaseTransaction):
         for name, _ in self._savepoints:
             self.execute_internally(f"SAVEPOINT {quoted(name)}")
 
-    def _start_writing(self, *, is_exposed: bool = True, attempt: int = 0) -> None:
+    def _start_writing(self, *, can_conflict: bool = True, attempt: int = 0) -> None:
         """The first write: take the write locks, and go on only from the state that the reads saw.
 
         The arguments are those of TransactionWriteLock.before_write() (rule: cluster's write lock).
@@ -172,9 +172,9 @@ class Transaction(BaseTransaction):
             self.state = State.BEGUN
         self.read_ahead()
         self.file.check()
-        is_exposed = is_exposed or bool(self.observed)
+        can_conflict = can_conflict or bool(self.read_set)
         if not self.applies:
-            self.lock.outside(self.cluster.before_write, attempt=attempt, is_exposed=is_exposed)
+            self.lock.outside(self.cluster.before_write, attempt=attempt, can_conflict=can_conflict)
         self.lock.outside(self.write_lock.take, ahead=self.cluster.is_held)
         try:
             self._begin_with_write_lock()
@@ -188,9 +188,9 @@ class Transaction(BaseTransaction):
         self.capture.sink.clear(enabled=True)
         self.state = State.WRITING
         self._deadline = None
-        if self.turn_limit is not None and not self.applies and not self.changes_schema:
+        if self.write_lock_timeout is not None and not self.applies and not self.changes_schema:
             self._deadline = Deadline(self.lock, self.connection.interrupt, lambda: self.die(self._expiry()))
-            watchdog.watch(self.write_lock, self.turn_limit, self._deadline.passed)
+            watchdog.watch(self.write_lock, self.write_lock_timeout, self._deadline.passed)
 
     def end_deadline(self) -> None:
         if self._deadline is not None:
@@ -204,7 +204,7 @@ class Transaction(BaseTransaction):
 
     def _begin_with_write_lock(self) -> None:
         with self.internal():
-            has_read = self.state is State.OPEN and bool(self.observed)
+            has_read = self.state is State.OPEN and bool(self.read_set)
             seen = self.applier.applied_index if has_read and self.tables_exist() else 0
             if self.connection.in_transaction:
                 self._cursor.execute("ROLLBACK")
@@ -213,27 +213,27 @@ class Transaction(BaseTransaction):
             self.capture.renew()
             is_another = self.capture.schema.version != self._noticed_version and self.notice_database()
             self._cursor.execute("BEGIN IMMEDIATE")
-            self.applier.marks.forget()
+            self.applier.versions.forget()
             for name, _ in self._savepoints:
                 self._cursor.execute(f"SAVEPOINT {quoted(name)}")
             self.base = self.applier.applied_index
             if has_read and (self.base < seen or is_another):
-                raise run_again("another snapshot of the database was installed meanwhile")
+                raise retry_error("another snapshot of the database was installed meanwhile")
             if has_read and self.base != seen:
                 self._check_since(seen, (), "and now it wants to write")
 
-    def _check_since(self, base: int, changed: Iterable[tuple[TableShape, Any, Any]], when: str) -> None:
+    def _check_since(self, base: int, changed: Iterable[tuple[TableSchema, Any, Any]], when: str) -> None:
         """Raise TransactionConflict if an entry after `base` changed something that the transaction read or wrote."""
-        reads = self.observed.settle()
+        reads = self.read_set.settle()
         rows, tables = list(reads.rows), set()
-        for shape, old, _ in changed:
-            tables.add(shape.name)
+        for table_schema, old, _ in changed:
+            tables.add(table_schema.name)
             if old is not None:
-                rows.append((shape.name, shape.key_of(old)))
+                rows.append((table_schema.name, table_schema.key_of(old)))
         try:
-            check_unchanged_since(self.applier.marks, base, sorted(reads.tables), rows, tables)
+            check_unchanged_since(self.applier.versions, base, sorted(reads.tables), rows, tables)
         except Refused as refused:
-            raise run_again(f"{refused}, {when}") from None
+            raise retry_error(f"{refused}, {when}") from None
 
     # Untried rows
 
@@ -261,29 +261,29 @@ class Transaction(BaseTransaction):
         all that `work` raises.
         """
         sink, schema = self.capture.sink, self.capture.schema
-        changes, shapes, version = sink.changes, dict(sink.shapes), schema.version
+        changes, table_schemas, version = sink.changes, dict(sink.table_schemas), schema.version
         savepoints, base = self._savepoints, self.base
-        self.observed.settle()
+        self.read_set.settle()
         self.read_ahead()
         self._roll_back_locally()
-        self.write_lock.give_back()
+        self.write_lock.release()
         self.state = State.BEGUN
         try:
             work()
             self._savepoints = []
-            self._start_writing(is_exposed=False)
+            self._start_writing(can_conflict=False)
             with self.internal(), sink.muting():
                 if self.base != base:
-                    self._check_since(base, changed_rows(changes, shapes), "while the write lock was given back")
+                    self._check_since(base, changed_rows(changes, table_schemas), "while the write lock was given back")
                 if schema.version != version and version != -1:
-                    raise run_again("the schema changed while the write lock was given back")
-                redo(self._cursor, changes, shapes, savepoints, schema)
+                    raise retry_error("the schema changed while the write lock was given back")
+                redo(self._cursor, changes, table_schemas, savepoints, schema)
         except BaseException as error:
             if isinstance(error, TransactionConflict):
                 effects.note_conflict()
             self.die(error if isinstance(error, TransactionConflict) else TransactionConflict(str(error)))
             raise
-        sink.shapes.update(shapes)
+        sink.table_schemas.update(table_schemas)
         sink.changes, sink.enabled = changes, True
         self._savepoints = savepoints
 
@@ -311,25 +311,25 @@ class Transaction(BaseTransaction):
         self.file.check()
         with self.internal():
             sink = self.capture.sink
-            builder = StepBuilder(sink.shapes)
+            builder = StepBuilder(sink.table_schemas)
             builder.add_all(sink.changes)
             if not builder.changes_anything:
                 return None
             enforced = self.foreign_keys_enforced()
             if enforced and not self.held:
                 self.capture.check_foreign_keys()
-            reads = self.observed.settle(targets_only=self.snapshot_isolation)
+            reads = self.read_set.settle(targets_only=self.snapshot_isolation)
             return self.write_set(builder, reads, 0 if enforced else FOREIGN_KEYS_OFF)
 
-    def _rehearse(self, write_set: WriteSet) -> None:
+    def _dry_run(self, write_set: WriteSet) -> None:
         if self.authorizer.modules and isinstance(self.log, NodeLog):
             modules.require(load_settings(), self.authorizer.modules)
         with self.capture.sink.muting():
-            super()._rehearse(write_set)
+            super()._dry_run(write_set)
 
-    def _commit_entry(self, write_set: WriteSet, body: bytes) -> Verdict:
+    def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         if not self.log.holds_write_lock:
-            self.write_lock.give_back()
+            self.write_lock.release()
             return self.lock.outside(self.log.commit, write_set, body, self.applier)
         with self.internal(), self.capture.sink.muting():
             if write_set.is_schema:
@@ -359,7 +359,7 @@ class Transaction(BaseTransaction):
             if self.state is State.WRITING or self.connection.in_transaction:
                 self._roll_back_locally()
         finally:
-            self.write_lock.give_back()
+            self.write_lock.release()
             self._reset()
 
     def _reset(self) -> None:
@@ -370,7 +370,7 @@ class Transaction(BaseTransaction):
         self.capture.sink.clear()
         self.altering.clear()
         self.keys.used()
-        self.observed = Observed(self.capture.schema)
+        self.read_set = ReadSet(self.capture.schema)
         self.cluster.release()
 
     def rest(self) -> None:
@@ -386,7 +386,7 @@ class Transaction(BaseTransaction):
         self.connection.close_files()
 
     def _raise_if_expired(self, error: BaseException) -> None:
-        """Raises TurnExpired if `error` is an interrupt that came from the watchdog."""
+        """Raises WriteLockTimeout if `error` is an interrupt that came from the watchdog."""
         is_interrupt = getattr(error, "sqlite_errorname", "") == "SQLITE_INTERRUPT"
         if not is_interrupt or self._deadline is None or not self._deadline.has_interrupted:
             return
@@ -395,8 +395,8 @@ class Transaction(BaseTransaction):
         self._deadline = None
         raise self._expiry() from error
 
-    def _expiry(self) -> TurnExpired:
-        return TurnExpired(
-            f"the transaction held the write lock for longer than {self.turn_limit} s and was rolled back; "
+    def _expiry(self) -> WriteLockTimeout:
+        return WriteLockTimeout(
+            f"the transaction held the write lock for longer than {self.write_lock_timeout} s and was rolled back; "
             "do slow work before the first write, or in smaller transactions"
         )

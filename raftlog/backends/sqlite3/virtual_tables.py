@@ -1,6 +1,6 @@
 """A write to a derived table travels as its statement, and every host runs that again (rule: derived tables).
 
-Control calls this with the connection's lock held.
+StatementInterceptor calls this with the connection's lock held.
 """
 
 from __future__ import annotations
@@ -13,27 +13,29 @@ from raftlog.backends.sqlite3.statements import StatementInfo
 from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.tokens import sqlite_tokens
 from raftlog.state_machine.transactions.sqlite_settings import read_pragmas
-from raftlog.state_machine.transactions.virtual_tables import Derived, varying
-from raftlog.state_machine.transactions.write_set import Derive
+from raftlog.state_machine.transactions.virtual_tables import VirtualTables, varying
+from raftlog.state_machine.transactions.write_set import VirtualWrite
 
 _STORED: Final = (type(None), int, float, str, bytes)
 
 
-def travelling(cursor: sqlite3.Cursor, derived: Derived, info: StatementInfo, sql: str, parameters: Any) -> Derive:
+def travelling(
+    cursor: sqlite3.Cursor, virtual_tables: VirtualTables, info: StatementInfo, sql: str, parameters: Any
+) -> VirtualWrite:
     """The statement as it travels, with its parameters as SQLite stores them. Raises NotReplicable.
 
     The statement counts as a read of its table. Else another entry could change which rows it meets, or take its rowid.
     `cursor`: one of raftlog's own.
     """
-    table = derived.named(info.target)
+    table = virtual_tables.named(info.target)
     is_named = isinstance(parameters, Mapping)
     values = list(parameters.values() if is_named else parameters)
     if any(type(value) not in _STORED for value in values):
         values = cursor.execute(f"SELECT {', '.join('?' * len(values))}", values).fetchone()
-    if function := varying(sqlite_tokens(sql), derived.views, values):
+    if function := varying(sqlite_tokens(sql), virtual_tables.views, values):
         raise NotReplicable(
             f"{function} in a statement on {table} gives another value on each host; pass the value as a parameter"
         )
     info.trigger_reads.add(table)
     run = dict(zip(parameters, values, strict=True)) if is_named else list(values)
-    return Derive(table, sql, [run], read_pragmas(cursor))
+    return VirtualWrite(table, sql, [run], read_pragmas(cursor))

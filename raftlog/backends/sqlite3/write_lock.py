@@ -40,14 +40,14 @@ class WriteLock:
     """
 
     def __init__(self, database: str, *, in_memory: bool) -> None:
-        # Whether this connection has the write lock. Changes: take(), give_back(), forked().
+        # Whether this connection has the write lock. Changes: take(), release(), forked().
         self.held = False
         # This connection is the node's, and goes before all writers that wait. Changes: ApplyPort, host_write_lock().
         self.goes_first = False
         # When the state machine began to wait; 0: it does not wait. Changes: _take_first().
         self.waiting_since = 0.0
         self._in_memory = in_memory
-        self._holds_queue = False  # whether give_back() must release `_queue`, too
+        self._holds_queue = False  # whether release() must release `_queue`, too
         # Three files. A writer holds `_queue` until it gives the write lock back, and the others wait for `_queue`. The
         # state machine holds `_first` while it waits for the write lock, so that no other writer goes before it.
         self._write_lock, self._queue, self._first = (
@@ -81,7 +81,7 @@ class WriteLock:
         try:
             # Wait here while the state machine waits.
             self._first.take(shared=True)
-            self._first.give_back()
+            self._first.release()
             self._write_lock.take()
         except BaseException:  # gevent.Timeout, or an exception from a signal handler
             self.close()
@@ -95,11 +95,11 @@ class WriteLock:
         watchdog.watch(self, LONG_WAIT, self._tell_of_wait)
         self._first.take()
         self._write_lock.take()
-        self._first.give_back()
+        self._first.release()
         watchdog.forget(self)
         self.waiting_since = 0.0
 
-    def give_back(self) -> None:
+    def release(self) -> None:
         if not self.held:
             return
         self.held = False
@@ -107,10 +107,10 @@ class WriteLock:
         if self._in_memory:
             self._lock.release()
             return
-        self._write_lock.give_back()
+        self._write_lock.release()
         if self._holds_queue:
             self._holds_queue = False
-            self._queue.give_back()
+            self._queue.release()
 
     def holder_pid(self) -> int:
         """The process that took a file's write lock last; 0: unknown. It may have given the lock back."""
@@ -139,7 +139,7 @@ class WriteLock:
         return False
 
     def close(self) -> None:
-        self.give_back()
+        self.release()
         for lock in (self._write_lock, self._queue, self._first):
             lock.close()
 
@@ -179,7 +179,7 @@ class _Lock:
             return False
         return True
 
-    def give_back(self) -> None:
+    def release(self) -> None:
         fcntl.flock(self._descriptor, fcntl.LOCK_UN)
 
     def open(self) -> int:

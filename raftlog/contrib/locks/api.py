@@ -127,7 +127,7 @@ def take(wanted: Wanted) -> Fence:
     return at_once(_acquire(Blocking(), wanted))
 
 
-def give_back(fence: Fence) -> None:
+def release(fence: Fence) -> None:
     """Release a lock. If no node answers, the keeper goes on trying, until the ttl ends the lock."""
     at_once(_release(Blocking(), fence))
 

@@ -29,7 +29,7 @@ def tick(ctx: Any) -> int:
     return clock.elapsed
 
 
-@command(name="raftlog_locks.acquire", is_numbered=False)
+@command(name="raftlog_locks.acquire", auto_idempotency_key=False)
 def acquire(
     ctx: Any,
     *,
@@ -69,7 +69,7 @@ def acquire(
     return {"token": claim.token or 0, "elapsed": now, "ahead": 0 if claim.token else ahead}
 
 
-@command(name="raftlog_locks.renew", is_numbered=False)
+@command(name="raftlog_locks.renew", auto_idempotency_key=False)
 def renew(ctx: Any, *, ttls: dict[str, int]) -> list[str]:
     """Hold on for a ttl (microseconds) from now: {owner: ttl}. Returns the owners that still hold."""
     now = tick(ctx)
@@ -81,7 +81,7 @@ def renew(ctx: Any, *, ttls: dict[str, int]) -> list[str]:
     ]
 
 
-@command(name="raftlog_locks.release", is_numbered=False)
+@command(name="raftlog_locks.release", auto_idempotency_key=False)
 def release(ctx: Any, *, owners: list[str]) -> int:
     """End claims. A lock that was held goes to the first that waits for it, in the same entry. Returns how many."""
     claims = Claim.objects.filter(owner__in=owners)
@@ -99,14 +99,14 @@ def release(ctx: Any, *, owners: list[str]) -> int:
     return count
 
 
-@command(name="raftlog_locks.force_release", is_numbered=False)
+@command(name="raftlog_locks.force_release", auto_idempotency_key=False)
 def force_release(ctx: Any, *, name: str, token: int = 0) -> int:
     """Take a lock away from all its holders, or from the one with this token. Returns how many held it."""
     held = Claim.objects.filter(name=name, token__isnull=False)
     return (held.filter(token=token) if token else held).delete()[0]
 
 
-@command(name="raftlog_locks.complete", raises=[LockLost], is_numbered=False)
+@command(name="raftlog_locks.complete", raises=[LockLost], auto_idempotency_key=False)
 def complete(ctx: Any, *, name: str, owner: str, key: str) -> None:
     """The holder notes that the step `key` is done. Raises LockLost where it does not hold the lock any more."""
     tick(ctx)

@@ -12,7 +12,7 @@ from types import FrameType
 from typing import Any, Final
 
 from raftlog import clock
-from raftlog.contrib.locks import supervisor as warden
+from raftlog.contrib.locks import supervisor
 from raftlog.contrib.locks.fence import Fence
 from raftlog.contrib.locks.supervisor import LOST
 
@@ -84,7 +84,7 @@ def run_under(fence: Fence, command: Sequence[str], signals: Signals, *, say: Ca
     grace = min(fence.ttl * GRACE, LONGEST_GRACE)
     _tell(write_end, fence)
     process = subprocess.Popen(
-        [sys.executable, "-I", "-S", warden.__file__, str(read_end), str(grace), str(int(has_group)), *command],
+        [sys.executable, "-I", "-S", supervisor.__file__, str(read_end), str(grace), str(int(has_group)), *command],
         env=environment,
         pass_fds=[read_end],
         # The kernel passes on Ctrl-C in a terminal. _take() does so elsewhere.

@@ -51,7 +51,7 @@ class Moments:
                 self.until = float(line)
 
 
-class Warden:
+class Supervisor:
     """One command. `group`: it has a process group of its own, and the whole group is ended."""
 
     def __init__(self, command: list[str], grace: float, group: bool) -> None:
@@ -113,24 +113,24 @@ def main(pipe: int, grace: float, group: bool, command: list[str]) -> int:
     # Signals that come while the command starts are kept, and passed on to it afterwards.
     signal.pthread_sigmask(signal.SIG_BLOCK, PASSED_ON)
     try:
-        warden = Warden(command, grace, group)
+        supervisor = Supervisor(command, grace, group)
     except OSError as error:
         sys.stderr.write(f"{command[0]}: {error.strerror}. Check the command's name, its mode, and PATH\n")
         return NOT_STARTED
     if signal.SIGINT in signal.sigpending():  # it may have come before the command was there
-        warden.send(signal.sigwait([signal.SIGINT]))
+        supervisor.send(signal.sigwait([signal.SIGINT]))
     for number in PASSED_ON:
-        signal.signal(number, lambda received, _: warden.pass_on(received))
+        signal.signal(number, lambda received, _: supervisor.pass_on(received))
     signal.pthread_sigmask(signal.SIG_UNBLOCK, PASSED_ON)
-    while warden.child.poll() is None:
-        timeout = warden.look(moments)
+    while supervisor.child.poll() is None:
+        timeout = supervisor.look(moments)
         watched = [wake_read, pipe] if moments.is_open else [wake_read]
         ready, _, _ = select.select(watched, [], [], max(timeout, 0.0))
         if wake_read in ready:
             os.read(wake_read, 4096)
         if pipe in ready:
             moments.read()
-    return warden.exit_code()
+    return supervisor.exit_code()
 
 
 if __name__ == "__main__":

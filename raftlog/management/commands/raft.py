@@ -45,31 +45,34 @@ class Command(BaseCommand):
         super().run_from_argv(argv)
 
     def add_arguments(self, parser: CommandParser) -> None:
-        self.verbs = find_verbs(self._wanted)
-        verbs = parser.add_subparsers(dest="verb", metavar="VERB")
-        for name, verb in self.verbs.items():
-            summary, details = help_of(verb)
-            subparser = verbs.add_parser(
+        self.subcommands = find_subcommands(self._wanted)
+        subcommands = parser.add_subparsers(dest="verb", metavar="VERB")
+        for name, subcommand in self.subcommands.items():
+            summary, details = help_of(subcommand)
+            subparser = subcommands.add_parser(
                 name, help=summary, description=summary, epilog=details, formatter_class=HelpFormatter
             )
-            if json_help := getattr(verb, "JSON_HELP", "print one JSON object instead"):
+            if json_help := getattr(subcommand, "JSON_HELP", "print one JSON object instead"):
                 subparser.add_argument("--json", action="store_true", help=json_help)
-            if hasattr(verb, "add_arguments"):
-                verb.add_arguments(subparser)
+            if hasattr(subcommand, "add_arguments"):
+                subcommand.add_arguments(subparser)
 
     def handle(self, *args: Any, **options: Any) -> None:
         output = Output(self.stdout, self.stderr, as_json=options.get("json", False))
         if options["verb"] is None:
             output.show(
-                table(["verb", "what it does"], [(name, help_of(verb)[0]) for name, verb in self.verbs.items()])
+                table(
+                    ["verb", "what it does"],
+                    [(name, help_of(subcommand)[0]) for name, subcommand in self.subcommands.items()],
+                )
             )
             output.line("\nmanage.py raft VERB --help explains one. First of all: manage.py raft check")
             return
-        verb = self.verbs[options["verb"]]
+        subcommand = self.subcommands[options["verb"]]
         try:
-            if hasattr(verb, "BATTERY"):
-                require_app(verb.BATTERY)
-            code = verb.run(options, output)
+            if hasattr(subcommand, "BATTERY"):
+                require_app(subcommand.BATTERY)
+            code = subcommand.run(options, output)
         except DirectoryInUse as error:
             raise CommandError(f"{error}. Stop it first, or set another DATA_DIR") from error
         except (RaftlogError, ImproperlyConfigured, DatabaseError, OSError) as error:
@@ -78,14 +81,14 @@ class Command(BaseCommand):
             sys.exit(code)
 
 
-def find_verbs(wanted: str = "") -> dict[str, Any]:
+def find_subcommands(wanted: str = "") -> dict[str, Any]:
     """Name -> module of all verbs, or of the `wanted` one alone: `raft status` starts faster without the others."""
     modules = {module.name.replace("_", "-"): module.name for module in pkgutil.iter_modules(raft.__path__)}
     names = [wanted] if wanted in modules else sorted(modules)
     return {name: import_module(f"{raft.__name__}.{modules[name]}") for name in names}
 
 
-def help_of(verb: Any) -> tuple[str, str]:
+def help_of(subcommand: Any) -> tuple[str, str]:
     """The first paragraph of the verb's docstring, and the others. `python -OO` leaves none."""
-    summary, _, details = (verb.__doc__ or "").partition("\n\n")
+    summary, _, details = (subcommand.__doc__ or "").partition("\n\n")
     return " ".join(summary.split()), details if "exit codes:" in details else details + EXIT_CODES

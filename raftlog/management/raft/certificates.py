@@ -27,7 +27,7 @@ from raftlog.transport.certificates import Certificates, make_certificates
 
 def run(options: dict[str, Any], output: Output) -> None:
     settings = load_settings()
-    files = Certificates(settings.certificates_folder)
+    files = Certificates(settings.certificates_directory)
     host = parse_address(settings.address)[1]
     names = list(dict.fromkeys([host, socket.gethostname(), "localhost", "127.0.0.1"]))
     try:

@@ -42,7 +42,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     rows = settings_rows()
     if not any(row[1] == FAILED for row in rows):
         settings = load_settings()
-        rows += [folder_row(settings), database_row(settings), port_row(settings)]
+        rows += [directory_row(settings), database_row(settings), port_row(settings)]
         rows += peer_rows(settings, lambda address: fetch_status(settings, address, timeout=options["timeout"]))
     output.show(table(["what", "result", "detail"], rows))
     failed = any(row[1] == FAILED for row in rows)
@@ -65,7 +65,7 @@ def settings_rows() -> list[Row]:
     return rows or [("settings", OK, "RAFTLOG is valid")]
 
 
-def folder_row(settings: Settings) -> Row:
+def directory_row(settings: Settings) -> Row:
     """The folder, or the nearest existing folder above it, must be writable."""
     folder: Path = settings.data_dir.absolute()
     existing = next(path for path in (folder, *folder.parents) if path.exists())

@@ -45,14 +45,14 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> int:
-    from raftlog.testing.cluster.databases import temporary_folder
+    from raftlog.testing.cluster.databases import temporary_directory
     from raftlog.testing.determinism import cases as chosen
     from raftlog.testing.determinism import report
     from raftlog.testing.determinism.checker import DeterminismError, check
 
     try:
         commands = chosen.commands(options["labels"])
-        with temporary_folder() as folder:
+        with temporary_directory() as folder:
             cases = chosen.cases_of(commands, options["fixture"], options["cases"], folder)
             findings, raised = check(cases, keys=options["keys"])
     except (DeterminismError, LookupError, OSError) as error:

@@ -30,7 +30,7 @@ from django.db import connections
 
 from raftlog.backup.adopt import AdoptError, adopt, earlier_log, has_begun
 from raftlog.backup.elsewhere import count_missing, find_member
-from raftlog.backup.empty import move_folder, now_stamp
+from raftlog.backup.empty import move_directory, now_stamp
 from raftlog.backup.losses import Loss, entries_not_applied
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.conditions import STOP, describe_condition, raft_step
@@ -41,7 +41,7 @@ from raftlog.management.output import Output, in_plain_text, steps_in_words
 from raftlog.snapshots.unreplicated import count_rows, look, rows_in_words
 
 # Tables that `migrate` fills, on any database.
-ALIKE_EVERYWHERE: Final = ("django_migrations", "django_content_type", "auth_permission", "django_site")
+DETERMINISTIC: Final = ("django_migrations", "django_content_type", "auth_permission", "django_site")
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -89,7 +89,7 @@ def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list
         question = f"Set {earlier} aside, and make {name}, {rows}, the first state of a new cluster?"
     confirm_loss(output, question, entries_not_applied(settings) if earlier else Loss(), options)
     if earlier:
-        for line in move_folder(settings, now_stamp()):
+        for line in move_directory(settings, now_stamp()):
             output.line(line)
     return [table for _, table in found.tables]
 
@@ -99,7 +99,7 @@ def refuse_second_cluster(settings: Settings, tables: list[tuple[str, str]]) -> 
     member = find_member(settings)
     if member is None:
         return
-    tables = [table for table in tables if table[1] not in ALIKE_EVERYWHERE]
+    tables = [table for table in tables if table[1] not in DETERMINISTIC]
     rows = count_rows(settings.database, tables)
     if sum(count_missing(member, settings.database, tables).values()) < rows:
         fields = {"address": settings.address, "member": member.node_id}

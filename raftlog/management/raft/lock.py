@@ -106,7 +106,7 @@ def run(options: dict[str, Any], output: Output) -> int:
                     raise CommandError(f"the command has run, but {key!r} may not be noted as done: {error}") from error
             return code
         finally:
-            api.give_back(fence)
+            api.release(fence)
 
 
 def prepare(say: Callable[[str], None]) -> None:

@@ -63,7 +63,7 @@ def run(options: dict[str, Any], output: Output) -> None:
                 try:
                     code = run_under(fence, command, signals, say=say)
                 finally:
-                    api.give_back(fence)
+                    api.release(fence)
                 with signals.end_waiting():
                     say(f"{command[0]} ended with {code}")
                     clock.sleep(PAUSE)

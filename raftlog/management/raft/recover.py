@@ -23,12 +23,12 @@ from typing import Any
 import msgspec
 from django.core.management.base import CommandParser
 
-from raftlog.backup.empty import set_aside
+from raftlog.backup.empty import move_aside
 from raftlog.backup.losses import rows_that_no_member_has
 from raftlog.backup.recover import Plan, carry_out, make_plan
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.conditions import raft_step
-from raftlog.cluster.survivors import Survivor, SurvivorError, encode_report, read, read_folder
+from raftlog.cluster.survivors import Survivor, SurvivorError, encode_report, read, read_directory
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_loss, refuse_running_node
@@ -61,7 +61,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     if options["rejoin"]:
         rejoin(settings, options, output)
         return
-    local = read_folder(settings.data_dir)
+    local = read_directory(settings.data_dir)
     if options["report"]:
         output.stream.write(encode_report(local) + "\n")
         return
@@ -97,7 +97,7 @@ def rejoin(settings: Settings, options: dict[str, Any], output: Output) -> None:
     confirm_loss(output, question, rows_that_no_member_has(settings), options)
     notes: list[str] = []
     try:
-        set_aside(settings, notes.append)
+        move_aside(settings, notes.append)
     finally:  # after an error, too: the folder may have moved
         for note in notes:
             output.line(note)

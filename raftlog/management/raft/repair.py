@@ -41,12 +41,12 @@ from raftlog.backup.empty import empty_database, now_stamp
 from raftlog.backup.losses import rows_that_no_log_holds
 from raftlog.backup.replacement import fetch_replacement
 from raftlog.cluster.ask import fetch_status
-from raftlog.cluster.survivors import other_members, read_folder
+from raftlog.cluster.survivors import other_members, read_directory
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import DirectoryInUse, RaftlogError, StorageError
 from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_loss
 from raftlog.management.output import Output
-from raftlog.management.raft.verify import check_folder, finding_as_data
+from raftlog.management.raft.verify import finding_as_data, verify_data_directory
 from raftlog.snapshots.unreplicated import look
 from raftlog.storage import Storage, open_storage
 from raftlog.storage.data_directory import LOCK
@@ -98,7 +98,7 @@ def repair_log(
     """Show the plan, and carry it out with --execute. The folder is locked. Returns the exit code."""
     report = as_data(plan)
     if not plan.is_needed:
-        is_recovering = read_folder(plan.directory).is_recovering
+        is_recovering = read_directory(plan.directory).is_recovering
         output.result({**report, "repairing": is_recovering, "done": False})
         output.line(f"{plan.directory}: nothing is damaged", style="green")
         if is_recovering:
@@ -146,7 +146,7 @@ def as_data(plan: RepairPlan) -> dict[str, Any]:
 def show(plan: RepairPlan, output: Output) -> None:
     for finding in plan.findings:
         output.line(str(finding), style="red")
-    if plan.begins_anew:
+    if plan.restarts:
         output.line(f"Lost here: the whole log, from entry {plan.cut_from} on; the other servers are asked for it.")
     elif plan.cut_from > plan.promised_index:
         output.line(f"No entry is known to be lost: the log ends at {plan.promised_index}.")
@@ -228,7 +228,7 @@ def find_source(settings: Settings, storage: Storage, output: Output, *, from_pe
         text = "this node has no log yet, from which the database could be made anew. To begin one with it"
         raise CommandError(f"{text}: manage.py raft init --adopt")
     if storage.log.base.index == 0 and not from_peers:
-        if findings := check_folder(storage.filesystem, storage.directory, output).findings:
+        if findings := verify_data_directory(storage.filesystem, storage.directory, output).findings:
             damage = "; ".join(map(str, findings))
             raise CommandError(
                 f"this node's log is damaged, so the database is left as it is: {damage}. Run `raft repair`"

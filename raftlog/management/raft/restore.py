@@ -27,7 +27,7 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.backup.empty import move_folder, now_stamp
+from raftlog.backup.empty import move_directory, now_stamp
 from raftlog.backup.losses import Loss, rows_that_no_log_holds
 from raftlog.backup.restore import (
     Entries,
@@ -133,7 +133,7 @@ def choose_store(settings: Settings, options: dict[str, Any]) -> BackupStore:
 def make_room(settings: Settings, header: SnapshotHeader, options: dict[str, Any], output: Output) -> None:
     is_repeated = is_installed(settings, header)
     if is_repeated and has_restored_log(settings, header):
-        for text in move_folder(settings, now_stamp()):
+        for text in move_directory(settings, now_stamp()):
             output.line(text)
     if is_repeated and not (settings.data_dir / METADATA).exists():
         return

@@ -55,7 +55,7 @@ def run(options: dict[str, Any], output: Output) -> int:
         output.result({"ok": False, "directory": directory, "error": "no log is there"})
         output.line(f"{directory} holds no log: name a node's folder with --data-dir", style="red")
         return NOTHING_THERE
-    checked = check_folder(filesystem, directory, output)
+    checked = verify_data_directory(filesystem, directory, output)
     for finding in checked.findings:
         output.line(str(finding), style="red")
     if checked.findings:
@@ -79,8 +79,8 @@ def run(options: dict[str, Any], output: Output) -> int:
 
 
 @dataclass(slots=True)
-class CheckedFolder:
-    """check_folder() alone fills this in. `entries` also counts entries that a truncation has removed."""
+class CheckedDirectory:
+    """verify_data_directory() alone fills this in. `entries` also counts entries that a truncation has removed."""
 
     findings: list[Finding] = field(default_factory=list)
     segments: int = 0
@@ -88,9 +88,9 @@ class CheckedFolder:
     entries: int = 0
 
 
-def check_folder(filesystem: FileSystem, directory: str, output: Output) -> CheckedFolder:
+def verify_data_directory(filesystem: FileSystem, directory: str, output: Output) -> CheckedDirectory:
     """Read everything, then look again at damage that may be a running node's unfinished write. Raises OSError."""
-    checked = CheckedFolder()
+    checked = CheckedDirectory()
     paths = set()
     total = total_bytes(filesystem, directory)
     with output.progress("reading the log") as on_progress:

@@ -41,13 +41,13 @@ class Arguments:
     def __init__(self, function: Callable[..., Any]) -> None:
         self._function = function
         parameters = list(inspect.signature(function).parameters.values())
-        self._refuse_shape(parameters)
+        self._refuse_table(parameters)
         self._parameters = {parameter.name: parameter for parameter in parameters[1:]}
         self.names = frozenset(self._parameters)
         # Set by the first check(), since annotations may name later imports. Two threads at once set the same.
         self._types: dict[str, tuple[type, ...]] | None = None
 
-    def _refuse_shape(self, parameters: list[inspect.Parameter]) -> None:
+    def _refuse_table(self, parameters: list[inspect.Parameter]) -> None:
         where = f"@command {self._function.__module__}.{self._function.__qualname__}"
         if iscoroutinefunction(self._function) or inspect.isgeneratorfunction(self._function):
             raise TypeError(f"{where} must be a plain function: it runs in the thread that applies the log")

@@ -21,7 +21,7 @@ from raftlog.state_machine.connection import ENDS_BATCH, ApplyConnection
 from raftlog.state_machine.failures import Blame, blame, encode_failure, is_refusal, lacks_schema
 from raftlog.state_machine.metadata.sessions import Result
 from raftlog.state_machine.metadata.tables import IdempotencyKey, require_table
-from raftlog.state_machine.port import Mode, RunAgain
+from raftlog.state_machine.port import Mode, RetryBatch
 from raftlog.state_machine.transactions.certify import Unexplained
 
 MAX_RESULT_BYTES: Final = 1 << 20  # a constant of the code, since it decides a verdict
@@ -82,7 +82,7 @@ def judge(
     The second value is set if the failure may be particular to this host, so that a majority has to confirm it.
 
     Raises:
-        RunAgain: the failure can be judged in another mode only.
+        RetryBatch: the failure can be judged in another mode only.
         ApplyStopped: this node alone cannot run the command.
         A database error: the database is unavailable, or a trigger has rolled the transaction back.
     """
@@ -101,8 +101,8 @@ def judge(
             raise error
         raise DjangoDatabaseError(f"{type(error).__name__}: {error}") from error
     if mode is Mode.TOGETHER:
-        raise RunAgain(Mode.GUARDED) from error
-    if isinstance(error, RunAgain):
+        raise RetryBatch(Mode.GUARDED) from error
+    if isinstance(error, RetryBatch):
         raise error
     if whose is Blame.NODE:
         raise ApplyStopped(f"entry {entry.index}, {text}. Fix that on this host, and start the node again") from error

@@ -180,11 +180,11 @@ def foreign_keys(raw: sqlite3.Connection) -> list[tuple[ForeignKey, bool]]:
             of_child, of_parent = (schema.declared_types(name) for name in (child, key.parent))
             if len(key.columns) == len(key.parent_columns) and of_parent.keys() >= set(key.parent_columns):
                 pairs = zip(key.columns, key.parent_columns, strict=True)
-                found.append((key, all(_stores_alike(of_child[a], of_parent[b]) for a, b in pairs)))
+                found.append((key, all(_same_storage(of_child[a], of_parent[b]) for a, b in pairs)))
     return found
 
 
-def _stores_alike(one: str, other: str) -> bool:
+def _same_storage(one: str, other: str) -> bool:
     """`one`, `other`: declared types."""
     return affinity(one) == affinity(other) or {affinity(one), affinity(other)} == {"INTEGER", "NUMERIC"}
 

@@ -33,7 +33,7 @@ class CommandFunction:
         version: int = 1,
         raises: Iterable[type[Exception]] = (),
         max_bytes: int | None = None,
-        is_numbered: bool = True,
+        auto_idempotency_key: bool = True,
     ) -> None:
         if not isinstance(version, int) or version < 1:
             raise TypeError(f"@command {function.__qualname__}: version is {version!r}; count from 1")
@@ -42,7 +42,7 @@ class CommandFunction:
         # Largest body, encoded; None: RAFTLOG["MAX_COMMAND_BYTES"]
         self.max_bytes = max_bytes
         # Whether raftlog.middleware.Idempotency gives it a key, made from that of the request (numbered_keys()).
-        self.is_numbered = is_numbered
+        self.auto_idempotency_key = auto_idempotency_key
         self.arguments = Arguments(function)
         self.raises = failures.declare(raises, f"@command {function.__module__}.{function.__qualname__}")
         self._name = name  # if "", the first use of `name` sets it, alike in any thread. No other field changes

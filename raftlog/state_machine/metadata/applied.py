@@ -29,7 +29,7 @@ DIALECTS: Final = {
     "sqlite": {"bytes": "blob", "key": "integer", "options": " WITHOUT ROWID", "empty": f"x'{EMPTY.hex()}'"},
     "postgresql": {"bytes": "bytea", "key": "bigint", "options": "", "empty": f"decode('{EMPTY.hex()}', 'hex')"},
 }
-# `marks` is NULL until one of raftlog's backends has used the database. See tables.AppliedIndex for the other columns.
+# `versions` is NULL until one of raftlog's backends has used the database. See tables.AppliedIndex for the other columns.
 ROW: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog_appliedindex (id integer NOT NULL PRIMARY KEY CHECK (id = 1), "
     "schema_version integer NOT NULL, cluster_id varchar(32) NOT NULL, applied_index bigint NOT NULL, "
@@ -70,16 +70,16 @@ def read_applied(connection: Any) -> Applied:
     return Applied(cluster_id, index, term, log_time, bytes(fingerprint), since, bytes(sessions or b""))
 
 
-def write_applied(cursor: Any, before: Applied, after: Applied, marks: bytes | None) -> None:
+def write_applied(cursor: Any, before: Applied, after: Applied, versions: bytes | None) -> None:
     """Write the row, in the transaction of the changes. Raises ApplyStopped where it is not at `before`.
 
-    `marks`: None on Django's own engines, which keep none.
+    `versions`: None on Django's own engines, which keep none.
     """
     cursor.execute(
         "UPDATE raftlog_appliedindex SET cluster_id = %s, applied_index = %s, applied_term = %s, log_time = %s,"
         " fingerprint = %s, fingerprint_since = %s, sessions = %s, marks = coalesce(%s, marks)"
         " WHERE id = 1 AND applied_index = %s",
-        (*msgspec.structs.astuple(after), marks, before.index),
+        (*msgspec.structs.astuple(after), versions, before.index),
     )
     if cursor.rowcount != 1:
         raise ApplyStopped(

@@ -20,7 +20,7 @@ from django.db import transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from raftlog.state_machine.metadata.applied import DIALECTS
-from raftlog.state_machine.transactions.table_schema import TableShape
+from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.write_set import DELETE, INSERT, UPDATE, is_same
 
 # Operations on a table, beside INSERT, UPDATE and DELETE of its rows.
@@ -80,37 +80,39 @@ class Gatherer:
         self.groups: list[Group] = []  # in the order of the changes. Changes: add(), finish()
         self.rows = 0  # how many keys `groups` has. Changes: add()
 
-    def add(self, operation: int, shape: TableShape, keys: list[tuple[Any, ...]], columns: Sequence[int] = ()) -> None:
-        if shape.hidden_key:  # nobody can find a row by it
+    def add(
+        self, operation: int, table_schema: TableSchema, keys: list[tuple[Any, ...]], columns: Sequence[int] = ()
+    ) -> None:
+        if table_schema.hidden_key:  # nobody can find a row by it
             operation, keys, columns = TABLE, [], ()
-        names = [shape.columns[position] for position in columns] if columns else []
+        names = [table_schema.columns[position] for position in columns] if columns else []
         self.rows += len(keys)
         if self.groups:  # most entries change one row
             last = self.groups[-1]
-            if last.operation == operation and last.table == shape.name and last.columns == names:
+            if last.operation == operation and last.table == table_schema.name and last.columns == names:
                 last.keys += keys
                 return
-        self.groups.append(Group(operation, shape.name, names, keys))
+        self.groups.append(Group(operation, table_schema.name, names, keys))
 
-    def update(self, shape: TableShape, old: Sequence[Any], new: Sequence[Any], columns: Sequence[int]) -> None:
+    def update(self, table_schema: TableSchema, old: Sequence[Any], new: Sequence[Any], columns: Sequence[int]) -> None:
         """Add an update of `columns`. A change of the key counts as a delete and an insert."""
-        before, after = shape.key_of(old), shape.key_of(new)
+        before, after = table_schema.key_of(old), table_schema.key_of(new)
         if before == after:
-            self.add(UPDATE, shape, [before], columns)
+            self.add(UPDATE, table_schema, [before], columns)
         else:
-            self.add(DELETE, shape, [before])
-            self.add(INSERT, shape, [after])
+            self.add(DELETE, table_schema, [before])
+            self.add(INSERT, table_schema, [after])
 
-    def captured(self, shape: TableShape, operation: int, values: Sequence[Any]) -> None:
+    def captured(self, table_schema: TableSchema, operation: int, values: Sequence[Any]) -> None:
         """Add a change in the form that capture gives: see write_set.RowChange."""
         if operation != UPDATE:
-            self.add(operation, shape, [shape.key_of(values)])
+            self.add(operation, table_schema, [table_schema.key_of(values)])
             return
-        width = len(shape.columns)
+        width = len(table_schema.columns)
         old, new = values[:width], values[width:]
         changed = [position for position in range(width) if not is_same(old[position], new[position])]
         if changed:
-            self.update(shape, old, new, changed)
+            self.update(table_schema, old, new, changed)
 
     def finish(self, altered: Collection[str]) -> list[Group]:
         """`altered`: tables whose schema the entry changed."""
@@ -148,10 +150,10 @@ class FeedWriter:
                 return
             cursor.execute("SELECT count(*) FROM raftlog_changefeed")
             if not cursor.fetchone()[0]:
-                self.start_anew(cursor, applied_index)
+                self.restart(cursor, applied_index)
             self._count(cursor, applied_index)
 
-    def start_anew(self, cursor: Any, index: int) -> None:
+    def restart(self, cursor: Any, index: int) -> None:
         """Empty the feed, since the entries after `index` do not follow from it. In the caller's transaction."""
         if self.bound:
             cursor.execute("DELETE FROM raftlog_changefeed")

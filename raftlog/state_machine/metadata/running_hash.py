@@ -22,7 +22,7 @@ import msgspec
 
 from raftlog.consensus.entries import WRITE_SET_KINDS
 from raftlog.runtime.ports import APPLIED
-from raftlog.state_machine.transactions.certify import decode_verdict
+from raftlog.state_machine.transactions.certify import decode_apply_result
 from raftlog.state_machine.transactions.write_set import HASH_BYTES
 
 # A node remembers the values of at least so many entries: a few seconds at full speed, a few megabytes.
@@ -39,7 +39,7 @@ def essence(kind: int, status: int, result: bytes) -> bytes:
         return result
     if kind not in WRITE_SET_KINDS:
         return _failure_decoder.decode(result)[0].encode()
-    return bytes([decode_verdict(result).kind])
+    return bytes([decode_apply_result(result).kind])
 
 
 def extend(value: bytes, index: int, status: int, essence: bytes, differences: bytes) -> bytes:

@@ -25,7 +25,7 @@ from typing import IO, Any, Final, Protocol
 import msgspec
 
 from raftlog.state_machine.transactions.fingerprint import EMPTY, as_sum, sum_of
-from raftlog.state_machine.transactions.table_schema import TableShape
+from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.write_set import HASH_BYTES, Altered, is_same
 
 SMALL: Final = 64 << 10  # bytes of rows, up to which a table always travels as a whole
@@ -41,25 +41,25 @@ Image = Sequence[Any]
 class Rows(Protocol):
     """The tables of one database, inside the open transaction."""
 
-    def shape_of(self, name: str) -> TableShape | None:
+    def table_schema_of(self, name: str) -> TableSchema | None:
         """None where there is no such table."""
 
-    def images(self, shape: Any, *, in_order: bool = False) -> Iterator[Image]:
+    def images(self, table_schema: Any, *, in_order: bool = False) -> Iterator[Image]:
         """All rows; `in_order`: of their keys."""
 
-    def keeps_sum(self, shape: Any) -> bool:
+    def keeps_sum(self, table_schema: Any) -> bool:
         """Whether the table's rows come from entries alone, so that a sum of them is kept."""
 
-    def old_rows_may_stay(self, shape: Any) -> AbstractContextManager[None]:
+    def old_rows_may_stay(self, table_schema: Any) -> AbstractContextManager[None]:
         """Inside, rows can be written again that break a constraint which holds for new rows only."""
 
-    def set_column(self, shape: Any, position: int, value: Any) -> None:
+    def set_column(self, table_schema: Any, position: int, value: Any) -> None:
         """All rows get this value."""
 
-    def set_columns(self, shape: Any, columns: Sequence[int], rows: Sequence[Sequence[Any]]) -> None:
+    def set_columns(self, table_schema: Any, columns: Sequence[int], rows: Sequence[Sequence[Any]]) -> None:
         """`rows`: the key, then the new value of each column. None of these is part of a key or unique."""
 
-    def replace(self, shape: Any, doomed: Sequence[Image], images: Sequence[Image]) -> None:
+    def replace(self, table_schema: Any, doomed: Sequence[Image], images: Sequence[Image]) -> None:
         """Remove rows, and then add rows. Foreign keys do not act on that."""
 
 
@@ -68,9 +68,9 @@ class KeptTable:
 
     def __init__(self, rows: Rows, name: str) -> None:
         self.name = name
-        shape = rows.shape_of(name)
-        self._shape = shape
-        images = rows.images(shape, in_order=True) if shape is not None else ()
+        table_schema = rows.table_schema_of(name)
+        self._table_schema = table_schema
+        images = rows.images(table_schema, in_order=True) if table_schema is not None else ()
         self._file: IO[bytes] = tempfile.SpooledTemporaryFile(IN_MEMORY)  # noqa: SIM115  (close() is the caller's)
         self.size = 0  # bytes of all rows
         total = 0
@@ -100,69 +100,73 @@ class KeptTable:
 
         `rehearsed`: the database after the rehearsal. None: there was none yet, so nothing can be compared.
         """
-        if self.sum == EMPTY or self._shape is None:
+        if self.sum == EMPTY or self._table_schema is None:
             return Altered(self.name, self.sum)
         if self.size <= SMALL:
             return self._whole()
         if rehearsed is None:
             return Altered(self.name, self.sum)
-        shape = self._shape
-        other = rehearsed.shape_of(self.name)
-        columns = self._differing(shape, rehearsed.images(other, in_order=True)) if other is not None else None
-        if columns is None or not shape.unique.isdisjoint(columns):
+        table_schema = self._table_schema
+        other = rehearsed.table_schema_of(self.name)
+        columns = self._differing(table_schema, rehearsed.images(other, in_order=True)) if other is not None else None
+        if columns is None or not table_schema.unique.isdisjoint(columns):
             return self._whole()
-        rows = [[*shape.key_of(image), *(image[at] for at in columns)] for image in self.images()] if columns else []
-        constants = [(at, value) for at, value in self._constants if at not in shape.unique]
+        rows = (
+            [[*table_schema.key_of(image), *(image[at] for at in columns)] for image in self.images()]
+            if columns
+            else []
+        )
+        constants = [(at, value) for at, value in self._constants if at not in table_schema.unique]
         return Altered(self.name, self.sum, constants, columns, rows)
 
     def _whole(self) -> Altered:
         return Altered(self.name, self.sum, [], [], list(self.images()), True)
 
-    def _differing(self, shape: TableShape, rehearsed: Iterable[Image]) -> list[int] | None:
+    def _differing(self, table_schema: TableSchema, rehearsed: Iterable[Image]) -> list[int] | None:
         """The columns in which rows of one key differ; None where there are other keys."""
         columns: set[int] = set()
         for mine, other in zip_longest(self.images(), rehearsed):
             if mine is None or other is None:
                 return None
             if list(mine) != list(other):
-                if shape.hidden_key or shape.key_of(mine) != shape.key_of(other):
+                if table_schema.hidden_key or table_schema.key_of(mine) != table_schema.key_of(other):
                     return None
                 columns.update(at for at in range(len(mine)) if not is_same(mine[at], other[at]))
         return sorted(columns)
 
 
-def needs_rehearsal(kept: Iterable[KeptTable], *, applies_inline: bool) -> bool:
+def needs_dry_run(kept: Iterable[KeptTable], *, applies_inline: bool) -> bool:
     """Whether the origin rehearses the entry. A log that applies inline needs that for large tables only."""
     return not applies_inline or any(table.size > SMALL for table in kept)
 
 
 def adopt(rows: Rows, altered: Altered) -> bytes:
     """Give a table the rows of the origin. Returns its sum then, which differs from the entry's if that failed."""
-    shape = rows.shape_of(altered.table)
-    if shape is None:
+    table_schema = rows.table_schema_of(altered.table)
+    if table_schema is None:
         return EMPTY
-    found = sum_of(rows.images(shape))
+    found = sum_of(rows.images(table_schema))
     if found == altered.sum:
         return found
-    with rows.old_rows_may_stay(shape):
+    with rows.old_rows_may_stay(table_schema):
         if altered.is_whole:
-            _replace(rows, shape, altered.rows)
+            _replace(rows, table_schema, altered.rows)
         for position, value in altered.constants:
-            rows.set_column(shape, position, value)
+            rows.set_column(table_schema, position, value)
         for start in range(0, len(altered.rows) if altered.columns else 0, BATCH):
-            rows.set_columns(shape, altered.columns, altered.rows[start : start + BATCH])
-    return sum_of(rows.images(shape))
+            rows.set_columns(table_schema, altered.columns, altered.rows[start : start + BATCH])
+    return sum_of(rows.images(table_schema))
 
 
-def _replace(rows: Rows, shape: TableShape, wanted: list[list[Any]]) -> None:
+def _replace(rows: Rows, table_schema: TableSchema, wanted: list[list[Any]]) -> None:
     missing: dict[bytes, list[Image]] = {}
     for given in wanted:
         missing.setdefault(_encode(given), []).append(given)
     doomed: list[Image] = []
-    for image in rows.images(shape):
+    for image in rows.images(table_schema):
         alike = missing.get(_encode(image))
         if alike:
             alike.pop()
         else:
             doomed.append(image)
-    rows.replace(shape, doomed, [image for alike in missing.values() for image in alike])
+    rows.replace(table_schema, doomed, [image for alike in missing.values() for image in alike])

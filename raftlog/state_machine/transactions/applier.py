@@ -20,13 +20,13 @@ from typing import Any, Final
 
 from raftlog.state_machine.failures import is_refusal, refusal_words
 from raftlog.state_machine.metadata.changes import Group
-from raftlog.state_machine.port import Mode, RunAgain
-from raftlog.state_machine.transactions.certify import Refused, Unexplained, Verdict, VerdictKind
+from raftlog.state_machine.port import Mode, RetryBatch
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, Refused, Unexplained
 from raftlog.state_machine.transactions.entry import TransactionEntry
 from raftlog.state_machine.transactions.fingerprint import scan
-from raftlog.state_machine.transactions.table_schema import Schema, TableShape, UnsupportedTable, quoted
-from raftlog.state_machine.transactions.versions import Marks
-from raftlog.state_machine.transactions.write_set import FORMAT, UNTRIED, Captured, WriteSet, decode_write_set
+from raftlog.state_machine.transactions.table_schema import Schema, TableSchema, UnsupportedTable, quoted
+from raftlog.state_machine.transactions.versions import Versions
+from raftlog.state_machine.transactions.write_set import FAST_INSERT, FORMAT, Captured, WriteSet, decode_write_set
 
 _UNIQUE_ERRORS: Final = frozenset(
     {"SQLITE_CONSTRAINT_UNIQUE", "SQLITE_CONSTRAINT_PRIMARYKEY", "SQLITE_CONSTRAINT_ROWID"}
@@ -38,9 +38,9 @@ class BaseApplier(ABC):
 
     entry_class: type[TransactionEntry]
 
-    def __init__(self, cursor: Any, schema: Any, rows: Any, marks: Marks) -> None:
+    def __init__(self, cursor: Any, schema: Any, rows: Any, versions: Versions) -> None:
         self.cursor, self.connection = cursor, cursor.connection
-        self.schema, self.rows, self.marks = schema, rows, marks
+        self.schema, self.rows, self.versions = schema, rows, versions
         # About the last entry: see TransactionPort.take_effects() and unexplained().
         # apply() sets both. record_captured() sets `effects`, and the backend's port empties it.
         self.effects: tuple[bytes, list[Group]] = b"", []
@@ -48,63 +48,65 @@ class BaseApplier(ABC):
 
     @property
     def applied_index(self) -> int:
-        return self.marks.positions().applied
+        return self.versions.positions().applied
 
-    def apply(self, index: int, write_set: WriteSet, mode: Mode = Mode.ALONE) -> Verdict:
+    def apply(self, index: int, write_set: WriteSet, mode: Mode = Mode.ALONE) -> ApplyResult:
         """Certify and apply the entry at `index`. The caller has begun the transaction, and closes the marks.
 
-        Raises InvalidEntry before any change. After RunAgain, or an error of the driver, the caller rolls back.
+        Raises InvalidEntry before any change. After RetryBatch, or an error of the driver, the caller rolls back.
         """
-        self.marks.open()
+        self.versions.open()
         self.prepare()
         self.effects, self.unexplained = (b"", []), None
         entry = self.entry_class(self, index, write_set)
-        saved = None if mode is Mode.TOGETHER else self.marks.savepoint()
+        saved = None if mode is Mode.TOGETHER else self.versions.savepoint()
         if saved:
             self.cursor.execute("SAVEPOINT raftlog_entry")
         try:
-            verdict = entry.run()
+            apply_result = entry.run()
         except (Refused, self.connection.Error) as error:
-            verdict = error.verdict if isinstance(error, Refused) else self.verdict_of(error)
+            apply_result = error.apply_result if isinstance(error, Refused) else self.apply_result_of(error)
             if saved:
                 self.undo()
-                self.marks.restore(saved)
+                self.versions.restore(saved)
             elif entry.is_certified:  # it may have changed rows
-                raise RunAgain(Mode.GUARDED) from error
-            if verdict.kind is VerdictKind.REFUSED:
+                raise RetryBatch(Mode.GUARDED) from error
+            if apply_result.kind is ApplyStatus.REFUSED:
                 self.unexplained = Unexplained("", None, str(error), is_refusal=True)
             # A CHECK or a missing value may refuse a row that was not tried.
-            elif verdict.kind is not VerdictKind.INTEGRITY or not write_set.flags & UNTRIED:
-                self.unexplained = entry.unexplained(verdict.reason, getattr(error, "row", None))
+            elif apply_result.kind is not ApplyStatus.INTEGRITY or not write_set.flags & FAST_INSERT:
+                self.unexplained = entry.unexplained(apply_result.reason, getattr(error, "row", None))
         else:
             self.effects, self.unexplained = entry.finish(), entry.other_rows()
         if saved:
             self.cursor.execute("RELEASE raftlog_entry")
-        return verdict
+        return apply_result
 
-    def record_captured(self, index: int, changes: Iterable[Captured], shapes: Mapping[int, TableShape]) -> None:
+    def record_captured(
+        self, index: int, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]
+    ) -> None:
         """Set marks and fingerprints for the rows that a command has changed through this connection."""
-        self.marks.open()
+        self.versions.open()
         entry = self.entry_class(self, index, WriteSet(FORMAT, 0, 0, [], [], [], []))
-        has_statements = entry.captured(changes, shapes)
+        has_statements = entry.captured(changes, table_schemas)
         entry.record()
         if has_statements:
             self.prepare()
             entry.record_schema({})
         self.effects = entry.finish()
 
-    def apply_alone(self, index: int, body: bytes | WriteSet) -> Verdict:
+    def apply_alone(self, index: int, body: bytes | WriteSet) -> ApplyResult:
         """Apply an entry without a node, in a transaction of its own."""
         write_set = decode_write_set(body) if isinstance(body, bytes) else body
         try:
             with self.transaction_for(write_set):
-                verdict = self.apply(index, write_set)
-                self.marks.write(self.marks.close(index))
+                apply_result = self.apply(index, write_set)
+                self.versions.write(self.versions.close(index))
         except BaseException:
-            self.marks.forget()
+            self.versions.forget()
             self.schema.forget()
             raise
-        return verdict
+        return apply_result
 
     @abstractmethod
     def prepare(self) -> None:
@@ -115,7 +117,7 @@ class BaseApplier(ABC):
         """Roll back to the savepoint raftlog_entry."""
 
     @abstractmethod
-    def verdict_of(self, error: Any) -> Verdict:
+    def apply_result_of(self, error: Any) -> ApplyResult:
         """The verdict that every node draws from this error of the driver. Raises an error that is no verdict."""
 
     @abstractmethod
@@ -132,12 +134,12 @@ class TransactionApplier(BaseApplier):
     def __init__(self, connection: sqlite3.Connection) -> None:
         cursor, schema = connection.cursor(sqlite3.Cursor), Schema(connection)
         cursor.row_factory = None
-        super().__init__(cursor, schema, TableRows(connection, schema), Marks(cursor))
+        super().__init__(cursor, schema, TableRows(connection, schema), Versions(cursor))
 
     def make_tables(self) -> None:
         """Make all tables of the marks or none, since other code looks for one only. Outside of a transaction."""
         with self.transaction():
-            self.marks.make_tables(lambda: scan(self.connection, self.schema))
+            self.versions.make_tables(lambda: scan(self.connection, self.schema))
 
     def prepare(self) -> None:
         self.schema.refresh()
@@ -146,19 +148,19 @@ class TransactionApplier(BaseApplier):
         self.cursor.execute("ROLLBACK TO raftlog_entry")
         self.schema.refresh()
 
-    def verdict_of(self, error: sqlite3.Error) -> Verdict:
+    def apply_result_of(self, error: sqlite3.Error) -> ApplyResult:
         if isinstance(error, sqlite3.IntegrityError):
-            kind = VerdictKind.UNIQUE_CONFLICT if error.sqlite_errorname in _UNIQUE_ERRORS else VerdictKind.INTEGRITY
-            return Verdict(kind, str(error))
+            kind = ApplyStatus.UNIQUE_CONFLICT if error.sqlite_errorname in _UNIQUE_ERRORS else ApplyStatus.INTEGRITY
+            return ApplyResult(kind, str(error))
         if is_refusal(error):
-            return Verdict(VerdictKind.REFUSED, refusal_words(error))
+            return ApplyResult(ApplyStatus.REFUSED, refusal_words(error))
         raise error
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
         self.cursor.execute("BEGIN IMMEDIATE")
         try:
-            self.marks.forget()
+            self.versions.forget()
             yield
             self.cursor.execute("COMMIT /* raftlog */")
         except BaseException:
@@ -207,37 +209,43 @@ class TableRows:
         cursor.row_factory = None
         return cursor
 
-    def shape_of(self, name: str) -> TableShape | None:
+    def table_schema_of(self, name: str) -> TableSchema | None:
         try:
             return self._schema.table(name)
         except (KeyError, UnsupportedTable):  # a write to it raises this error
             return None
 
-    def images(self, shape: TableShape, *, in_order: bool = False) -> Iterator[tuple[Any, ...]]:
-        order = f" ORDER BY {', '.join(quoted(shape.columns[at]) for at in shape.key)}" if in_order else ""
-        return iter(self._cursor().execute(shape.select() + order))
+    def images(self, table_schema: TableSchema, *, in_order: bool = False) -> Iterator[tuple[Any, ...]]:
+        order = (
+            f" ORDER BY {', '.join(quoted(table_schema.columns[at]) for at in table_schema.key)}" if in_order else ""
+        )
+        return iter(self._cursor().execute(table_schema.select() + order))
 
-    def keeps_sum(self, shape: TableShape) -> bool:
+    def keeps_sum(self, table_schema: TableSchema) -> bool:
         return True
 
-    def old_rows_may_stay(self, shape: TableShape) -> AbstractContextManager[None]:
+    def old_rows_may_stay(self, table_schema: TableSchema) -> AbstractContextManager[None]:
         return nullcontext()  # SQLite has no constraint that holds for new rows only
 
-    def set_column(self, shape: TableShape, position: int, value: Any) -> None:
-        self._cursor().execute(f"UPDATE main.{quoted(shape.name)} SET {quoted(shape.columns[position])} = ?", (value,))
-
-    def set_columns(self, shape: TableShape, columns: Sequence[int], rows: Sequence[Sequence[Any]]) -> None:
-        width = len(shape.key)
-        self._cursor().executemany(shape.update_by_key(columns), ([*row[width:], *row[:width]] for row in rows))
-
-    def replace(self, shape: TableShape, doomed: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]) -> None:
-        """Rows that stay are updated, and never removed, since foreign keys may act on a removal."""
-        old, new = ({shape.key_of(image) for image in rows} for rows in (doomed, images))
-        everything = range(len(shape.columns))
-        cursor = self._cursor()
-        cursor.executemany(shape.delete_by_key(), old - new)
-        cursor.executemany(
-            shape.update_by_key(everything),
-            ([*image, *shape.key_of(image)] for image in images if shape.key_of(image) in old),
+    def set_column(self, table_schema: TableSchema, position: int, value: Any) -> None:
+        self._cursor().execute(
+            f"UPDATE main.{quoted(table_schema.name)} SET {quoted(table_schema.columns[position])} = ?", (value,)
         )
-        cursor.executemany(shape.insert(), (image for image in images if shape.key_of(image) not in old))
+
+    def set_columns(self, table_schema: TableSchema, columns: Sequence[int], rows: Sequence[Sequence[Any]]) -> None:
+        width = len(table_schema.key)
+        self._cursor().executemany(table_schema.update_by_key(columns), ([*row[width:], *row[:width]] for row in rows))
+
+    def replace(
+        self, table_schema: TableSchema, doomed: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]
+    ) -> None:
+        """Rows that stay are updated, and never removed, since foreign keys may act on a removal."""
+        old, new = ({table_schema.key_of(image) for image in rows} for rows in (doomed, images))
+        everything = range(len(table_schema.columns))
+        cursor = self._cursor()
+        cursor.executemany(table_schema.delete_by_key(), old - new)
+        cursor.executemany(
+            table_schema.update_by_key(everything),
+            ([*image, *table_schema.key_of(image)] for image in images if table_schema.key_of(image) in old),
+        )
+        cursor.executemany(table_schema.insert(), (image for image in images if table_schema.key_of(image) not in old))

@@ -19,15 +19,15 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftlog.state_machine.transactions.table_schema import ForeignKey, Schema, TableShape, quoted
-from raftlog.state_machine.transactions.version_buckets import slots_of
-from raftlog.state_machine.transactions.versions import Marks
+from raftlog.state_machine.transactions.table_schema import ForeignKey, Schema, TableSchema, quoted
+from raftlog.state_machine.transactions.version_buckets import buckets_of
+from raftlog.state_machine.transactions.versions import Versions
 
 _encode = msgspec.msgpack.Encoder().encode
-_verdict_decoder = msgspec.msgpack.Decoder(tuple[int, str, int, int])
+_apply_result_decoder = msgspec.msgpack.Decoder(tuple[int, str, int, int])
 
 
-class VerdictKind(enum.IntEnum):
+class ApplyStatus(enum.IntEnum):
     """How an entry ended, alike on every node."""
 
     APPLIED = 0
@@ -38,26 +38,26 @@ class VerdictKind(enum.IntEnum):
     REFUSED = 4
 
 
-class Verdict(NamedTuple):
+class ApplyResult(NamedTuple):
     """`reason` is for people: it names table and key. `first_key`, `key_epoch`: of a block that was reserved."""
 
-    kind: VerdictKind
+    kind: ApplyStatus
     reason: str = ""
     first_key: int = 0
     key_epoch: int = 0
 
 
-APPLIED: Final = Verdict(VerdictKind.APPLIED)
+APPLIED: Final = ApplyResult(ApplyStatus.APPLIED)
 
 
-def encode_verdict(verdict: Verdict) -> bytes:
+def encode_apply_result(apply_result: ApplyResult) -> bytes:
     """The verdict as the result of an entry, which its session keeps for a repeat."""
-    return _encode((int(verdict.kind), *verdict[1:]))
+    return _encode((int(apply_result.kind), *apply_result[1:]))
 
 
-def decode_verdict(result: bytes) -> Verdict:
-    kind, reason, first_key, key_epoch = _verdict_decoder.decode(result)
-    return Verdict(VerdictKind(kind), reason, first_key, key_epoch)
+def decode_apply_result(result: bytes) -> ApplyResult:
+    kind, reason, first_key, key_epoch = _apply_result_decoder.decode(result)
+    return ApplyResult(ApplyStatus(kind), reason, first_key, key_epoch)
 
 
 class Unexplained(NamedTuple):
@@ -76,14 +76,14 @@ class Unexplained(NamedTuple):
 class Refused(Exception):
     """Ends an entry with a verdict. The applier catches it. `row`: (table, key) of a row that has changed."""
 
-    def __init__(self, kind: VerdictKind, reason: str, row: tuple[str, tuple[Any, ...]] | None = None) -> None:
-        self.verdict = Verdict(kind, reason)
+    def __init__(self, kind: ApplyStatus, reason: str, row: tuple[str, tuple[Any, ...]] | None = None) -> None:
+        self.apply_result = ApplyResult(kind, reason)
         self.row = row
         super().__init__(reason)
 
 
 def check_unchanged_since(
-    marks: Marks,
+    versions: Versions,
     base: int,
     read_tables: Iterable[str],
     rows: Iterable[tuple[str, tuple[Any, ...]]],
@@ -91,20 +91,20 @@ def check_unchanged_since(
 ) -> None:
     """Raise Refused if a table that was read, the schema of one that was written, or a row changed after `base`."""
     for name in read_tables:
-        found = marks.table(name)
+        found = versions.table(name)
         if max(found.changed, found.schema_changed) > base:
-            raise Refused(VerdictKind.CONFLICT, f"table {name}, which it read, changed after entry {base}")
-    for name in written if marks.positions().last_schema > base else ():
-        if marks.table(name).schema_changed > base:
-            raise Refused(VerdictKind.CONFLICT, f"the schema of table {name} changed after entry {base}")
-    slots = set()
+            raise Refused(ApplyStatus.CONFLICT, f"table {name}, which it read, changed after entry {base}")
+    for name in written if versions.positions().last_schema > base else ():
+        if versions.table(name).schema_changed > base:
+            raise Refused(ApplyStatus.CONFLICT, f"the schema of table {name} changed after entry {base}")
+    buckets = set()
     for name, keys in _by_table(rows).items():
-        found = marks.table(name)
+        found = versions.table(name)
         if max(found.all_rows, found.schema_changed) > base:
-            raise Refused(VerdictKind.CONFLICT, f"many rows of table {name} changed after entry {base}")
-        slots |= slots_of(name, keys)
-    if slots and marks.newest_slot(sorted(slots)) > base:
-        raise Refused(VerdictKind.CONFLICT, f"a row that it read or wrote changed after entry {base}")
+            raise Refused(ApplyStatus.CONFLICT, f"many rows of table {name} changed after entry {base}")
+        buckets |= buckets_of(name, keys)
+    if buckets and versions.newest_bucket(sorted(buckets)) > base:
+        raise Refused(ApplyStatus.CONFLICT, f"a row that it read or wrote changed after entry {base}")
 
 
 def _by_table(rows: Iterable[tuple[str, tuple[Any, ...]]]) -> dict[str, list[tuple[Any, ...]]]:
@@ -132,17 +132,19 @@ class ForeignKeyCheck:
     def forget(self) -> None:
         self._referring.clear()
 
-    def written(self, shape: TableShape, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
+    def written(self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
         """A row now has this image; `changed`: the positions that differ from before (None: it is new)."""
-        for key in shape.foreign_keys:
-            positions = [shape.positions[column] for column in key.columns]
+        for key in table_schema.foreign_keys:
+            positions = [table_schema.positions[column] for column in key.columns]
             if changed is None or not set(positions).isdisjoint(changed):
                 self._suspect(key, [image[position] for position in positions])
 
-    def removed(self, shape: TableShape, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
+    def removed(self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
         """A row had this image; `changed`: the positions in which it differs now (None: it is gone)."""
-        for key in self.referring_to(shape.name):
-            positions = [shape.positions[column] for column in key.parent_columns if column in shape.positions]
+        for key in self.referring_to(table_schema.name):
+            positions = [
+                table_schema.positions[column] for column in key.parent_columns if column in table_schema.positions
+            ]
             if len(positions) != len(key.parent_columns):
                 continue
             if changed is None or not set(positions).isdisjoint(changed):

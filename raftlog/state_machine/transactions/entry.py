@@ -18,19 +18,25 @@ from raftlog.state_machine.metadata.running_hash import encode_differences
 from raftlog.state_machine.transactions.altered import adopt
 from raftlog.state_machine.transactions.certify import (
     APPLIED,
+    ApplyResult,
+    ApplyStatus,
     ForeignKeyCheck,
     Refused,
     Unexplained,
-    Verdict,
-    VerdictKind,
     check_unchanged_since,
     tables_met,
 )
 from raftlog.state_machine.transactions.fingerprint import EMPTY, as_sum, row_number, sum_of
 from raftlog.state_machine.transactions.sqlite_settings import pragmas_set, switch_triggers
-from raftlog.state_machine.transactions.table_schema import Schema, TableShape, quoted
-from raftlog.state_machine.transactions.version_buckets import slots_of
-from raftlog.state_machine.transactions.versions import MAX_MARKED_ROWS, NO_MARKS, Marks, TableMarks, WrittenValues
+from raftlog.state_machine.transactions.table_schema import Schema, TableSchema, quoted
+from raftlog.state_machine.transactions.version_buckets import buckets_of
+from raftlog.state_machine.transactions.versions import (
+    MAX_VERSIONED_ROWS,
+    NO_VERSIONS,
+    TableVersions,
+    Versions,
+    WrittenValues,
+)
 from raftlog.state_machine.transactions.virtual_tables import Copies, Copy
 from raftlog.state_machine.transactions.write_set import (
     DELETE,
@@ -39,13 +45,13 @@ from raftlog.state_machine.transactions.write_set import (
     Altered,
     Captured,
     Deletes,
-    Derive,
     Inserts,
     Reserve,
     SearchPath,
     SequenceSet,
     Statement,
     Updates,
+    VirtualWrite,
     WriteSet,
     row_hash,
 )
@@ -53,7 +59,7 @@ from raftlog.state_machine.transactions.write_set import (
 _LAST_KEY: Final = 2**63 - 1
 # Kind of step -> the method that applies it.
 _STEPS: Final[dict[type, str]] = {Inserts: "insert", Updates: "update", Deletes: "delete", Statement: "statement"}
-_STEPS.update({Derive: "derive", SequenceSet: "sequence", Reserve: "reserve", SearchPath: "search_path"})
+_STEPS.update({VirtualWrite: "write_virtual", SequenceSet: "sequence", Reserve: "reserve", SearchPath: "search_path"})
 
 
 class TransactionEntry:
@@ -67,7 +73,7 @@ class TransactionEntry:
         self.write_set = write_set
         self.is_schema = write_set.is_schema
         self.schema: Schema = applier.schema
-        self.marks: Marks = applier.marks
+        self.versions: Versions = applier.versions
         self.cursor: sqlite3.Cursor = applier.cursor
         # TEMP triggers in place of the schema's own. None: the schema's own are on. Changes: switch_triggers().
         self.copies: Copies | None = None
@@ -78,7 +84,7 @@ class TransactionEntry:
         self.written: dict[str, set[tuple[Any, ...]]] = {}
         self.values = WrittenValues()
         # The result, unless a step raises Refused. Changes: reserve(), which adds the keys.
-        self.verdict = APPLIED
+        self.apply_result = APPLIED
         # Tables whose counter of automatic keys was set back. Changes: sequence().
         self.set_back: set[str] = set()
         # Table -> its fingerprint, for altered tables, computed from all rows. Changes: record_schema().
@@ -92,7 +98,7 @@ class TransactionEntry:
         # compared with those of the origin. There certify() has seen that nothing else has changed since its base.
         self.compares_old = not self.is_schema
 
-    def run(self) -> Verdict:
+    def run(self) -> ApplyResult:
         self.certify()
         self.is_certified = True
         counters = self.counters() if self.is_schema else {}
@@ -101,14 +107,14 @@ class TransactionEntry:
                 self.switch_triggers(on=isinstance(step, Statement))
                 getattr(self, _STEPS[type(step)])(step)
             if self.checks_references and (words := self.references.dangling()):
-                raise Refused(VerdictKind.INTEGRITY if self.is_schema else VerdictKind.CONFLICT, words)
+                raise Refused(ApplyStatus.INTEGRITY if self.is_schema else ApplyStatus.CONFLICT, words)
             self.record()
             if self.is_schema:
                 self.switch_triggers(on=False)  # the rows of the origin include the changes of its triggers
                 self.record_schema(counters)
         finally:
             self.switch_triggers(on=True)
-        return self.verdict
+        return self.apply_result
 
     def switch_triggers(self, *, on: bool) -> None:
         """Switch the schema's own triggers. They are on for statements only. A change expires prepared statements."""
@@ -119,7 +125,7 @@ class TransactionEntry:
         elif not on and not self.copies and self._has_triggers():
             switch_triggers(self.cursor.connection, on=False)
             self.copies = Copies(self.cursor)
-            self.copies.make(self.schema.derived, self._may_fire)
+            self.copies.make(self.schema.virtual_tables, self._may_fire)
 
     def _has_triggers(self) -> bool:
         """Whether triggers would write rows that the entry has."""
@@ -141,62 +147,62 @@ class TransactionEntry:
         write_set, base = self.write_set, self.write_set.base
         if base >= self.index:
             raise InvalidEntry(f"entry {self.index} says that it is based on entry {base}. Report this as a bug")
-        recent = self.marks.positions()
+        recent = self.versions.positions()
         if max(recent.last_data, recent.last_schema) <= base:
             return  # nothing has changed since its base
         if self.is_schema:
-            raise Refused(VerdictKind.CONFLICT, f"rows or schema changed after entry {base}, on which it is based")
+            raise Refused(ApplyStatus.CONFLICT, f"rows or schema changed after entry {base}, on which it is based")
         rows = [(write_set.tables[number][0], tuple(key)) for number, *key in write_set.read_rows]
         for step in write_set.steps:
             if isinstance(step, (Updates, Deletes)):
-                name, shape = self.shape(step.table)
-                width = len(shape.key)
+                name, table_schema = self.table_schema(step.table)
+                width = len(table_schema.key)
                 rows += [(name, tuple(row[:width])) for row in step.rows if row[width]]
         if rows or write_set.read_tables or recent.last_schema > base:
-            check_unchanged_since(self.marks, base, write_set.read_tables, rows, dict(write_set.tables))
+            check_unchanged_since(self.versions, base, write_set.read_tables, rows, dict(write_set.tables))
 
     def table(self, name: str) -> Any:
         try:
             return self.schema.table(name)
         except KeyError:
-            raise Refused(VerdictKind.CONFLICT, f"table {name} is gone") from None
+            raise Refused(ApplyStatus.CONFLICT, f"table {name} is gone") from None
 
-    def shape(self, number: int) -> tuple[str, TableShape]:
+    def table_schema(self, number: int) -> tuple[str, TableSchema]:
         name, digest = self.write_set.tables[number]
-        shape = self.table(name)
-        if shape.digest != digest:
-            raise Refused(VerdictKind.CONFLICT, f"table {name} has other columns than when the transaction ran")
-        return name, shape
+        table_schema = self.table(name)
+        if table_schema.digest != digest:
+            raise Refused(ApplyStatus.CONFLICT, f"table {name} has other columns than when the transaction ran")
+        return name, table_schema
 
     # The steps
 
     def insert(self, step: Inserts) -> None:
-        name, shape = self.shape(step.table)
+        name, table_schema = self.table_schema(step.table)
         rows = step.rows
-        self.insert_rows(shape, rows)
-        written = list(map(shape.key_of, rows))
+        self.insert_rows(table_schema, rows)
+        written = list(map(table_schema.key_of, rows))
         self.written.setdefault(name, set()).update(written)
-        self.changes.add(INSERT, shape, written)
-        self.values.add(shape, rows)
+        self.changes.add(INSERT, table_schema, written)
+        self.values.add(table_schema, rows)
         self._fold(name, sum(map(row_number, rows)))
-        if shape.foreign_keys and self.checks_references:
+        if table_schema.foreign_keys and self.checks_references:
             for image in rows:
-                self.references.written(shape, image)
+                self.references.written(table_schema, image)
 
-    def insert_rows(self, shape: Any, rows: list[list[Any]]) -> None:
-        self.cursor.executemany(shape.insert(), rows)
+    def insert_rows(self, table_schema: Any, rows: list[list[Any]]) -> None:
+        self.cursor.executemany(table_schema.insert(), rows)
 
     def update(self, step: Updates) -> None:
-        name, shape = self.shape(step.table)
-        width, changed = len(shape.key), step.columns
-        sql = shape.update_by_key(changed) if changed else ""
+        name, table_schema = self.table_schema(step.table)
+        width, changed = len(table_schema.key), step.columns
+        sql = table_schema.update_by_key(changed) if changed else ""
         keys = self.written.setdefault(name, set())
-        refers = self.checks_references and not set(changed).isdisjoint(self._positions_in_references(shape))
+        refers = self.checks_references and not set(changed).isdisjoint(self._positions_in_references(table_schema))
         difference = 0
         images: list[Sequence[Any]] = []
         for row in step.rows:
             key, values = row[:width], row[width + 1 :]
-            old = self._old_image(shape, key, row[width])
+            old = self._old_image(table_schema, key, row[width])
             keys.add(tuple(key))
             if not changed:
                 continue
@@ -204,50 +210,52 @@ class TransactionEntry:
             new = list(old)
             for position, value in zip(changed, values, strict=True):
                 new[position] = value
-            keys.add(shape.key_of(new))
+            keys.add(table_schema.key_of(new))
             images += (old, new)
-            self.changes.update(shape, old, new, changed)
+            self.changes.update(table_schema, old, new, changed)
             difference += row_number(new) - row_number(old)
             if refers:
-                self.references.removed(shape, old, changed)
-                self.references.written(shape, new, changed)
+                self.references.removed(table_schema, old, changed)
+                self.references.written(table_schema, new, changed)
         if changed:
             self._fold(name, difference)
-            self.values.add(shape, images)
+            self.values.add(table_schema, images)
 
-    def _positions_in_references(self, shape: TableShape) -> set[int]:
-        columns = {column for key in shape.foreign_keys for column in key.columns}
-        columns.update(column for key in self.references.referring_to(shape.name) for column in key.parent_columns)
-        return {shape.positions[column] for column in columns if column in shape.positions}
+    def _positions_in_references(self, table_schema: TableSchema) -> set[int]:
+        columns = {column for key in table_schema.foreign_keys for column in key.columns}
+        columns.update(
+            column for key in self.references.referring_to(table_schema.name) for column in key.parent_columns
+        )
+        return {table_schema.positions[column] for column in columns if column in table_schema.positions}
 
     def delete(self, step: Deletes) -> None:
-        name, shape = self.shape(step.table)
-        width = len(shape.key)
+        name, table_schema = self.table_schema(step.table)
+        width = len(table_schema.key)
         keys = self.written.setdefault(name, set())
         refers = self.checks_references and bool(self.references.referring_to(name))
         doomed, images, difference = [], [], 0
         for row in step.rows:
             key = row[:width]
-            old = self._old_image(shape, key, row[width])
+            old = self._old_image(table_schema, key, row[width])
             difference -= row_number(old)
             doomed.append(key)
             images.append(old)
             if refers:
-                self.references.removed(shape, old)
-        self.cursor.executemany(shape.delete_by_key(), doomed)
+                self.references.removed(table_schema, old)
+        self.cursor.executemany(table_schema.delete_by_key(), doomed)
         keys.update(map(tuple[Any, ...], doomed))
-        self.changes.add(DELETE, shape, [tuple(key) for key in doomed])
-        self.values.add(shape, images)
+        self.changes.add(DELETE, table_schema, [tuple(key) for key in doomed])
+        self.values.add(table_schema, images)
         self._fold(name, difference)
 
-    def _old_image(self, shape: TableShape, key: list[Any], before: bytes) -> tuple[Any, ...]:
-        found = self.cursor.execute(shape.select_by_key(), key).fetchall()
+    def _old_image(self, table_schema: TableSchema, key: list[Any], before: bytes) -> tuple[Any, ...]:
+        found = self.cursor.execute(table_schema.select_by_key(), key).fetchall()
         if len(found) != 1:
-            row = (shape.name, tuple(key)) if before else None
-            raise Refused(VerdictKind.CONFLICT, f"row {key!r} of table {shape.name} is gone", row)
+            row = (table_schema.name, tuple(key)) if before else None
+            raise Refused(ApplyStatus.CONFLICT, f"row {key!r} of table {table_schema.name} is gone", row)
         if self.compares_old and before and row_hash(found[0]) != before:
-            words = f"row {key!r} of table {shape.name} is not as the transaction saw it"
-            raise Refused(VerdictKind.CONFLICT, words, (shape.name, tuple(key)))
+            words = f"row {key!r} of table {table_schema.name} is not as the transaction saw it"
+            raise Refused(ApplyStatus.CONFLICT, words, (table_schema.name, tuple(key)))
         image: tuple[Any, ...] = found[0]
         return image
 
@@ -258,13 +266,13 @@ class TransactionEntry:
         self.schema.forget()
         self.references.forget()
 
-    def derive(self, step: Derive) -> None:
+    def write_virtual(self, step: VirtualWrite) -> None:
         with pragmas_set(self.cursor, step.settings):
             for parameters in step.runs:
                 self.cursor.execute(step.sql, parameters).fetchall()
-        self.derived(step)
+        self.virtual_tables(step)
 
-    def derived(self, step: Derive) -> None:
+    def virtual_tables(self, step: VirtualWrite) -> None:
         """Note that a derived table has changed, for those who read it."""
         self.written.setdefault(step.table, set())
         self._fold(step.table, 0)
@@ -278,19 +286,19 @@ class TransactionEntry:
     def reserve(self, step: Reserve) -> None:
         first = self.first_free_key(self.table(step.table))
         if first is None:
-            raise Refused(VerdictKind.CONFLICT, f"table {step.table} has no counter of automatic keys")
+            raise Refused(ApplyStatus.CONFLICT, f"table {step.table} has no counter of automatic keys")
         if first + step.count >= _LAST_KEY:
-            raise Refused(VerdictKind.INTEGRITY, f"table {step.table} has no {step.count} automatic keys left")
+            raise Refused(ApplyStatus.INTEGRITY, f"table {step.table} has no {step.count} automatic keys left")
         self.set_counter(step.table, first + step.count - 1)
-        self.verdict = Verdict(VerdictKind.APPLIED, "", first, self.marks.table(step.table).key_epoch)
+        self.apply_result = ApplyResult(ApplyStatus.APPLIED, "", first, self.versions.table(step.table).key_epoch)
 
-    def first_free_key(self, shape: Any) -> int | None:
+    def first_free_key(self, table_schema: Any) -> int | None:
         """None: the table has no counter of automatic keys."""
-        if not shape.autoincrement:
+        if not table_schema.autoincrement:
             return None
-        sql = f"SELECT max({quoted(shape.autoincrement)}) FROM main.{quoted(shape.name)}"
+        sql = f"SELECT max({quoted(table_schema.autoincrement)}) FROM main.{quoted(table_schema.name)}"
         (highest,) = self.cursor.execute(sql).fetchone()
-        return max(self.counter(shape.name), highest or 0) + 1
+        return max(self.counter(table_schema.name), highest or 0) + 1
 
     def counters(self) -> dict[str, int]:
         found = self.cursor.execute("SELECT 1 FROM main.sqlite_master WHERE name = 'sqlite_sequence'").fetchall()
@@ -305,31 +313,31 @@ class TransactionEntry:
         if value is not None:
             self.cursor.execute("INSERT INTO main.sqlite_sequence (name, seq) VALUES (?, ?)", (table, value))
 
-    def captured(self, changes: Iterable[Captured], shapes: Mapping[int, TableShape]) -> bool:
+    def captured(self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]) -> bool:
         """Note what a command has changed. Returns whether it may have changed the schema too."""
         has_statements = False
         for change in changes:
             if isinstance(change, (Statement, SequenceSet)):
                 has_statements = True
-            elif isinstance(change, Derive):
-                self.derived(change)
+            elif isinstance(change, VirtualWrite):
+                self.virtual_tables(change)
             elif isinstance(change, tuple):
-                self.captured_row(shapes[change[1]], change[0], change[2])
+                self.captured_row(table_schemas[change[1]], change[0], change[2])
         return has_statements
 
-    def captured_row(self, shape: TableShape, operation: int, values: tuple[Any, ...]) -> None:
-        keys = self.written.setdefault(shape.name, set())
-        self.changes.captured(shape, operation, values)
+    def captured_row(self, table_schema: TableSchema, operation: int, values: tuple[Any, ...]) -> None:
+        keys = self.written.setdefault(table_schema.name, set())
+        self.changes.captured(table_schema, operation, values)
         if operation == UPDATE:
-            width = len(shape.columns)
+            width = len(table_schema.columns)
             old, new = values[:width], values[width:]
-            keys.update((shape.key_of(old), shape.key_of(new)))
-            self.values.add(shape, (old, new))
-            self._fold(shape.name, row_number(new) - row_number(old))
+            keys.update((table_schema.key_of(old), table_schema.key_of(new)))
+            self.values.add(table_schema, (old, new))
+            self._fold(table_schema.name, row_number(new) - row_number(old))
             return
-        keys.add(shape.key_of(values))
-        self.values.add(shape, (values,))
-        self._fold(shape.name, row_number(values) * (1 if operation == INSERT else -1))
+        keys.add(table_schema.key_of(values))
+        self.values.add(table_schema, (values,))
+        self._fold(table_schema.name, row_number(values) * (1 if operation == INSERT else -1))
 
     # Marks for later entries
 
@@ -339,24 +347,24 @@ class TransactionEntry:
     def record(self) -> None:
         """Set the marks of the rows that the entry has written or locked."""
         for name in self.set_back:
-            self.marks.set_table(name, self.marks.table(name)._replace(key_epoch=self.index))
+            self.versions.set_table(name, self.versions.table(name)._replace(key_epoch=self.index))
         for name, difference in self.differences.items():
-            many = len(self.written[name]) > MAX_MARKED_ROWS
-            self.marks.fold(name, self.index, difference, all_rows=many)
+            many = len(self.written[name]) > MAX_VERSIONED_ROWS
+            self.versions.fold(name, self.index, difference, all_rows=many)
         if not self.written and all(isinstance(step, Reserve) for step in self.write_set.steps):
             return  # it only moved a counter, on which no verdict depends
-        slots: set[int] = set()
+        buckets: set[int] = set()
         for name, keys in self.written.items():
-            if len(keys) <= MAX_MARKED_ROWS or name not in self.differences:
-                slots |= slots_of(name, keys)
+            if len(keys) <= MAX_VERSIONED_ROWS or name not in self.differences:
+                buckets |= buckets_of(name, keys)
         for name in self.write_set.locked_tables:
-            self.marks.fold(name, self.index, 0, all_rows=True)
+            self.versions.fold(name, self.index, 0, all_rows=True)
         for number, *key in self.write_set.locked_rows:
             name = self.write_set.tables[number][0]
-            self.marks.fold(name, self.index, 0, all_rows=False)
-            slots |= slots_of(name, [tuple(key)])
-        recent = self.marks.open()
-        recent.slots |= dict.fromkeys(sorted(slots | self.values.slots), self.index)
+            self.versions.fold(name, self.index, 0, all_rows=False)
+            buckets |= buckets_of(name, [tuple(key)])
+        recent = self.versions.open()
+        recent.buckets |= dict.fromkeys(sorted(buckets | self.values.buckets), self.index)
         recent.last_data = self.index
 
     def record_schema(self, counters: dict[str, int]) -> None:
@@ -371,23 +379,23 @@ class TransactionEntry:
             altered = dict.fromkeys(names)
         # The entry may have written rows into a table that it renamed or dropped later.
         for name in sorted(altered.keys() | (self.differences.keys() - names)):
-            shape, given = rows.shape_of(name), altered.get(name)
+            table_schema, given = rows.table_schema_of(name), altered.get(name)
             fingerprint = EMPTY
-            if shape is not None:
-                fingerprint = sum_of(rows.images(shape)) if given is None else adopt(rows, given)
-                if not rows.keeps_sum(shape):
+            if table_schema is not None:
+                fingerprint = sum_of(rows.images(table_schema)) if given is None else adopt(rows, given)
+                if not rows.keeps_sum(table_schema):
                     continue
-                if name in counters and shape.autoincrement and self.counter(name) < counters[name]:
+                if name in counters and table_schema.autoincrement and self.counter(name) < counters[name]:
                     self.set_counter(name, counters[name])
             if given is not None and given.sum != fingerprint:
                 self.unlike_origin.append(name)
             self.counted[name] = fingerprint
-            self.marks.set_table(name, TableMarks(self.index, self.index, self.index, self.index, fingerprint))
-        self.marks.open().last_schema = self.index
+            self.versions.set_table(name, TableVersions(self.index, self.index, self.index, self.index, fingerprint))
+        self.versions.open().last_schema = self.index
 
     def finish(self) -> tuple[bytes, list[Group]]:
         """Nothing refuses the entry any more. Returns its effects: see TransactionPort.take_effects()."""
-        self.marks.end_entry()
+        self.versions.end_entry()
         moved = {name: as_sum(moved) for name, moved in self.differences.items()}
         return encode_differences(moved | self.counted), self.changes.finish(self.counted)
 
@@ -406,9 +414,9 @@ class TransactionEntry:
         if not self.is_certified or not base:
             return None
         if row is None:  # else the mark of this row says that no entry has changed it
-            marks = {name.lower(): found for name, found in self.marks.tables().items()}
+            versions = {name.lower(): found for name, found in self.versions.tables().items()}
             for name in tables_met(self.schema, (name for name, _ in self.write_set.tables)):
-                found = marks.get(name, NO_MARKS)
+                found = versions.get(name, NO_VERSIONS)
                 if max(found.changed, found.schema_changed) > base:
                     return None
         table = row[0] if row else ", ".join(sorted(name for name, _ in self.write_set.tables))

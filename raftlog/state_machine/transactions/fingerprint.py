@@ -39,4 +39,6 @@ def scan(connection: sqlite3.Connection, schema: Schema) -> dict[str, bytes]:
     """The fingerprint of every table that can be replicated, from its rows."""
     cursor = connection.cursor(sqlite3.Cursor)
     cursor.row_factory = None
-    return {shape.name: sum_of(cursor.execute(shape.select())) for shape in schema.supported_tables()}
+    return {
+        table_schema.name: sum_of(cursor.execute(table_schema.select())) for table_schema in schema.supported_tables()
+    }

@@ -60,11 +60,11 @@ def switch_triggers(connection: sqlite3.Connection, *, on: bool) -> None:
 
 def guard_shadows(connection: sqlite3.Connection) -> None:
     """Let only virtual tables themselves write to the tables in which they keep their content."""
-    if not cannot_derive():
+    if not cannot_replay_virtual():
         _configure(connection, _DEFENSIVE, on=True)
 
 
-def cannot_derive() -> str:
+def cannot_replay_virtual() -> str:
     """Why virtual tables cannot be kept here; "": they can."""
     if sqlite3.sqlite_version_info < _NAMES_SHADOWS:
         return f"needs SQLite {'.'.join(map(str, _NAMES_SHADOWS))} or newer; this is {sqlite3.sqlite_version}"

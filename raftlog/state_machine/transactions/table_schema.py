@@ -21,8 +21,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftlog.state_machine.transactions.sqlite_settings import can_switch_triggers_off
-from raftlog.state_machine.transactions.version_buckets import first_slot
-from raftlog.state_machine.transactions.virtual_tables import TRIGGERS, Derived, read_derived
+from raftlog.state_machine.transactions.version_buckets import first_bucket
+from raftlog.state_machine.transactions.virtual_tables import TRIGGERS, VirtualTables, read_virtual_tables
 
 # raftlog's own tables, which each node makes for itself. Tables of its batteries (raftlog_locks_…) are replicated.
 NODE_LOCAL_TABLES: Final = ("raftlog_change", "raftlog_changefeed")  # their content differs between nodes
@@ -83,11 +83,11 @@ class Lookup(NamedTuple):
     column: str
     position: int
     type: type
-    first_slot: int  # of its integers
+    first_bucket: int  # of its integers
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class TableShape:
+class TableSchema:
     """One table. A position is an index into `columns`, which is the order of an image."""
 
     name: str
@@ -191,7 +191,7 @@ class Schema:
         self._cursor.row_factory = None
         # -1: not known. Everything below was read at this version. Changes: refresh(), forget().
         self.version = -1
-        self._shapes: dict[str, TableShape] = {}
+        self._table_schemas: dict[str, TableSchema] = {}
         # Parent in lower case -> the foreign keys that refer to it. None: not read yet.
         self._referring: dict[str, list[ForeignKey]] | None = None
         # Table -> has_plain_references().
@@ -199,7 +199,7 @@ class Schema:
         # None: not read yet.
         self._has_triggers: bool | None = None
         self._triggered: set[str] | None = None
-        self._derived: Derived | None = None
+        self._virtual_tables: VirtualTables | None = None
         # Whether refresh() has nothing to do: from the start of fixed() until its end, or until forget().
         self._is_fixed = False
 
@@ -227,30 +227,30 @@ class Schema:
     def forget(self) -> None:
         self._is_fixed = False
         self.version = -1
-        self._shapes.clear()
+        self._table_schemas.clear()
         self._plain.clear()
         self._referring = None
         self._has_triggers = None
-        self._derived = self._triggered = None
+        self._virtual_tables = self._triggered = None
 
-    def table(self, name: str) -> TableShape:
+    def table(self, name: str) -> TableSchema:
         """The shape of a table. Raises UnsupportedTable, KeyError where there is none of this name."""
-        shape = self._shapes.get(name)
-        if shape is None:
-            shape = self._shapes[name] = self._load(name)
-        return shape
+        table_schema = self._table_schemas.get(name)
+        if table_schema is None:
+            table_schema = self._table_schemas[name] = self._load(name)
+        return table_schema
 
     def table_names(self) -> list[str]:
         """Replicated tables, sorted."""
         rows = self._rows("SELECT name FROM main.sqlite_master WHERE type = 'table' ORDER BY name")
-        return [name for (name,) in rows if is_replicated(name) and name not in self.derived]
+        return [name for (name,) in rows if is_replicated(name) and name not in self.virtual_tables]
 
     @property
-    def derived(self) -> Derived:
+    def virtual_tables(self) -> VirtualTables:
         """Tables that each host keeps by itself."""
-        if self._derived is None:
-            self._derived = read_derived(self._rows)
-        return self._derived
+        if self._virtual_tables is None:
+            self._virtual_tables = read_virtual_tables(self._rows)
+        return self._virtual_tables
 
     def has_triggers(self) -> bool:
         """Whether the schema has triggers of its own, on any table or view."""
@@ -262,13 +262,13 @@ class Schema:
     def triggered(self) -> set[str]:
         """Tables whose triggers may write to ordinary tables, or refuse rows."""
         if self._triggered is None:
-            self._triggered = {table for name, table, _ in self._rows(TRIGGERS) if name not in self.derived.pure}
+            self._triggered = {table for name, table, _ in self._rows(TRIGGERS) if name not in self.virtual_tables.pure}
         return self._triggered
 
     def is_view(self, name: str) -> bool:
         return bool(self._rows("SELECT 1 FROM main.sqlite_master WHERE type = 'view' AND name = ?", name))
 
-    def supported_tables(self) -> list[TableShape]:
+    def supported_tables(self) -> list[TableSchema]:
         """Shapes of the tables that can be replicated, by name."""
         found = []
         for name in self.table_names():
@@ -283,7 +283,7 @@ class Schema:
         spelled = {sql: table for _, table, sql in self._rows(TRIGGERS)}
         for typed, name, place, sql in rows:
             table = spelled.get(sql, typed)
-            if is_replicated(table) and table not in self.derived.shadows:
+            if is_replicated(table) and table not in self.virtual_tables.shadows:
                 found[table] = f"{found.get(table, '')}{name}\0{place}\0{sql}\0"
         return found
 
@@ -307,7 +307,7 @@ class Schema:
     def _rows(self, sql: str, *parameters: object) -> list[tuple[Any, ...]]:
         return self._cursor.execute(sql, parameters).fetchall()
 
-    def _load(self, name: str) -> TableShape:
+    def _load(self, name: str) -> TableSchema:
         sql = self.definition(name)
         if not sql:
             raise KeyError(name)
@@ -329,7 +329,7 @@ class Schema:
         autoincrement = columns[key[0]] if re.search(r"\bAUTOINCREMENT\b", sql, re.IGNORECASE) else ""
         foreign_keys = self.foreign_keys(name)
         described = [name, list(columns), [row[2] for row in stored], list(key)]
-        return TableShape(
+        return TableSchema(
             name=name,
             columns=columns,
             key=key,
@@ -341,7 +341,7 @@ class Schema:
             digest=hashlib.blake2b(msgspec.msgpack.encode(described), digest_size=8).digest(),
             positions=positions,
             lookups=self._lookups(name, sql, positions, {row[1]: row[2] for row in stored}, key),
-            watched=self.derived.watched(name, columns),
+            watched=self.virtual_tables.watched(name, columns),
             resolves=bool(_RESOLVES.search(sql)),
         )
 
@@ -358,16 +358,16 @@ class Schema:
             if is_partial or column not in declared or key == (positions[column],):
                 continue
             if found_type := _lookup_type(declared[column], sql):
-                found[column] = Lookup(column, positions[column], found_type, first_slot(name, (column,)))
+                found[column] = Lookup(column, positions[column], found_type, first_bucket(name, (column,)))
         return tuple(found.values())
 
     def _check_supported(self, name: str, sql: str) -> None:
-        if name in self.derived:
+        if name in self.virtual_tables:
             raise UnsupportedTable(
                 f"table {name!r} is a derived one, or part of one: each host keeps its own rows. "
                 "Write to the virtual table itself, or to the tables that fill it."
             )
-        if reason := self.derived.refused.get(name):
+        if reason := self.virtual_tables.refused.get(name):
             raise UnsupportedTable(f"{reason}, so other hosts cannot follow it. {FILL_OTHERWISE}")
         if match := _ON_CONFLICT.search(sql):
             raise UnsupportedTable(

@@ -11,23 +11,24 @@ from zlib import crc32
 
 import msgspec
 
-SLOTS: Final = 65_536
+BUCKETS: Final = 65_536
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def slots_of(table: str, keys: Iterable[tuple[Any, ...]]) -> set[int]:
+def buckets_of(table: str, keys: Iterable[tuple[Any, ...]]) -> set[int]:
     """The slots of rows of one table, by a CRC-32 of its name and the key.
 
     Keys that differ only in a last integer get neighbouring slots. So new rows in a sequence touch few pages.
     """
     start = crc32(table.encode())
     return {
-        (first_slot(table, key[:-1]) + key[-1] if key and type(key[-1]) is int else crc32(_encode(key), start)) % SLOTS
+        (first_bucket(table, key[:-1]) + key[-1] if key and type(key[-1]) is int else crc32(_encode(key), start))
+        % BUCKETS
         for key in keys
     }
 
 
-def first_slot(table: str, key: tuple[Any, ...]) -> int:
+def first_bucket(table: str, key: tuple[Any, ...]) -> int:
     """For keys that consist of `key` and an integer: the slot of the integer 0, before the modulo."""
     return crc32(_encode(key), crc32(table.encode()))

@@ -17,13 +17,13 @@ import msgspec
 
 from raftlog.state_machine.metadata.applied import DIALECTS, ROW
 from raftlog.state_machine.transactions.fingerprint import EMPTY, add
-from raftlog.state_machine.transactions.table_schema import MANY_VALUES, TableShape
-from raftlog.state_machine.transactions.version_buckets import SLOTS, slots_of
+from raftlog.state_machine.transactions.table_schema import MANY_VALUES, TableSchema
+from raftlog.state_machine.transactions.version_buckets import BUCKETS, buckets_of
 
 # A write set with more rows of one table than this marks the whole table.
-MAX_MARKED_ROWS: Final = 4_096
+MAX_VERSIONED_ROWS: Final = 4_096
 # A write set with more old and new rows of one table than this marks one slot for all values of the table's lookups.
-MAX_MARKED_IMAGES: Final = 64
+MAX_VERSIONED_IMAGES: Final = 64
 # The books' row holds at most so many slots, about 1 KB, before they go into the checkpoint. A table counts as ten.
 MAX_RECENT: Final = 120
 
@@ -34,7 +34,7 @@ _CHECKPOINT: Final = (
 )
 
 
-class TableMarks(NamedTuple):
+class TableVersions(NamedTuple):
     """The marks of one table. The numbers are indices of entries; 0: there was none."""
 
     changed: int
@@ -44,7 +44,7 @@ class TableMarks(NamedTuple):
     fingerprint: bytes
 
 
-NO_MARKS: Final = TableMarks(0, 0, 0, 0, EMPTY)
+NO_VERSIONS: Final = TableVersions(0, 0, 0, 0, EMPTY)
 
 
 class Recent(msgspec.Struct, array_like=True):
@@ -55,15 +55,15 @@ class Recent(msgspec.Struct, array_like=True):
     last_schema: int = 0  # the last one that changed the schema
     last_key_epoch: int = 0  # the highest key_epoch of all tables
     # Marks that were set since the checkpoint.
-    tables: dict[str, TableMarks] = {}
-    slots: dict[int, int] = {}
+    tables: dict[str, TableVersions] = {}
+    buckets: dict[int, int] = {}
 
 
 _encode = msgspec.msgpack.Encoder().encode
 decode_recent = msgspec.msgpack.Decoder(Recent).decode
 
 
-class Marks:
+class Versions:
     """The marks of a SQLite database, through one cursor, in its thread and inside the caller's transaction.
 
     A reader asks the database each time. A transaction that applies entries keeps the marks in memory, from open() to
@@ -102,23 +102,25 @@ class Marks:
     def positions(self) -> Recent:
         return self._open or decode_recent(self._rows("SELECT marks FROM {}raftlog_appliedindex")[0][0])
 
-    def table(self, name: str) -> TableMarks:
+    def table(self, name: str) -> TableVersions:
         found = self.positions().tables.get(name) or self._due.tables.get(name)
         if found is None:
             rows = self._rows(f"SELECT * FROM {{}}raftlog_tables WHERE name = {self.placeholder}", name)
-            found = TableMarks._make(rows[0][1:]) if rows else NO_MARKS
+            found = TableVersions._make(rows[0][1:]) if rows else NO_VERSIONS
         return found
 
-    def tables(self) -> dict[str, TableMarks]:
+    def tables(self) -> dict[str, TableVersions]:
         newer = self._due.tables | self.positions().tables
-        return {name: TableMarks._make(marks) for name, *marks in self._rows("SELECT * FROM {}raftlog_tables")} | newer
+        return {
+            name: TableVersions._make(versions) for name, *versions in self._rows("SELECT * FROM {}raftlog_tables")
+        } | newer
 
-    def newest_slot(self, slots: Sequence[int]) -> int:
+    def newest_bucket(self, buckets: Sequence[int]) -> int:
         """Index of the last entry that wrote a row in any of these slots (0: none)."""
-        for newer in (self.positions().slots, self._due.slots):  # each has only newer marks than the next place
-            if found := newer.keys() & slots:
-                return max(newer[slot] for slot in found)
-        return self._stored_slot(slots) or 0
+        for newer in (self.positions().buckets, self._due.buckets):  # each has only newer marks than the next place
+            if found := newer.keys() & buckets:
+                return max(newer[bucket] for bucket in found)
+        return self._stored_bucket(buckets) or 0
 
     # Changes
 
@@ -127,23 +129,23 @@ class Marks:
         self._open = self._open or self.positions()
         return self._open
 
-    def set_table(self, name: str, marks: TableMarks) -> None:
+    def set_table(self, name: str, versions: TableVersions) -> None:
         recent = self.open()
-        recent.tables[name] = marks
-        recent.last_key_epoch = max(recent.last_key_epoch, marks.key_epoch)
+        recent.tables[name] = versions
+        recent.last_key_epoch = max(recent.last_key_epoch, versions.key_epoch)
 
     def fold(self, name: str, index: int, difference: int, *, all_rows: bool) -> None:
         """Entry `index` changed rows of `name`, and its fingerprint by `difference`."""
         _, schema_changed, earlier, key_epoch, fingerprint = self.table(name)
-        marks = TableMarks(
+        versions = TableVersions(
             index, schema_changed, index if all_rows else earlier, key_epoch, add(fingerprint, difference)
         )
-        self.open().tables[name] = marks
+        self.open().tables[name] = versions
 
     def savepoint(self) -> Recent:
         """A copy of the recent marks, which restore() puts back if the entry is undone."""
         recent = self.open()
-        return msgspec.structs.replace(recent, tables=dict(recent.tables), slots=dict(recent.slots))
+        return msgspec.structs.replace(recent, tables=dict(recent.tables), buckets=dict(recent.buckets))
 
     def restore(self, saved: Recent) -> None:
         self._open = saved
@@ -151,17 +153,17 @@ class Marks:
     def end_entry(self) -> None:
         """Nothing can undo the entry alone any more. If it has overfilled the row, all recent marks leave the row."""
         recent = self.open()
-        if len(recent.slots) + 10 * len(recent.tables) > MAX_RECENT:
+        if len(recent.buckets) + 10 * len(recent.tables) > MAX_RECENT:
             self._due.tables |= recent.tables
-            self._due.slots |= recent.slots
-            recent.tables, recent.slots = {}, {}
+            self._due.buckets |= recent.buckets
+            recent.tables, recent.buckets = {}, {}
 
     def close(self, index: int) -> bytes:
         """Entry `index` ends the transaction. Writes the checkpoint if it is due. Returns the marks for the row."""
         recent, due = self.open(), self._due
-        if due.tables or due.slots:
-            self._store("raftlog_tables", [(name, *marks) for name, marks in due.tables.items()])
-            self._store("raftlog_slots", sorted(due.slots.items()))
+        if due.tables or due.buckets:
+            self._store("raftlog_tables", [(name, *versions) for name, versions in due.tables.items()])
+            self._store("raftlog_slots", sorted(due.buckets.items()))
         self.forget()
         recent.applied, recent.tables = index, dict(sorted(recent.tables.items()))
         return _encode(recent)
@@ -175,9 +177,9 @@ class Marks:
     def _rows(self, sql: str, *parameters: object) -> Any:
         return self._cursor.execute(sql.format(self.own), parameters).fetchall()
 
-    def _stored_slot(self, slots: Sequence[int]) -> Any:
+    def _stored_bucket(self, buckets: Sequence[int]) -> Any:
         sql = "SELECT max(changed) FROM {}raftlog_slots WHERE slot IN "
-        chunks = (slots[start : start + 500] for start in range(0, len(slots), 500))
+        chunks = (buckets[start : start + 500] for start in range(0, len(buckets), 500))
         return max((self._rows(f"{sql}({','.join('?' * len(some))})", *some)[0][0] or 0 for some in chunks), default=0)
 
     def _store(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
@@ -189,21 +191,21 @@ class WrittenValues:
     """The slots of the values that an entry has written into columns with an index (shapes.Lookup). add() fills it."""
 
     def __init__(self) -> None:
-        self.slots: set[int] = set()
+        self.buckets: set[int] = set()
         self._images: dict[str, int] = {}  # table -> images so far
 
-    def add(self, shape: TableShape, images: Sequence[Sequence[Any]]) -> None:
+    def add(self, table_schema: TableSchema, images: Sequence[Sequence[Any]]) -> None:
         """`images`: old and new rows. A search for one of their values had another result before the entry."""
-        if not shape.lookups:
+        if not table_schema.lookups:
             return
-        count = self._images[shape.name] = self._images.get(shape.name, 0) + len(images)
-        if count > MAX_MARKED_IMAGES:
-            self.slots |= slots_of(shape.name, [MANY_VALUES])
+        count = self._images[table_schema.name] = self._images.get(table_schema.name, 0) + len(images)
+        if count > MAX_VERSIONED_IMAGES:
+            self.buckets |= buckets_of(table_schema.name, [MANY_VALUES])
             return
-        for column, position, _, first_slot in shape.lookups:
+        for column, position, _, first_bucket in table_schema.lookups:
             for image in images:
                 value = image[position]
                 if type(value) is int:
-                    self.slots.add((first_slot + value) % SLOTS)
+                    self.buckets.add((first_bucket + value) % BUCKETS)
                 elif value is not None:  # no search finds NULL
-                    self.slots |= slots_of(shape.name, [(column, value)])
+                    self.buckets |= buckets_of(table_schema.name, [(column, value)])

@@ -50,7 +50,7 @@ class Copy(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Derived:
+class VirtualTables:
     """The derived tables of a schema. All names are as SQLite spells them."""
 
     # Derived table -> the module that keeps it, in lower case.
@@ -77,7 +77,7 @@ class Derived:
         return next((table for table in self.modules if table.lower() == name), "")
 
     def watched(self, table: str, columns: Sequence[str]) -> frozenset[int] | None:
-        """See TableShape.watched."""
+        """See TableSchema.watched."""
         named = [copy.columns for copy in self.copies if copy.table == table]
         places = (place for place, column in enumerate(columns) if any(column.lower() in each for each in named))
         return frozenset(places) if named else None
@@ -93,10 +93,10 @@ class Derived:
         return found
 
 
-NONE: Final = Derived()
+NONE: Final = VirtualTables()
 
 
-def read_derived(rows: Callable[[str], list[tuple[Any, ...]]]) -> Derived:
+def read_virtual_tables(rows: Callable[[str], list[tuple[Any, ...]]]) -> VirtualTables:
     """`rows` runs a query on the database."""
     tables = dict(rows("SELECT name, sql FROM main.sqlite_master WHERE type = 'table'"))
     virtual = {name: sql for name, sql in tables.items() if (sql or "").startswith("CREATE VIRTUAL TABLE")}
@@ -126,7 +126,7 @@ def read_derived(rows: Callable[[str], list[tuple[Any, ...]]]) -> Derived:
                 pure.add(name)
         for target in trigger.targets:
             sources[target].add(table)
-    return Derived(
+    return VirtualTables(
         {name: _module_of(sql) for name, sql in virtual.items()},
         shadows,
         copies,
@@ -174,7 +174,7 @@ def varying(tokens: Sequence[Token], views: Mapping[str, list[Token]], parameter
 class Trigger:
     """One trigger of the schema, by its text in sqlite_master."""
 
-    def __init__(self, sql: str, derived: Iterable[str], views: Mapping[str, list[Token]]) -> None:
+    def __init__(self, sql: str, virtual_tables: Iterable[str], views: Mapping[str, list[Token]]) -> None:
         self._sql = sql
         self._views = views
         self._words = words = Words(sqlite_tokens(sql))
@@ -188,7 +188,7 @@ class Trigger:
         self._is_instead = words[3] == "INSTEAD"
         self._is_after = words[3] == "AFTER"
         self._event = next(place for place in range(3, self._on) if words[place] in _EVENTS)
-        self._names = {name.lower(): name for name in derived}
+        self._names = {name.lower(): name for name in virtual_tables}
         # Derived tables that it writes to, and the statements that do so.
         self.targets: set[str] = set()
         self._kept: list[Sequence[Token]] = []
@@ -261,10 +261,10 @@ class Copies:
         self._cursor = cursor
         self._made = 0  # how many TEMP triggers make() has made since the last drop()
 
-    def make(self, derived: Derived, needed: Callable[[Copy], bool] = lambda copy: True) -> None:
+    def make(self, virtual_tables: VirtualTables, needed: Callable[[Copy], bool] = lambda copy: True) -> None:
         """Copies with one head become one trigger, since the order of TEMP triggers depends on how many there are."""
         bodies: dict[str, str] = {}
-        for copy in filter(needed, derived.copies):
+        for copy in filter(needed, virtual_tables.copies):
             bodies[copy.head] = bodies.get(copy.head, "") + copy.body
         for head, body in bodies.items():
             self._cursor.execute(f"CREATE TEMP TRIGGER {COPY_PREFIX}{self._made} {head}BEGIN{body} END")

@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftlog.exceptions import InvalidEntry
-from raftlog.state_machine.transactions.table_schema import TableShape
+from raftlog.state_machine.transactions.table_schema import TableSchema
 
 FORMAT: Final = 1
 HASH_BYTES: Final = 16
@@ -27,7 +27,7 @@ HASH_BYTES: Final = 16
 # Flags of a write set
 FOREIGN_KEYS_OFF: Final = 1  # ran under PRAGMA foreign_keys = OFF: no foreign key is checked
 SNAPSHOT: Final = 2  # ran under snapshot isolation; for people who read the log
-UNTRIED: Final = 4  # did not run before it was proposed, so a database may refuse it (rule: untried rows)
+FAST_INSERT: Final = 4  # did not run before it was proposed, so a database may refuse it (rule: untried rows)
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -50,7 +50,7 @@ class RowChange(NamedTuple):
 
 
 class Assigned(tuple[Any, ...]):
-    """Both images of an update that has set some of TableShape.watched, perhaps to the values that they had."""
+    """Both images of an update that has set some of TableSchema.watched, perhaps to the values that they had."""
 
     columns: set[int]  # the watched positions that the update has set. Capture sets it once
 
@@ -83,7 +83,7 @@ class Reserve(msgspec.Struct, array_like=True, frozen=True, tag=5):
     count: int
 
 
-class Derive(msgspec.Struct, array_like=True, tag=6):
+class VirtualWrite(msgspec.Struct, array_like=True, tag=6):
     """A statement that writes to a derived table (virtual_tables.py). Every node runs it, once with each item of `runs`."""
 
     table: str
@@ -98,7 +98,7 @@ class SearchPath(msgspec.Struct, array_like=True, frozen=True, tag=7):
     schemas: str
 
 
-Captured = RowChange | tuple[Any, ...] | Statement | SequenceSet | Derive | SearchPath
+Captured = RowChange | tuple[Any, ...] | Statement | SequenceSet | VirtualWrite | SearchPath
 
 
 # Steps of a write set. `table` is a position in its `tables`.
@@ -126,7 +126,7 @@ class Deletes(msgspec.Struct, array_like=True, tag=2):
     rows: list[list[Any]]
 
 
-Step = Inserts | Updates | Deletes | Statement | SequenceSet | Reserve | Derive | SearchPath
+Step = Inserts | Updates | Deletes | Statement | SequenceSet | Reserve | VirtualWrite | SearchPath
 
 
 class Altered(msgspec.Struct, array_like=True, frozen=True):
@@ -214,14 +214,14 @@ def is_same(left: Value, right: Value) -> bool:
     return left != 0 or type(left) is not float or repr(left) == repr(right)
 
 
-def columns_to_set(shape: TableShape, values: Sequence[Any]) -> tuple[int, ...]:
+def columns_to_set(table_schema: TableSchema, values: Sequence[Any]) -> tuple[int, ...]:
     """The columns by which an update is made again: the changed ones, and those that fire the same triggers."""
-    width = len(shape.columns)
+    width = len(table_schema.columns)
     changed = {position for position in range(width) if not is_same(values[position], values[width + position])}
     if isinstance(values, Assigned):
         changed |= values.columns
-    if not changed and shape.watched is not None:  # `UPDATE … SET a = a` is how an index is filled again
-        changed = {max(set(range(width)) - shape.watched, default=0)}
+    if not changed and table_schema.watched is not None:  # `UPDATE … SET a = a` is how an index is filled again
+        changed = {max(set(range(width)) - table_schema.watched, default=0)}
     return tuple(sorted(changed))
 
 
@@ -232,8 +232,8 @@ class StepBuilder:
     index. There the order of the changes counts (rule: order of changes). The thread that commits makes and uses it.
     """
 
-    def __init__(self, shapes: Mapping[int, TableShape]) -> None:
-        self._shapes = shapes  # by capture's numbers
+    def __init__(self, table_schemas: Mapping[int, TableSchema]) -> None:
+        self._table_schemas = table_schemas  # by capture's numbers
         self._numbers: dict[int, int] = {}  # capture's number -> position in tables
         self.tables: list[tuple[str, bytes]] = []
         self.steps: list[Step] = []
@@ -251,42 +251,42 @@ class StepBuilder:
                 self.steps.append(change)
                 self.changes_anything |= not isinstance(change, SearchPath)
                 continue
-            if isinstance(change, Derive):
-                self._derive(change)
+            if isinstance(change, VirtualWrite):
+                self._write_virtual(change)
                 continue
             operation, number, values = change
-            shape = self._shapes[number]
+            table_schema = self._table_schemas[number]
             table = self.table(number)
             if operation == INSERT:
-                self._insert(table, shape, values)
+                self._insert(table, table_schema, values)
             elif operation == DELETE:
-                self._delete(table, shape, values)
+                self._delete(table, table_schema, values)
             else:
-                self._update(table, shape, values)
-            if shape.watched is not None:  # a trigger has seen all rows as they are now
+                self._update(table, table_schema, values)
+            if table_schema.watched is not None:  # a trigger has seen all rows as they are now
                 self._mergeable.clear()
 
-    def _derive(self, change: Derive) -> None:
+    def _write_virtual(self, change: VirtualWrite) -> None:
         """The statement may read rows of this write set. So they must be as they were when it ran."""
         self._mergeable.clear()
         self.changes_anything = True
         last = self.steps[-1] if self.steps else None
-        if isinstance(last, Derive) and (last.sql, last.settings) == (change.sql, change.settings):
+        if isinstance(last, VirtualWrite) and (last.sql, last.settings) == (change.sql, change.settings):
             last.runs += change.runs
             return
-        self.steps.append(Derive(change.table, change.sql, list(change.runs), change.settings))
+        self.steps.append(VirtualWrite(change.table, change.sql, list(change.runs), change.settings))
         if (change.table, b"") not in self.tables:  # certification looks whether its schema has changed
             self.tables.append((change.table, b""))
 
     def table(self, number: int) -> int:
         position = self._numbers.get(number)
         if position is None:
-            position = self._numbers[number] = self.table_of(self._shapes[number])
+            position = self._numbers[number] = self.table_of(self._table_schemas[number])
         return position
 
-    def table_of(self, shape: TableShape) -> int:
+    def table_of(self, table_schema: TableSchema) -> int:
         """Position of a table in `tables`, added where it is not there yet."""
-        described = (shape.name, shape.digest)
+        described = (table_schema.name, table_schema.digest)
         if described not in self.tables:
             self.tables.append(described)
         return self.tables.index(described)
@@ -297,9 +297,9 @@ class StepBuilder:
         self._touched.add(row)
         return row_hash(image)
 
-    def _insert(self, table: int, shape: TableShape, values: Sequence[Any]) -> None:
+    def _insert(self, table: int, table_schema: TableSchema, values: Sequence[Any]) -> None:
         self.changes_anything = True
-        row = (table, shape.key_of(values))
+        row = (table, table_schema.key_of(values))
         self._touched.add(row)
         image = list(values)
         self._mergeable[row] = (None, image)
@@ -309,9 +309,9 @@ class StepBuilder:
         else:
             self.steps.append(Inserts(table, [image]))
 
-    def _delete(self, table: int, shape: TableShape, values: Sequence[Any]) -> None:
+    def _delete(self, table: int, table_schema: TableSchema, values: Sequence[Any]) -> None:
         self.changes_anything = True
-        key = shape.key_of(values)
+        key = table_schema.key_of(values)
         row = (table, key)
         self._mergeable.pop(row, None)
         change = [*key, self._hash_of(row, values)]
@@ -321,21 +321,21 @@ class StepBuilder:
         else:
             self.steps.append(Deletes(table, [change]))
 
-    def _update(self, table: int, shape: TableShape, values: Sequence[Any]) -> None:
-        width = len(shape.columns)
+    def _update(self, table: int, table_schema: TableSchema, values: Sequence[Any]) -> None:
+        width = len(table_schema.columns)
         old, new = values[:width], values[width:]
-        changed = columns_to_set(shape, values)
+        changed = columns_to_set(table_schema, values)
         if changed:
             self.changes_anything = True
-        key = shape.key_of(old)
+        key = table_schema.key_of(old)
         row = (table, key)
-        if shape.unique.isdisjoint(changed):
+        if table_schema.unique.isdisjoint(changed):
             if self._merge(row, changed, new):
                 return
-        elif not set(shape.key).isdisjoint(changed):
+        elif not set(table_schema.key).isdisjoint(changed):
             self._mergeable.pop(row, None)
         change = [*key, self._hash_of(row, old), *(new[position] for position in changed)]
-        new_row = (table, shape.key_of(new))
+        new_row = (table, table_schema.key_of(new))
         self._touched.add(new_row)
         self._mergeable[new_row] = (changed, change)
         last = self.steps[-1] if self.steps else None

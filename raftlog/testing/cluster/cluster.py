@@ -30,7 +30,7 @@ from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime import clock
 from raftlog.testing.cluster.contents import MAX_SHOWN, differences, read_contents
-from raftlog.testing.cluster.databases import NodeDatabases, temporary_folder
+from raftlog.testing.cluster.databases import NodeDatabases, temporary_directory
 from raftlog.testing.cluster.network import MemoryNetwork
 from raftlog.testing.cluster.node import ClusterNode
 
@@ -69,7 +69,7 @@ class Cluster:
 
     def __enter__(self) -> Cluster:
         with ExitStack() as entering:
-            folder = entering.enter_context(temporary_folder())
+            folder = entering.enter_context(temporary_directory())
             own = {**getattr(django_settings, "RAFTLOG", {}), "DATABASE": self.alias, "PROPOSAL_TIMEOUT": self._timeout}
             entering.enter_context(override_settings(RAFTLOG=own))
             self._databases.open(folder)

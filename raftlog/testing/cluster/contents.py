@@ -47,8 +47,8 @@ def read_contents(path: Path | str) -> dict[str, Table]:
         connection.execute("BEGIN")
         schema = Schema(connection)
         found = {name: _read(connection, name) for name in schema.table_names()}
-        for name in schema.derived.modules:
-            found[name] = Table((), {row: row for row in answers(connection.execute, schema.derived, name)})
+        for name in schema.virtual_tables.modules:
+            found[name] = Table((), {row: row for row in answers(connection.execute, schema.virtual_tables, name)})
         return found
 
 

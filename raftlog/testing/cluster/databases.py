@@ -29,7 +29,7 @@ _NODE_THREAD = re.compile(r"raftlog-(\w+)-")
 
 
 @contextmanager
-def temporary_folder() -> Iterator[Path]:
+def temporary_directory() -> Iterator[Path]:
     parent = MEMORY if MEMORY.is_dir() else None
     with tempfile.TemporaryDirectory(prefix="raftlog-", dir=parent, ignore_cleanup_errors=True) as folder:
         yield Path(folder)
@@ -136,7 +136,7 @@ def make_wrapper(alias: str, engine: str, path: Path) -> BaseDatabaseWrapper:
     settings = connections.settings[alias]
     options = settings["OPTIONS"] if settings["ENGINE"] in (STOCK, REPLICATED) else {}
     if engine == STOCK:
-        options = {key: value for key, value in options.items() if key not in ("isolation", "turn_limit")}
+        options = {key: value for key, value in options.items() if key not in ("isolation", "write_lock_timeout")}
     made = {**settings, "ENGINE": engine, "NAME": str(path), "OPTIONS": options}
     wrapper: BaseDatabaseWrapper = load_backend(engine).DatabaseWrapper(made, alias)
     return wrapper
@@ -167,7 +167,7 @@ def redirected(alias: str, path: Path) -> Iterator[Any]:
 @cache
 def migrated(alias: str) -> bytes:
     """The content of a SQLite file with the project's migrated tables."""
-    with temporary_folder() as folder:
+    with temporary_directory() as folder:
         with redirected(alias, folder / "template"):
             call_command("migrate", database=alias, run_syncdb=True, interactive=False, verbosity=0)
         return (folder / "template").read_bytes()

@@ -17,7 +17,7 @@ from raftlog.exceptions import TransportError
 from raftlog.runtime import clock
 from raftlog.runtime.ports import ChannelFactory, PeerMessage
 from raftlog.runtime.server import RaftServer
-from raftlog.runtime.threads import NowDoing
+from raftlog.runtime.threads import SetStatus
 from raftlog.transport.frames import PEER_CODEC
 
 Requests = SimpleQueue[PeerMessage | None]
@@ -84,7 +84,7 @@ class MemoryChannel:
             for carried in self._carry(answer):
                 answers.put(carried)
 
-        def serve(now_doing: NowDoing) -> None:
+        def serve(set_status: SetStatus) -> None:
             peer.peer_connected(self.node_id)
             while (message := requests.get()) is not None:
                 if not peer.serve(self.node_id, [message], clock.monotonic(), reply):

@@ -12,8 +12,8 @@ from raftlog.consensus.entries import EntryBatch
 from raftlog.consensus.state import Role
 from raftlog.exceptions import ApplyStopped
 from raftlog.node.node import STOP_TIMEOUT, Node
-from raftlog.runtime.component import Part
-from raftlog.runtime.ports import NoCare, Outcome
+from raftlog.runtime.component import Component
+from raftlog.runtime.ports import NoMaintenance, Outcome
 from raftlog.runtime.server import RaftServer
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.storage import Storage
@@ -32,7 +32,7 @@ class GatedMachine(DatabaseStateMachine):
         return super().apply(batch)
 
 
-class Care(NoCare):
+class Maintenance(NoMaintenance):
     """Lets applications use the database once it has caught up with the log."""
 
     def __init__(self, machine: DatabaseStateMachine) -> None:
@@ -45,8 +45,8 @@ class Care(NoCare):
 class BareNode(Node):
     """A node without snapshots and without comparisons of databases. Those parts would ask peers over real sockets."""
 
-    def _make_parts(self, service: RaftServer, storage: Storage, machine: Any) -> Iterator[Part]:
-        service.care = Care(machine)
+    def _make_components(self, service: RaftServer, storage: Storage, machine: Any) -> Iterator[Component]:
+        service.maintenance = Maintenance(machine)
         return iter(())
 
 

@@ -23,7 +23,7 @@ from django.db import IntegrityError, connections
 from raftlog.client.propose import limits
 from raftlog.exceptions import RaftlogError
 from raftlog.testing.cluster.contents import Difference, differences, read_contents
-from raftlog.testing.cluster.databases import temporary_folder
+from raftlog.testing.cluster.databases import temporary_directory
 from raftlog.testing.determinism.cases import Case
 from raftlog.testing.determinism.conditions import BASE_ENVIRONMENT, BY_NAME, NOISE, Condition
 
@@ -93,7 +93,7 @@ def check(cases: Sequence[Case], *, keys: bool | None = None) -> Checked:
     """
     if keys is None:
         keys = connections[limits().alias].vendor == "postgresql"
-    with temporary_folder() as folder:
+    with temporary_directory() as folder:
         checker = _Checker(cases, folder)
         return Checked(checker.findings([name for name in BY_NAME if keys or name != "keys"]), checker.raised())
 

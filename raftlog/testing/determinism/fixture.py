@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftlog.state_machine.commands.registry import CommandFunction
-from raftlog.testing.cluster.databases import temporary_folder
+from raftlog.testing.cluster.databases import temporary_directory
 from raftlog.testing.determinism.cases import make_case
 from raftlog.testing.determinism.checker import check
 from raftlog.testing.determinism.report import text
@@ -27,7 +27,7 @@ class Determinism:
             DeterminismError: the command could not be run.
             InvalidArguments: the arguments do not fit the command.
         """
-        with temporary_folder() as folder:
+        with temporary_directory() as folder:
             case = make_case(command, arguments, folder / "case.sqlite3")
             findings = check([case]).findings
         if findings:

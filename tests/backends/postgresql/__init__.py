@@ -13,7 +13,7 @@ from raftlog.backends.postgresql.apply import TransactionApplier
 from raftlog.client.key_blocks import KeyBlocks
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
-from raftlog.state_machine.transactions.certify import Verdict, VerdictKind
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.fingerprint import sum_of
 from raftlog.state_machine.transactions.write_set import reservation
 from tests import services
@@ -97,7 +97,7 @@ class Replica:
     def assert_fingerprints(self) -> None:
         schema = self.applier.schema
         schema.forget()
-        kept = {name: marks.fingerprint for name, marks in self.applier.marks.tables().items()}
+        kept = {name: versions.fingerprint for name, versions in self.applier.versions.tables().items()}
         scanned = {name: sum_of(self.applier.rows.images(schema.table(name))) for name in schema.table_names()}
         for name in kept.keys() | scanned.keys():  # dropped tables, too
             assert kept.get(name, bytes(16)) == scanned.get(name, bytes(16)), name
@@ -116,9 +116,9 @@ class Running:
         self.connection = connections[alias]
 
     @property
-    def control(self):
+    def interceptor(self):
         self.connection.ensure_connection()
-        return self.connection.connection.control
+        return self.connection.connection.interceptor
 
     def run(self, sql, *params):
         with self.connection.cursor() as cursor:
@@ -143,11 +143,11 @@ class Database(Running):
         self.replica = Replica(settings(1, SCHEMA))
         self.entries: list[tuple[int, bytes]] = []
         log.observers.append(self._take)
-        with self.control.internal():
-            self.control.applier.make_tables()
+        with self.interceptor.internal():
+            self.interceptor.applier.make_tables()
 
-    def _take(self, index, body, verdict) -> None:
-        assert self.replica.applier.apply_alone(index, body) == verdict
+    def _take(self, index, body, apply_result) -> None:
+        assert self.replica.applier.apply_alone(index, body) == apply_result
         self.entries.append((index, body))
 
     def assert_equal(self) -> None:
@@ -174,33 +174,33 @@ class Host(Running):
         database = settings(number, tables, **options)
         super().__init__(self.name, database, self)  # the host is its own log: see commit()
         self.replica = Replica(database)  # the node: it applies to the same database on a connection of its own
-        self.verdicts: list[Verdict] = []  # of the entries that this host has applied; catch_up() adds to them
+        self.apply_results: list[ApplyResult] = []  # of the entries that this host has applied; catch_up() adds to them
 
-    def commit(self, write_set, body, applier) -> Verdict:
+    def commit(self, write_set, body, applier) -> ApplyResult:
         """Append the entry to the log. Returns its verdict, once this host's node has applied the log up to it."""
         self.cluster.entries.append(body)
         return self.catch_up()
 
-    def cluster_write_lock(self, timeout, *, is_fence=False):
+    def cluster_write_lock(self, timeout, *, is_schema_lock=False):
         """Never grants the write lock, because these tests are about conflicts."""
         return nullcontext(False)
 
     def connected(self, cluster_id):
         """Does nothing, because these hosts belong to no cluster."""
 
-    def reserve(self, table, count) -> Verdict:
+    def reserve(self, table, count) -> ApplyResult:
         self.cluster.entries.append(reservation(table, count))
         return self.catch_up()
 
-    def catch_up(self, upto: int | None = None) -> Verdict:
-        for index in range(len(self.verdicts) + 1, (len(self.cluster.entries) if upto is None else upto) + 1):
-            self.verdicts.append(self.replica.applier.apply_alone(index, self.cluster.entries[index - 1]))
-        return self.verdicts[-1] if self.verdicts else Verdict(VerdictKind.APPLIED)
+    def catch_up(self, upto: int | None = None) -> ApplyResult:
+        for index in range(len(self.apply_results) + 1, (len(self.cluster.entries) if upto is None else upto) + 1):
+            self.apply_results.append(self.replica.applier.apply_alone(index, self.cluster.entries[index - 1]))
+        return self.apply_results[-1] if self.apply_results else ApplyResult(ApplyStatus.APPLIED)
 
     @property
     def holds_locks(self) -> bool:
         """Applying here would wait for the transaction that is open."""
-        return self.control.capture.has_changes
+        return self.interceptor.capture.has_changes
 
     def close(self) -> None:
         super().close()
@@ -220,7 +220,7 @@ class Cluster:
         first.replica.assert_fingerprints()
         for host in others:
             host.catch_up()
-            assert host.verdicts == first.verdicts
+            assert host.apply_results == first.apply_results
             assert contents(host.replica.connection) == contents(first.replica.connection)
 
     def close(self) -> None:

@@ -76,7 +76,7 @@ def test_commands_are_captured_and_draw_from_the_replicated_counter(host):
     assert done.wait(60)
     thread.join(60)
     host.replica.assert_fingerprints()
-    assert host.replica.applier.marks.tables()["parent"].changed == 7
+    assert host.replica.applier.versions.tables()["parent"].changed == 7
     assert host.replica.applier.applied_index == 7
 
 
@@ -85,14 +85,14 @@ def test_reserved_keys_are_void_where_an_entry_begins_another_cluster(host):
         port.void_reserved_keys(9)
         end_with(port, 9)
 
-    assert host.control.key_epoch("parent") < 9
+    assert host.interceptor.key_epoch("parent") < 9
     _, thread = applying_in_a_thread(host, work)
     thread.join(60)
-    assert host.control.key_epoch("parent") == 9
+    assert host.interceptor.key_epoch("parent") == 9
 
 
 def test_an_edit_with_the_triggers_switched_off_is_noticed(host):
-    port = ApplyPort(host.control)
+    port = ApplyPort(host.interceptor)
     port.was_changed_elsewhere()
     host.run("UPDATE worded SET n = 7 WHERE word = 'a'")  # apply's own
     assert not port.was_changed_elsewhere()
@@ -139,7 +139,7 @@ def test_a_role_that_may_not_switch_triggers_off_cannot_apply(host):
         with connect(host.connection.settings_dict) as raw:
             raw.execute(f"GRANT ALL ON DATABASE {name} TO {name}")
         with pytest.raises(ApplyStopped, match="GRANT SET ON PARAMETER"):
-            ApplyPort(limited.control)
+            ApplyPort(limited.interceptor)
     finally:
         limited.close()
         with connect(host.connection.settings_dict) as raw:

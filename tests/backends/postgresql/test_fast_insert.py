@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from raftlog.backends.fast_insert import Uncertain
 from raftlog.backends.postgresql.fast_insert import Column, stored
 from raftlog.client.exceptions import TransactionConflict, UniqueConflict
-from raftlog.state_machine.transactions.certify import VerdictKind
-from raftlog.state_machine.transactions.write_set import UNTRIED, decode_write_set
+from raftlog.state_machine.transactions.certify import ApplyStatus
+from raftlog.state_machine.transactions.write_set import FAST_INSERT, decode_write_set
 from tests import services
 from tests.backends.postgresql import Cluster, connect
 
@@ -81,12 +81,12 @@ def herbs(cluster, number=0):
 
 
 def was_untried(cluster):
-    return bool(decode_write_set(cluster.entries[-1]).flags & UNTRIED)
+    return bool(decode_write_set(cluster.entries[-1]).flags & FAST_INSERT)
 
 
 def assert_nothing_was_refused(cluster):
     cluster.assert_equal()  # this compares fingerprints with the stored rows, too
-    assert {verdict.kind for verdict in cluster.hosts[0].verdicts} == {VerdictKind.APPLIED}
+    assert {apply_result.kind for apply_result in cluster.hosts[0].apply_results} == {ApplyStatus.APPLIED}
 
 
 @pytest.fixture(scope="module")
@@ -196,7 +196,9 @@ def test_a_row_that_another_host_was_first_with_raises_the_ordinary_error(cluste
     herbs(cluster, 1).create(name="sage")
     with pytest.raises(IntegrityError, match="already exists"):
         herbs(cluster, 0).create(name="sage")
-    assert [verdict.kind for verdict in cluster.hosts[0].verdicts].count(VerdictKind.UNIQUE_CONFLICT) == 1
+    assert [apply_result.kind for apply_result in cluster.hosts[0].apply_results].count(
+        ApplyStatus.UNIQUE_CONFLICT
+    ) == 1
     cluster.assert_equal()
 
 
@@ -204,7 +206,7 @@ def test_an_error_that_nobody_has_foreseen_is_a_verdict_and_stops_no_host(cluste
     monkeypatch.setattr("raftlog.backends.postgresql.fast_insert.MAX_ROW_BYTES", 10**6)
     with pytest.raises(OperationalError, match="index row size"):
         herbs(cluster).create(note="".join(uuid.uuid4().hex for _ in range(200)))
-    assert cluster.hosts[0].verdicts[-1].kind is VerdictKind.REFUSED
+    assert cluster.hosts[0].apply_results[-1].kind is ApplyStatus.REFUSED
     assert herbs(cluster).create().pk
     cluster.assert_equal()
 
@@ -360,8 +362,8 @@ def test_a_change_that_comes_between_is_a_conflict(cluster, reads):
         run(lambda: two.run("DELETE FROM herb WHERE name IS NULL"), parent=parent)
     with pytest.raises(TransactionConflict, match="schema"):
         run(lambda: two.run("CREATE INDEX i ON herb (grams)"))
-    books = "raftlog_appliedindex"  # an installed snapshot brings a new table
-    swap = f"ALTER TABLE {books} RENAME TO old; CREATE TABLE {books} AS TABLE old; DROP TABLE old"
+    metadata_oid = "raftlog_appliedindex"  # an installed snapshot brings a new table
+    swap = f"ALTER TABLE {metadata_oid} RENAME TO old; CREATE TABLE {metadata_oid} AS TABLE old; DROP TABLE old"
     with pytest.raises(TransactionConflict, match="snapshot"):
         run(lambda: one.replica.connection.execute(swap))
     assert names(cluster) == ["mine", "sage"]

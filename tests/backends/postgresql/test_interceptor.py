@@ -385,7 +385,7 @@ def test_a_transaction_without_autocommit_is_one_entry(database):
 
 
 def test_a_transaction_beyond_the_limit_says_what_fits(database):
-    database.control.max_bytes = 20_000
+    database.interceptor.max_bytes = 20_000
     rows = "INSERT INTO worded SELECT 'w' || i, i FROM generate_series(1, %s) i"
     with pytest.raises(TransactionTooLarge, match=r"batch_size=\d+"):
         database.run(rows, 5_000)

@@ -27,14 +27,14 @@ def host(hosts):
     return hosts[0]
 
 
-def shape(host, table="worded"):
+def table_schema(host, table="worded"):
     """The shape of a table, as the next transaction of a new connection sees it."""
     host.connection.close()
     with transaction.atomic(host.name):
         host.run("SELECT 1")
-        control = host.control
-        with control.internal():
-            return control.schema.table(table)
+        interceptor = host.interceptor
+        with interceptor.internal():
+            return interceptor.schema.table(table)
 
 
 def test_a_new_connection_writes_without_asking_for_tables(host, monkeypatch):
@@ -43,34 +43,34 @@ def test_a_new_connection_writes_without_asking_for_tables(host, monkeypatch):
     asking, rows = [], Schema._rows
     monkeypatch.setattr(Schema, "_rows", lambda schema, *given: asking.append(schema) or rows(schema, *given))
     host.run("INSERT INTO parent (name) VALUES ('second')")
-    assert host.control.schema not in asking
-    host.control.schema.forget()
-    with host.control.internal():
-        host.control.schema.table("parent")
-    assert host.control.schema in asking
+    assert host.interceptor.schema not in asking
+    host.interceptor.schema.forget()
+    with host.interceptor.internal():
+        host.interceptor.schema.table("parent")
+    assert host.interceptor.schema in asking
 
 
 def test_a_migration_of_another_host_between_two_connections_is_noticed(hosts):
     host, other = hosts
-    before = shape(host)
-    assert shape(host) is before
+    before = table_schema(host)
+    assert table_schema(host) is before
     host.connection.close()
     other.catch_up()
     other.run("ALTER TABLE worded DROP COLUMN n; ALTER TABLE worded ADD COLUMN more text")
     host.catch_up()
     host.run("INSERT INTO worded VALUES ('after', 'more')")
-    assert shape(host).columns == ("word", "more")
+    assert table_schema(host).columns == ("word", "more")
 
 
 def test_a_schema_that_is_rolled_back_was_never_seen_by_others(host):
-    before = shape(host)
+    before = table_schema(host)
     with transaction.atomic(host.name):
         host.run("ALTER TABLE worded ADD COLUMN more text")
         host.run("INSERT INTO worded VALUES ('lost', 1, 'x')")
-        with host.control.internal():
-            assert host.control.schema.table("worded").columns == ("word", "n", "more")
+        with host.interceptor.internal():
+            assert host.interceptor.schema.table("worded").columns == ("word", "n", "more")
         transaction.set_rollback(True, using=host.name)
-    assert shape(host) is before
+    assert table_schema(host) is before
 
 
 def test_a_schema_that_a_function_changed_and_lost_was_never_seen_by_others(host):
@@ -83,7 +83,7 @@ def test_a_schema_that_a_function_changed_and_lost_was_never_seen_by_others(host
     with transaction.atomic(host.name):
         host.run("SELECT setval('parent_id_seq', alter_it())")
         transaction.set_rollback(True, using=host.name)
-    assert shape(host, "parent").columns == ("id", "name", "rank")
+    assert table_schema(host, "parent").columns == ("id", "name", "rank")
 
 
 def test_threads_with_a_connection_each_load_the_same_shape(host):
@@ -93,10 +93,10 @@ def test_threads_with_a_connection_each_load_the_same_shape(host):
     def load():
         with transaction.atomic(host.name), closing(connections[host.name]) as connection:
             connection.cursor().execute("SELECT 1")
-            control = connection.connection.control
+            interceptor = connection.connection.interceptor
             together.wait(60)
-            with control.internal():
-                found.append(control.schema.table("another"))
+            with interceptor.internal():
+                found.append(interceptor.schema.table("another"))
 
     threads = [threading.Thread(target=load) for _ in range(4)]
     for thread in threads:
@@ -110,7 +110,7 @@ def test_threads_with_a_connection_each_load_the_same_shape(host):
 def test_another_host_s_tables_are_others(hosts):
     one, other = hosts
     other.catch_up()
-    assert shape(one) is not shape(other)
+    assert table_schema(one) is not table_schema(other)
 
 
 def test_an_older_snapshot_gets_a_value_of_its_own():

@@ -25,7 +25,7 @@ def hosts(django_db_blocker):
     with django_db_blocker.unblock(), closing(Cluster(2, SCHEMA)) as cluster:
         for host in cluster.hosts:
             host.catch_up()
-            host.cluster_write_lock = lambda timeout, is_fence=False: nullcontext(True)
+            host.cluster_write_lock = lambda timeout, is_schema_lock=False: nullcontext(True)
         yield cluster.hosts
         cluster.assert_equal()
 
@@ -137,7 +137,7 @@ def test_settings_hold_until_their_transaction_ends(hosts):
         two.run("INSERT INTO parent (name) VALUES ('other')")
         one.catch_up()
         one.run("UPDATE worded SET n = 2 WHERE word = 'a'")
-        assert one.control.base == len(one.verdicts)  # it went on from the newer state
+        assert one.interceptor.base == len(one.apply_results)  # it went on from the newer state
         assert one.run(look) == [("local", "set", "session")]
     assert one.run(look) == [("", "", "session")]
 
@@ -196,7 +196,7 @@ def test_a_connection_that_the_state_machine_has_ended_raises_a_conflict(hosts):
     """The next statement raises it, even if that is raftlog's own BEGIN."""
     host = hosts[0]
     with connect(host.connection.settings_dict) as admin:
-        admin.execute("SELECT pg_terminate_backend(%s)", (host.control.connection.info.backend_pid,))
+        admin.execute("SELECT pg_terminate_backend(%s)", (host.interceptor.connection.info.backend_pid,))
     with pytest.raises(TransactionConflict), transaction.atomic(host.alias):
         host.run("SELECT 1")
     assert host.run("SELECT 1") == [(1,)]
@@ -239,7 +239,7 @@ def test_an_atomic_block_that_nobody_runs_again_takes_the_clusters_write_lock_be
     """
     host = hosts[0]
     asked = []  # a timeout for each time that the host asked for the write lock
-    host.cluster_write_lock = lambda timeout, is_fence=False: asked.append(timeout) or nullcontext(False)
+    host.cluster_write_lock = lambda timeout, is_schema_lock=False: asked.append(timeout) or nullcontext(False)
     with_key = "INSERT INTO parent (id, name) VALUES (%s, %s)"
     with transaction.atomic(host.alias):
         host.run(with_key, *host.connection.automatic_keys("parent", 1), "a")

@@ -11,7 +11,7 @@ from django.db import DatabaseError, IntegrityError, OperationalError, models, t
 from raftlog.client.exceptions import TransactionConflict, TransactionOutcomeUnknown, UniqueConflict
 from raftlog.client.key_blocks import FIRST_BLOCK
 from raftlog.client.retry import retry_on_conflict
-from raftlog.state_machine.transactions.certify import Verdict, VerdictKind
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from tests.backends import postgresql
 from tests.backends.postgresql import SCHEMA, Cluster, connect
 from tests.backends.test_transaction import Thing, things
@@ -48,7 +48,7 @@ def test_automatic_keys_of_several_hosts_do_not_collide(cluster):
     made = things(cluster.hosts[1]).bulk_create([Thing(rank=number) for number in range(500)])
     assert len({thing.pk for thing in made}) == 500
     cluster.assert_equal()
-    assert {verdict.kind for verdict in cluster.hosts[0].verdicts} == {VerdictKind.APPLIED}
+    assert {apply_result.kind for apply_result in cluster.hosts[0].apply_results} == {ApplyStatus.APPLIED}
     # Raw SQL gets a key above those that Django has used on this host.
     (key,) = cluster.hosts[1].run("INSERT INTO thing (name, rank) VALUES ('raw', 1) RETURNING id")[0]
     assert key > max(thing.pk for thing in made)
@@ -96,8 +96,8 @@ def test_an_object_that_is_saved_again_after_a_rollback_overwrites_no_other_row(
 
 def test_the_keys_of_an_insert_that_was_run_again_are_not_given_twice(cluster, monkeypatch):
     host = cluster.hosts[0]
-    monkeypatch.setattr(host.control.untried_rows, "takes", lambda table, count: False)
-    refusals, commit = [Verdict(VerdictKind.CONFLICT, "another entry was first")], host.commit
+    monkeypatch.setattr(host.interceptor.fast_insert, "takes", lambda table, count: False)
+    refusals, commit = [ApplyResult(ApplyStatus.CONFLICT, "another entry was first")], host.commit
     monkeypatch.setattr(host, "commit", lambda *entry: refusals.pop() if refusals else commit(*entry))
     assert things(host).create().pk != things(host).create().pk
 
@@ -195,7 +195,7 @@ def test_what_a_function_reads_inside_a_lookup_by_key_counts(cluster):
 def test_a_connection_does_not_keep_the_values_of_its_updates(cluster):
     host = cluster.hosts[0]
     things(host).update(name="somebody@example.org")
-    assert "example.org" not in host.control._setting_names
+    assert "example.org" not in host.interceptor._setting_names
 
 
 @pytest.mark.parametrize(
@@ -239,7 +239,7 @@ def test_a_row_inserted_beside_a_lookup_by_key_does_not_make_it_a_read_of_the_ta
         things(one).create(pk=77, name="mine")
         two.catch_up()
         things(two).create(pk=78, name="other")
-    assert {verdict.kind for verdict in one.verdicts} == {VerdictKind.APPLIED}
+    assert {apply_result.kind for apply_result in one.apply_results} == {ApplyStatus.APPLIED}
 
     def looks_for_the_others_key():
         with transaction.atomic(using=one.name):
@@ -292,7 +292,7 @@ def test_who_gets_the_write_lock_goes_on_from_where_the_log_is(cluster, monkeypa
     two.catch_up()
 
     @contextmanager
-    def write_lock(timeout, *, is_fence=False):
+    def write_lock(timeout, *, is_schema_lock=False):
         one.run("UPDATE worded SET n = n + 1")
         two.catch_up()
         yield True
@@ -340,7 +340,7 @@ def test_random_transactions_leave_equal_rows_on_all_hosts(django_db_blocker, se
             for _ in range(40):
                 host = rng.choice(cluster.hosts)
                 if rng.random() < 0.3:
-                    host.catch_up(rng.randint(len(host.verdicts), len(cluster.entries)))
+                    host.catch_up(rng.randint(len(host.apply_results), len(cluster.entries)))
                 try:
                     with transaction.atomic(host.name):
                         for _ in range(rng.randint(1, 4)):
@@ -392,8 +392,8 @@ def test_a_database_that_was_edited_refuses_what_does_not_fit_and_says_why(clust
         raw.execute("SET session_replication_role = replica; UPDATE worded SET n = 8")
     one.run("UPDATE worded SET n = 2")
     two.catch_up()
-    assert one.verdicts[-1].kind is VerdictKind.APPLIED
-    assert two.verdicts[-1].kind is VerdictKind.CONFLICT
+    assert one.apply_results[-1].kind is ApplyStatus.APPLIED
+    assert two.apply_results[-1].kind is ApplyStatus.CONFLICT
     unexplained = two.replica.applier.unexplained
     assert (unexplained.table, unexplained.key) == ("worded", ("a",))
 

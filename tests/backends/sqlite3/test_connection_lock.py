@@ -8,18 +8,18 @@ import sqlite3
 import pytest
 from django.db import transaction
 
-from raftlog.backends.sqlite3.interceptor import Control
+from raftlog.backends.sqlite3.interceptor import StatementInterceptor
 from raftlog.backends.sqlite3.write_lock import watchdog
 from raftlog.backends.transaction import State
-from raftlog.client.exceptions import TurnExpired
+from raftlog.client.exceptions import WriteLockTimeout
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import SCHEMA
 from tests.backends.sqlite3.test_write_lock import ALIAS, ENDLESS
 from tests.waiting import wait_until
 
 
-def is_used_by_this_thread(control: Control) -> bool:
-    return control.lock._lock._is_owned()
+def is_used_by_this_thread(interceptor: StatementInterceptor) -> bool:
+    return interceptor.lock._lock._is_owned()
 
 
 def test_every_use_of_a_connection_holds_its_lock(tmp_path, django_db_blocker):
@@ -29,14 +29,14 @@ def test_every_use_of_a_connection_holds_its_lock(tmp_path, django_db_blocker):
         (host,) = cluster.hosts
         with host.connection.cursor() as cursor:
             cursor.executescript(SCHEMA)
-        control = host.connection.connection.control
+        interceptor = host.connection.connection.interceptor
         held = []
 
         def authorize(*action):
-            held.append(is_used_by_this_thread(control))
-            return control.authorizer(*action)
+            held.append(is_used_by_this_thread(interceptor))
+            return interceptor.authorizer(*action)
 
-        host.connection.connection.create_function("row", 0, lambda: held.append(is_used_by_this_thread(control)))
+        host.connection.connection.create_function("row", 0, lambda: held.append(is_used_by_this_thread(interceptor)))
         host.connection.connection.set_authorizer(authorize)
         uses = {
             "key": lambda: host.connection.automatic_keys("parent", 1),
@@ -61,15 +61,15 @@ def test_an_open_result_does_not_keep_an_expired_transaction_alive(make_database
     """SQLite interrupts every statement, even ROLLBACK, until the last open statement has ended."""
     database = make_database()
     database.run("INSERT INTO worded VALUES ('a', 1), ('b', 2), ('c', 3)")
-    database.control.turn_limit = 0.5
+    database.interceptor.write_lock_timeout = 0.5
     raw = database.connection.connection
-    with pytest.raises(TurnExpired), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
+    with pytest.raises(WriteLockTimeout), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
         database.run("INSERT INTO plain VALUES (1, 1)")
         result = raw.execute("SELECT word FROM worded")
         assert result.fetchone()
         database.run(ENDLESS)
     database.connection.fetch_open_results()
-    with pytest.raises(TurnExpired):
+    with pytest.raises(WriteLockTimeout):
         result.fetchall()
     other = database.connection.copy()
     with other.cursor() as cursor:
@@ -80,25 +80,25 @@ def test_an_open_result_does_not_keep_an_expired_transaction_alive(make_database
 
 def test_a_deadline_ends_with_the_write_lock_that_it_was_set_for(make_database):
     database = make_database()
-    write_lock = database.control.write_lock
+    write_lock = database.interceptor.write_lock
     write_lock.take()
     watchdog.watch(write_lock, 600, lambda: False)
-    write_lock.give_back()
+    write_lock.release()
     assert write_lock not in watchdog._watched
 
 
 @pytest.mark.parametrize("begins", ["before", "inside"])
 def test_a_schema_change_is_not_ended_by_the_limit(make_database, begins):
-    database = make_database(turn_limit=600)
+    database = make_database(write_lock_timeout=600)
 
     def writes_without_limit():
         """Write a row. Returns whether the write lock has no deadline now."""
         database.run("INSERT INTO plain VALUES (1, 1)")
-        limit = database.control._deadline
+        limit = database.interceptor._deadline
         return limit is None or not limit._is_on
 
     if begins == "before":
-        database.control.turn_limit = 0.02
+        database.interceptor.write_lock_timeout = 0.02
         with database.connection.schema_editor():
             assert writes_without_limit()
     else:
@@ -106,10 +106,10 @@ def test_a_schema_change_is_not_ended_by_the_limit(make_database, begins):
             assert not writes_without_limit()
             with database.connection.schema_editor(atomic=False):
                 assert writes_without_limit()
-    database.control.turn_limit = 0.02
-    with pytest.raises(TurnExpired), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
+    database.interceptor.write_lock_timeout = 0.02
+    with pytest.raises(WriteLockTimeout), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
         assert not writes_without_limit()
-        wait_until(lambda: database.control.state is State.DEAD)
+        wait_until(lambda: database.interceptor.state is State.DEAD)
 
 
 def test_an_interrupt_by_the_application_is_its_own(make_database):

@@ -20,7 +20,7 @@ from raftlog.client.exceptions import TransactionConflict
 from raftlog.state_machine.transactions.fingerprint import EMPTY, scan
 from raftlog.state_machine.transactions.sqlite_settings import can_switch_triggers_off
 from raftlog.state_machine.transactions.table_schema import affinity
-from raftlog.state_machine.transactions.write_set import UNTRIED, decode_write_set, is_same
+from raftlog.state_machine.transactions.write_set import FAST_INSERT, decode_write_set, is_same
 from tests.backends.cluster import Cluster
 
 TYPES = (
@@ -100,14 +100,18 @@ def cluster(tmp_path, django_db_blocker):
 
 
 def was_untried(cluster):
-    return bool(decode_write_set(cluster.entries[-1]).flags & UNTRIED)
+    return bool(decode_write_set(cluster.entries[-1]).flags & FAST_INSERT)
 
 
 def assert_whole(cluster):
     """The hosts are equal, and the fingerprints that the entries gave are those of the stored rows."""
     cluster.assert_equal()
     applier = cluster.hosts[0].applier
-    known = {name: marks.fingerprint for name, marks in applier.marks.tables().items() if marks.fingerprint != EMPTY}
+    known = {
+        name: versions.fingerprint
+        for name, versions in applier.versions.tables().items()
+        if versions.fingerprint != EMPTY
+    }
     assert known == {name: found for name, found in scan(applier.connection, applier.schema).items() if found != EMPTY}
 
 
@@ -226,7 +230,7 @@ def test_a_row_that_a_search_table_follows_is_not_tried(cluster):
     )
     two.catch_up()
     made = Sort.objects.using(two.name).create(name="black")
-    assert decode_write_set(cluster.entries[-1]).flags & UNTRIED
+    assert decode_write_set(cluster.entries[-1]).flags & FAST_INSERT
     for host in cluster.hosts:
         host.catch_up()
         assert host.run("SELECT rowid FROM search WHERE search MATCH 'black'") == [(made.pk,)]
@@ -256,7 +260,7 @@ def test_rows_that_refer_to_others_are_proposed_as_they_are(cluster):
 
 
 def waiting(host):
-    return len(host.connection.connection.control.held)
+    return len(host.connection.connection.interceptor.held)
 
 
 def test_rows_of_a_transaction_are_not_tried(cluster):
@@ -349,7 +353,7 @@ def test_reads_before_the_rows_that_wait_are_certified(cluster):
 
 
 def test_a_conflict_after_a_pause_is_noted_even_if_it_is_caught(cluster):
-    """RetryConflicts needs the note where a view turns the exception into an error response."""
+    """RetryConflictsMiddleware needs the note where a view turns the exception into an error response."""
     one, two = cluster.hosts
 
     @transaction.atomic(one.name)

@@ -65,7 +65,7 @@ def test_an_atomic_block_that_nobody_runs_again_takes_the_clusters_write_lock_be
     """Django's own INSERTs take keys that are reserved for this process, so they need no write lock."""
     host = cluster.hosts[0]
     asked = []
-    host.cluster_write_lock = lambda timeout, is_fence=False: asked.append(1) or nullcontext(False)
+    host.cluster_write_lock = lambda timeout, is_schema_lock=False: asked.append(1) or nullcontext(False)
     inserts = {
         "a key of a block": (lambda: things(host).create(name="orm"), 0),
         "a key by hand": (lambda: host.run("INSERT INTO thing (id, name, rank) VALUES (900, 'x', 0)"), 0),

@@ -14,7 +14,7 @@ from raftlog.backends.sqlite3.read_set import _keys_of
 from raftlog.backends.sqlite3.statements import describe
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.state_machine.transactions.table_schema import MANY_VALUES, Schema
-from raftlog.state_machine.transactions.versions import MAX_MARKED_IMAGES
+from raftlog.state_machine.transactions.versions import MAX_VERSIONED_IMAGES
 from tests.backends.cluster import Cluster
 
 TABLES = (
@@ -98,7 +98,7 @@ def test_an_entry_of_many_rows_marks_all_values(hosts):
     one, two = hosts
     one.run("BEGIN")
     one.run(BY_NAME, "nobody")
-    rows = [(number, f"name {number}", number, 1) for number in range(100, 101 + MAX_MARKED_IMAGES)]
+    rows = [(number, f"name {number}", number, 1) for number in range(100, 101 + MAX_VERSIONED_IMAGES)]
     with two.connection.cursor() as cursor:
         cursor.executemany(INSERT, rows)
     one.run(*NEW)
@@ -109,12 +109,12 @@ def test_an_entry_of_many_rows_marks_all_values(hosts):
 
 
 @pytest.fixture
-def shape(hosts):
+def table_schema(hosts):
     return Schema(hosts[0].raw).table("person")
 
 
-def test_lookups_begin_an_index_and_compare_by_value(hosts, shape):
-    assert {(lookup.column, lookup.type) for lookup in shape.lookups} == {("name", str), ("team_id", int)}
+def test_lookups_begin_an_index_and_compare_by_value(hosts, table_schema):
+    assert {(lookup.column, lookup.type) for lookup in table_schema.lookups} == {("name", str), ("team_id", int)}
     # real and partial are left out, as is a table with a collation
     assert {lookup.column for lookup in Schema(hosts[0].raw).table("user").lookups} == {"team_id"}
 
@@ -151,16 +151,16 @@ NAME, TEAM = '"person"."name"', '"person"."team_id"'
         (f"{NAME} = ? AND {TEAM} = (SELECT 1)", ["a"], None),
     ],
 )
-def test_a_condition_names_its_values_if_sqlite_compares_by_value(shape, where, parameters, keys):
+def test_a_condition_names_its_values_if_sqlite_compares_by_value(table_schema, where, parameters, keys):
     found = describe(f'SELECT "person"."id" FROM "person" WHERE {where}').by_column
-    got = _keys_of(shape, found[1], parameters) if found else None
+    got = _keys_of(table_schema, found[1], parameters) if found else None
     assert got == (keys if keys is None or len(keys[0]) == 1 else [MANY_VALUES, *keys])
 
 
-def test_parameters_count_from_the_end(shape):
+def test_parameters_count_from_the_end(table_schema):
     sql = f'UPDATE "person" SET "age" = ?, "score" = ? WHERE ({TEAM} = ? AND "person"."age" > ?)'
     _, equalities = describe(sql).by_column
-    assert _keys_of(shape, equalities, [1, 2.0, 7, 5]) == [MANY_VALUES, ("team_id", 7)]
+    assert _keys_of(table_schema, equalities, [1, 2.0, 7, 5]) == [MANY_VALUES, ("team_id", 7)]
 
 
 @pytest.fixture
@@ -191,9 +191,9 @@ def test_what_django_asks_most_is_certified_by_value(auth):
     for table, query in queries.items():
         with transaction.atomic(using=alias):
             query()
-            observed = connection.connection.control.observed.settle()
-            assert table not in observed.tables
-            assert MANY_VALUES in {key for name, key in observed.rows if name == table}
+            read_set = connection.connection.interceptor.read_set.settle()
+            assert table not in read_set.tables
+            assert MANY_VALUES in {key for name, key in read_set.rows if name == table}
 
 
 def test_different_users_are_got_or_created_at_once_and_the_same_one_once(auth):

@@ -11,14 +11,14 @@ import pytest
 from django.db import IntegrityError, transaction
 
 from raftlog.client.exceptions import TransactionConflict, UniqueConflict
-from raftlog.state_machine.transactions.certify import VerdictKind
+from raftlog.state_machine.transactions.certify import ApplyStatus
 
 ALIAS = "replicated"
 UPDATE_BY_ID = 'UPDATE "parent" SET "rank" = %s WHERE "parent"."id" = %s'
 UPDATE_BY_RANK = 'UPDATE "parent" SET "rank" = %s WHERE "parent"."rank" = %s'
 DELETE_BY_ID = 'DELETE FROM "parent" WHERE "parent"."id" IN (%s, %s)'
 ANOTHER_ROW = "INSERT INTO plain VALUES (1, 2)"
-APPLIED, CONFLICT, UNIQUE = VerdictKind.APPLIED, VerdictKind.CONFLICT, VerdictKind.UNIQUE_CONFLICT
+APPLIED, CONFLICT, UNIQUE = ApplyStatus.APPLIED, ApplyStatus.CONFLICT, ApplyStatus.UNIQUE_CONFLICT
 
 
 class Held(Exception):
@@ -50,15 +50,15 @@ def database(make_database):
 @contextmanager
 def held(database):
     log = HoldingLog()
-    control = database.control
-    control.log = log
+    interceptor = database.interceptor
+    interceptor.log = log
     try:
         with transaction.atomic(ALIAS):
             yield log.bodies
     except Held:
         pass
     finally:
-        control.log = database.log
+        interceptor.log = database.log
 
 
 def run_held(database, *statements):
@@ -70,22 +70,22 @@ def run_held(database, *statements):
 
 def apply(database, body):
     """Apply the entry at the next index, here and on the replica. Both must give the same verdict."""
-    with database.control.internal():
-        database.control.capture.sink.muted = True
-        verdict = database.log.commit(None, body, database.control.applier)
-        database.control.capture.sink.muted = False
+    with database.interceptor.internal():
+        database.interceptor.capture.sink.muted = True
+        apply_result = database.log.commit(None, body, database.interceptor.applier)
+        database.interceptor.capture.sink.muted = False
     database.assert_equal()
-    return verdict.kind
+    return apply_result.kind
 
 
 def test_a_single_statement_is_certified_by_what_it_read_too(database):
     log = HoldingLog()
-    database.control.log = log
+    database.interceptor.log = log
     try:
         with pytest.raises(Held):
             database.run("INSERT INTO worded SELECT 'total', sum(rank) FROM parent")
     finally:
-        database.control.log = database.log
+        database.interceptor.log = database.log
     database.run("UPDATE parent SET rank = 100")
     assert apply(database, log.bodies[0]) == CONFLICT
 
@@ -238,21 +238,21 @@ def test_conflicts_are_raised_at_commit_and_change_nothing(database):
         holds_write_lock = True
         key_blocks = None
 
-        def __init__(self, verdict):
-            self.verdict = verdict
+        def __init__(self, apply_result):
+            self.apply_result = apply_result
 
         def commit(self, write_set, body, applier):
-            return self.verdict
+            return self.apply_result
 
-    from raftlog.state_machine.transactions.certify import Verdict
+    from raftlog.state_machine.transactions.certify import ApplyResult
 
     before = database.run("SELECT * FROM parent")
     for kind, expected in (
-        (VerdictKind.CONFLICT, TransactionConflict),
-        (VerdictKind.UNIQUE_CONFLICT, UniqueConflict),
-        (VerdictKind.INTEGRITY, IntegrityError),
+        (ApplyStatus.CONFLICT, TransactionConflict),
+        (ApplyStatus.UNIQUE_CONFLICT, UniqueConflict),
+        (ApplyStatus.INTEGRITY, IntegrityError),
     ):
-        database.control.log = Verdicts(Verdict(kind, "because"))
+        database.interceptor.log = Verdicts(ApplyResult(kind, "because"))
         called = []
         with pytest.raises(expected, match="because"), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
             transaction.on_commit(lambda: called.append(1), using=ALIAS)  # noqa: B023
@@ -282,7 +282,7 @@ def test_a_single_statement_is_run_again_until_it_fits(database):
 
     from raftlog.state_machine.transactions.write_set import decode_write_set, encode_write_set
 
-    database.control.log = Interloper()
+    database.interceptor.log = Interloper()
     database.run('UPDATE "parent" SET "rank" = ("parent"."rank" + %s) WHERE "parent"."id" = %s', 1, 1)
     # It began with 1. Twice, another transaction added 100 to what this one was about to store; then this one added 1.
     assert database.run("SELECT rank FROM parent WHERE id = 1") == [(1 + 101 + 101 + 1,)]

@@ -102,7 +102,7 @@ def made_anew(name: str, rows: list[tuple]) -> list:
         raw.execute(statements.partition(";")[0])
         raw.executemany("INSERT INTO note VALUES (?, ?, ?, ?, ?)", rows)
         raw.execute(fill)
-        return sorted(answers(raw.execute, Schema(raw).derived, name), key=repr)
+        return sorted(answers(raw.execute, Schema(raw).virtual_tables, name), key=repr)
 
 
 def check(cluster, names) -> None:
@@ -175,7 +175,7 @@ def test_each_index_equals_one_made_anew_after_random_changes_on_two_hosts(clust
             host.catch_up()
         with suppress(IntegrityError, TransactionConflict):
             writer.work(host, another)
-    assert sum(not verdict.kind for verdict in one.verdicts) > 20
+    assert sum(not apply_result.kind for apply_result in one.apply_results) > 20
     check(cluster, INDEXES)
 
 
@@ -244,8 +244,8 @@ def test_a_command_fills_the_index_on_each_host(cluster):
             port.record(99)
             end_with(port, 99)
     check(cluster, ["outside"])
-    (marks,) = {host.applier.marks.table("own").changed for host in cluster.hosts}
-    assert marks == 99
+    (versions,) = {host.applier.versions.table("own").changed for host in cluster.hosts}
+    assert versions == 99
 
 
 def test_a_search_that_a_transaction_relies_on_is_certified(indexed):
@@ -274,7 +274,9 @@ def test_an_index_survives_a_pause_of_its_transaction(cluster):
     other.catch_up()
     with transaction.atomic(one.name):
         add(one)
-        one.connection.connection.control.pause(lambda: [other.run("INSERT INTO seen VALUES (1, 2)"), one.catch_up()])
+        one.connection.connection.interceptor.pause(
+            lambda: [other.run("INSERT INTO seen VALUES (1, 2)"), one.catch_up()]
+        )
         assert one.run("SELECT rowid FROM outside WHERE outside MATCH 'tea'") == [(1,)]
     check(cluster, ["outside"])
 
@@ -284,7 +286,7 @@ def test_a_savepoint_of_before_a_pause_lets_no_trigger_fire_twice(indexed):
     with transaction.atomic(one.name):
         add(one)
         with transaction.atomic(one.name):
-            one.connection.connection.control.pause(lambda: None)
+            one.connection.connection.interceptor.pause(lambda: None)
             transaction.set_rollback(True, using=one.name)
         add(one)
         assert found(one) == [1, 2]
@@ -428,7 +430,7 @@ def replicated(indexed):
 
 
 def test_a_python_that_cannot_follow_is_told_before_the_table_is_made(cluster, monkeypatch):
-    monkeypatch.setattr(authorizer, "cannot_derive", lambda: "needs Python 3.12 or newer")
+    monkeypatch.setattr(authorizer, "cannot_replay_virtual", lambda: "needs Python 3.12 or newer")
     with pytest.raises(NotReplicable, match=r"virtual table outside needs Python 3\.12"):
         cluster.hosts[0].script(OUTSIDE[0])
     cluster.assert_equal()

@@ -18,7 +18,7 @@ from django.db import transaction
 from raftlog.backends.sqlite3 import write_lock
 from raftlog.backends.sqlite3.write_lock import Watchdog, WriteLock
 from raftlog.backends.transaction import State
-from raftlog.client.exceptions import TransactionTooLarge, TurnExpired
+from raftlog.client.exceptions import TransactionTooLarge, WriteLockTimeout
 from raftlog.runtime import clock
 from tests.waiting import wait_until
 
@@ -84,7 +84,7 @@ def test_the_write_lock_passes_between_processes(tmp_path):
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as other:
         assert other.stdout.readline() == "asks\n"
         assert mine.holder_pid() == os.getpid()
-        mine.give_back()
+        mine.release()
         assert other.stdout.readline() == "has it\n"
         assert mine.holder_pid() == other.pid
         other.kill()  # the kernel gives the write lock of a dead process back
@@ -101,7 +101,7 @@ print("asks", flush=True)
 write_lock.take()
 print("has it", flush=True)
 sys.stdin.readline()
-write_lock.give_back()
+write_lock.release()
 """
 
 
@@ -143,10 +143,10 @@ def test_the_state_machine_goes_before_writers_that_wait(tmp_path):
     thread.start()
     wait_until(lambda: apply.waiting_since)
     wait_until(lambda: is_blocked(os.getpid()))
-    first.give_back()
+    first.release()
     thread.join(30)
     assert apply.held  # no writer was first: it would still hold the lock
-    apply.give_back()
+    apply.release()
     for writer in writers:
         assert writer.has_it()
         writer.end()
@@ -246,36 +246,36 @@ def test_the_write_lock_of_a_connection_that_nobody_closed_is_given_back(make_da
 
 
 def test_a_transaction_that_keeps_its_write_lock_too_long_is_rolled_back(make_database):
-    database = make_database(turn_limit=0.05)
+    database = make_database(write_lock_timeout=0.05)
     before = database.entries
-    with pytest.raises(TurnExpired, match=r"0\.05 s"), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
+    with pytest.raises(WriteLockTimeout, match=r"0\.05 s"), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
         database.run("INSERT INTO plain VALUES (1, 1)")
-        wait_until(lambda: database.control.state is State.DEAD)
+        wait_until(lambda: database.interceptor.state is State.DEAD)
         other = database.connection.copy()
         with other.cursor() as cursor:
             cursor.execute("INSERT INTO plain VALUES (2, 2)")
         other.close()
         for sql in ("SELECT 1", "INSERT INTO plain VALUES (3, 3)"):
-            with pytest.raises(TurnExpired):
+            with pytest.raises(WriteLockTimeout):
                 database.run(sql)
     assert database.run("SELECT a FROM plain") == [(2,)]
     assert database.entries == before + 1
-    with pytest.raises(TurnExpired), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
+    with pytest.raises(WriteLockTimeout), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
         database.run("INSERT INTO plain VALUES (4, 4)")
-        wait_until(lambda: database.control.state is State.DEAD)
-    database.control.turn_limit = None
+        wait_until(lambda: database.interceptor.state is State.DEAD)
+    database.interceptor.write_lock_timeout = None
     database.run("INSERT INTO plain VALUES (5, 5)")
     assert database.run("SELECT a FROM plain ORDER BY a") == [(2,), (5,)]
     database.assert_equal()
 
 
 def test_a_statement_that_runs_too_long_is_interrupted(make_database):
-    database = make_database(turn_limit=0.05)
-    with pytest.raises(TurnExpired), transaction.atomic(ALIAS):
+    database = make_database(write_lock_timeout=0.05)
+    with pytest.raises(WriteLockTimeout), transaction.atomic(ALIAS):
         database.run(ENDLESS)
-    with pytest.raises(TurnExpired):
+    with pytest.raises(WriteLockTimeout):
         database.run(ENDLESS)
-    database.control.turn_limit = None
+    database.interceptor.write_lock_timeout = None
     database.run("INSERT INTO plain VALUES (5, 5)")
     assert database.run("SELECT a FROM plain") == [(5,)]
     database.assert_equal()
@@ -283,8 +283,8 @@ def test_a_statement_that_runs_too_long_is_interrupted(make_database):
 
 def test_a_transaction_beyond_the_limit_says_what_fits(make_database):
     database = make_database()
-    control = database.control
-    control.max_bytes = control.capture.sink.max_bytes = 20_000
+    interceptor = database.interceptor
+    interceptor.max_bytes = interceptor.capture.sink.max_bytes = 20_000
     rows = (
         "INSERT INTO plain WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < %s) "
         "SELECT i, %s FROM n"
@@ -308,8 +308,8 @@ def test_who_may_not_write_the_database_is_told_so(tmp_path, monkeypatch):
 
 def test_a_transaction_of_short_statements_is_ended_too(make_database):
     """An interrupt reaches none of them: each ends before SQLite looks for one."""
-    database = make_database(turn_limit=0.05)
+    database = make_database(write_lock_timeout=0.05)
     until = clock.monotonic() + 8  # seconds, far beyond the limit
-    with pytest.raises(TurnExpired), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
+    with pytest.raises(WriteLockTimeout), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
         while clock.monotonic() < until:
             database.run("UPDATE worded SET n = n + 1")

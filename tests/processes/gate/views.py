@@ -8,7 +8,7 @@ from raftlog.client import propose
 from raftlog.client.exceptions import conflict
 from raftlog.client.node_log import log_for
 from raftlog.client.session import ClientSession
-from raftlog.state_machine.transactions.certify import VerdictKind
+from raftlog.state_machine.transactions.certify import ApplyStatus
 from tests.processes.gate.commands import add_row
 
 
@@ -18,9 +18,9 @@ def run(sql, *parameters):
 
 
 def reserve(name):
-    verdict = log_for("default").reserve("ungated", 1)
-    if verdict.kind is not VerdictKind.APPLIED:
-        raise conflict(verdict)
+    apply_result = log_for("default").reserve("ungated", 1)
+    if apply_result.kind is not ApplyStatus.APPLIED:
+        raise conflict(apply_result)
 
 
 ENTRIES = {

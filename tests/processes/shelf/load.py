@@ -16,7 +16,7 @@ from django.db.models import F
 
 from raftlog import retry_on_conflict
 from raftlog.runtime import clock
-from raftlog.state_machine.transactions.certify import VerdictKind
+from raftlog.state_machine.transactions.certify import ApplyStatus
 
 
 class Load:
@@ -46,10 +46,10 @@ class Load:
         commit = log.commit
 
         def counting(*arguments):
-            verdict = commit(*arguments)
+            apply_result = commit(*arguments)
             with self.lock:
-                self.conflicts += verdict.kind != VerdictKind.APPLIED
-            return verdict
+                self.conflicts += apply_result.kind != ApplyStatus.APPLIED
+            return apply_result
 
         log.commit = counting
 

@@ -378,13 +378,15 @@ class SqlClient:
         self._write_lock, self._write_lock_key, self._write_lock_sequence = (
             request,
             key,
-            0 if request.is_fence else self._sequence,
+            0 if request.is_schema_lock else self._sequence,
         )
         wait = self.rng.uniform(*GIVE_UP_AFTER)
         answered = self._waiting(self._write_lock_answered, True)
         refused = self._waiting_too(self._write_lock_answered, False)
         if self.node.is_up:
-            self.node.take_write_lock(key, request.is_fence, wait, lambda granted: (answered if granted else refused)())
+            self.node.take_write_lock(
+                key, request.is_schema_lock, wait, lambda granted: (answered if granted else refused)()
+            )
         self.simulation.after(wait * 1.2, refused)
 
     def _write_lock_answered(self, granted: bool) -> None:
@@ -407,12 +409,12 @@ class SqlClient:
             self._release_write_lock()
             return
         if self.node.is_up:
-            self.node.renew_write_lock(self._write_lock_key, write_lock.is_fence)
+            self.node.renew_write_lock(self._write_lock_key, write_lock.is_schema_lock)
         self.simulation.after(WRITE_LOCK_RENEWED_EVERY, lambda: self._watch_write_lock(write_lock))
 
     def _release_write_lock(self) -> None:
         if self._write_lock is not None:
-            if self.node.is_up and (self._write_lock.is_fence or self._write_lock_sequence):
+            if self.node.is_up and (self._write_lock.is_schema_lock or self._write_lock_sequence):
                 self.node.release_write_lock(self._write_lock_key)
             self._write_lock, self._write_lock_sequence = None, 0
 

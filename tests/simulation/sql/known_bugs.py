@@ -17,8 +17,8 @@ def _certification_skipped() -> list[Patch]:
     from raftlog.state_machine.transactions import entry as transaction_entry
     from raftlog.state_machine.transactions.entry import TransactionEntry
 
-    def old_image(self: Any, shape: Any, key: list[Any], before: bytes) -> Any:
-        return original(self, shape, key, b"")
+    def old_image(self: Any, table_schema: Any, key: list[Any], before: bytes) -> Any:
+        return original(self, table_schema, key, b"")
 
     original = TransactionEntry._old_image
     return [
@@ -43,7 +43,7 @@ def _verdict_depends_on_batch() -> list[Patch]:
         return original_transact(self, database, *arguments)
 
     def certify(self: Any) -> None:
-        begin = begins.setdefault(id(self.marks), self.marks.savepoint())
+        begin = begins.setdefault(id(self.versions), self.versions.savepoint())
         if max(begin.last_data, begin.last_schema) > self.write_set.base:
             original_certify(self)
 
@@ -60,15 +60,15 @@ def _verdict_depends_on_batch() -> list[Patch]:
 @mutation("capture-kept-after-rollback", "a rollback to a savepoint leaves what was captured", workload="sql")
 def _capture_kept_after_rollback() -> list[Patch]:
     configure_django()
-    from raftlog.backends.sqlite3 import interceptor as control
+    from raftlog.backends.sqlite3 import interceptor
 
     def rollback_to(self: Any, *arguments: Any) -> None:
         captured = list(self.capture.sink.changes)
         original(self, *arguments)
         self.capture.sink.changes[:] = captured
 
-    original = control.Control._rollback_to
-    return [(control.Control, "_rollback_to", rollback_to)]
+    original = interceptor.StatementInterceptor._rollback_to
+    return [(interceptor.StatementInterceptor, "_rollback_to", rollback_to)]
 
 
 @mutation("key-block-used-again", "after a crash a process goes on with its old blocks", workload="sql")

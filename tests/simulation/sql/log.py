@@ -8,11 +8,11 @@ from typing import Final
 
 from raftlog.client.exceptions import DatabaseMissing, TransactionOutcomeUnknown
 from raftlog.client.key_blocks import KeyBlocks
-from raftlog.client.node_log import verdict_of
+from raftlog.client.node_log import apply_result_of
 from raftlog.client.transaction_log import Applier
 from raftlog.consensus.entries import RESERVE, SCHEMA, TRANSACTION
 from raftlog.runtime.ports import Outcome
-from raftlog.state_machine.transactions.certify import Verdict
+from raftlog.state_machine.transactions.certify import ApplyResult
 from raftlog.state_machine.transactions.write_set import WriteSet, reservation
 from tests.simulation.sql.worker import here
 
@@ -30,8 +30,8 @@ class WantsProposal:
 class WantsClusterWriteLock:
     """A request for the cluster's write lock. The answer says whether the leader has granted it."""
 
-    def __init__(self, *, is_fence: bool) -> None:
-        self.is_fence = is_fence  # True: the exclusive lock of a schema change
+    def __init__(self, *, is_schema_lock: bool) -> None:
+        self.is_schema_lock = is_schema_lock  # True: the exclusive lock of a schema change
         # Becomes True, for good, once the holder's block has ended or the lock was not granted.
         # SqlClient then releases the lock.
         self.is_over = False
@@ -46,15 +46,15 @@ class HostLog:
         # Host.kill_applications() puts new ones here, since reserved keys end with their process.
         self.key_blocks: KeyBlocks | None = KeyBlocks()
 
-    def commit(self, write_set: WriteSet, body: bytes, applier: Applier) -> Verdict:
+    def commit(self, write_set: WriteSet, body: bytes, applier: Applier) -> ApplyResult:
         return self._propose(WantsProposal(SCHEMA if write_set.is_schema else TRANSACTION, body))
 
-    def reserve(self, table: str, count: int) -> Verdict:
+    def reserve(self, table: str, count: int) -> ApplyResult:
         return self._propose(WantsProposal(RESERVE, reservation(table, count)))
 
     @contextmanager
-    def cluster_write_lock(self, timeout: float, *, is_fence: bool = False) -> Iterator[bool]:
-        request = WantsClusterWriteLock(is_fence=is_fence)
+    def cluster_write_lock(self, timeout: float, *, is_schema_lock: bool = False) -> Iterator[bool]:
+        request = WantsClusterWriteLock(is_schema_lock=is_schema_lock)
         granted = here.worker.park(request)
         try:
             yield granted
@@ -67,8 +67,8 @@ class HostLog:
     def connected(self, cluster_id: str) -> None:
         """A simulated host is of one cluster for all its life."""
 
-    def _propose(self, request: WantsProposal) -> Verdict:
+    def _propose(self, request: WantsProposal) -> ApplyResult:
         outcome: Outcome | None = here.worker.park(request)
         if outcome is None:
             raise TransactionOutcomeUnknown("no answer came in time", NO_ID)
-        return verdict_of(outcome)
+        return apply_result_of(outcome)

@@ -73,7 +73,7 @@ class SqlMachine:
 
     def _compare(self) -> None:
         index, name = self.last_applied, self._host.alias
-        self._workload.compare(index, "what certification remembers", name, marks(self._host.reader))
+        self._workload.compare(index, "what certification remembers", name, versions(self._host.reader))
         if self._rng.random() < CHECK_ALL:
             self.compare_all()
 
@@ -116,7 +116,7 @@ def rows_of(connection: sqlite3.Connection, table: str) -> list[str]:
     return sorted(map(repr, connection.execute(f'SELECT * FROM main."{table}"').fetchall()))
 
 
-def marks(connection: sqlite3.Connection) -> dict[str, Any]:
+def versions(connection: sqlite3.Connection) -> dict[str, Any]:
     """raftlog's tables of sums. They are small, and differ if the contents differ."""
     tables = ("raftlog_tables", "raftlog_appliedindex", "raftlog_clientsession")
     found: dict[str, Any] = {table: rows_of(connection, table) for table in tables}

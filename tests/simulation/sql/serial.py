@@ -19,7 +19,7 @@ from raftlog.state_machine.batch import Entry
 from raftlog.state_machine.commands.context import CommandContext
 from raftlog.state_machine.commands.idempotency import row_id
 from raftlog.state_machine.commands.idempotency_key import IdempotencyName
-from raftlog.state_machine.transactions.certify import Verdict, VerdictKind, decode_verdict
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, decode_apply_result
 from raftlog.state_machine.transactions.table_schema import is_replicated
 from tests.simulation.safety import Violation
 from tests.simulation.sql import commands
@@ -107,19 +107,19 @@ class _Check:
         if entry.payload[0] == COMMAND:
             self.command(entry, outcome, attempt)
             return
-        verdict = decode_verdict(outcome.result)
-        if verdict.kind is not VerdictKind.APPLIED:
-            self.check_refusal(entry.index, verdict, attempt)
+        apply_result = decode_apply_result(outcome.result)
+        if apply_result.kind is not ApplyStatus.APPLIED:
+            self.check_refusal(entry.index, apply_result, attempt)
             return
         self.effective.add(entry.index)
         if key in attempt.entries:  # other entries of an attempt only reserve keys
             self.rerun(attempt, f"entry {entry.index}", keep=True)
             self.count_keys(attempt, entry.index)
 
-    def check_refusal(self, index: int, verdict: Verdict, attempt: Attempt) -> None:
+    def check_refusal(self, index: int, apply_result: ApplyResult, attempt: Attempt) -> None:
         """5. A transaction is refused only if an entry that it could not know of had an effect."""
         if attempt.base >= 0 and not any(attempt.base < other < index for other in self.effective):
-            text = f"entry {index} got {verdict.kind.name} ({verdict.reason}), and none came between:\n{attempt.text()}"
+            text = f"entry {index} got {apply_result.kind.name} ({apply_result.reason}), and none came between:\n{attempt.text()}"
             raise Violation("refused for a reason", text)
 
     def count_keys(self, attempt: Attempt, index: int) -> None:

@@ -81,7 +81,7 @@ class Claim:
             else:
                 here.worker.park(WantsWriteLock(self._write_lock, ahead))
 
-    def give_back(self) -> None:
+    def release(self) -> None:
         if self.held:
             self._write_lock.owner = None
             self._write_lock.freed()
@@ -93,7 +93,7 @@ class Claim:
         return ""
 
     def close(self) -> None:
-        self.give_back()
+        self.release()
 
 
 class WantsWriteLock:

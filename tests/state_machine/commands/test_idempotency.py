@@ -18,7 +18,7 @@ from raftlog.runtime import known_commands as abilities
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.commands import codec, idempotency
 from raftlog.state_machine.commands.idempotency_key import IdempotencyName, numbered_keys
-from raftlog.state_machine.transactions.versions import Marks
+from raftlog.state_machine.transactions.versions import Versions
 from tests.client.test_propose import is_command, stock
 from tests.state_machine.log import SESSION, START, LogWriter, apply_all, batch, opened, value_or_failure
 from tests.state_machine.warehouse import commands
@@ -197,8 +197,8 @@ def test_keys_are_captured_with_what_was_done_under_them(replicated_sqlite):
                 editor.create_model(IdempotencyKey)
             machine = DatabaseStateMachine("default")
             apply_all(machine, log_of(KEY, KEY).payloads)
-            tables = Marks(connection.connection).tables()
-            changed = [(name, marks.changed) for name, marks in tables.items() if name.startswith("raftlog")]
+            tables = Versions(connection.connection).tables()
+            changed = [(name, versions.changed) for name, versions in tables.items() if name.startswith("raftlog")]
             seen.append((changed, machine._applied.fingerprint))
             machine.close()
     assert seen[0] == seen[1]

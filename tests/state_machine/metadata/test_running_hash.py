@@ -14,7 +14,7 @@ from raftlog.state_machine.metadata.applied import read_applied
 from raftlog.state_machine.metadata.running_hash import History, Link, decode_differences, extend, first_difference
 from raftlog.state_machine.transactions.fingerprint import EMPTY, scan
 from raftlog.state_machine.transactions.table_schema import Schema
-from raftlog.state_machine.transactions.versions import Marks
+from raftlog.state_machine.transactions.versions import Versions
 from raftlog.state_machine.transactions.write_set import (
     FORMAT,
     Deletes,
@@ -36,7 +36,7 @@ def raw():
 
 def kept_and_scanned():
     other = raw()
-    kept = {name: marks.fingerprint for name, marks in Marks(other).tables().items()}
+    kept = {name: versions.fingerprint for name, versions in Versions(other).tables().items()}
     found = {name: kept.get(name, EMPTY) for name in Schema(other).table_names()}, scan(other, Schema(other))
     other.close()
     return found
@@ -48,12 +48,12 @@ class Log:
     def __init__(self) -> None:
         self.writer = opened()
         connection.ensure_connection()
-        self.shape = Schema(connection.connection).table(ITEM)
+        self.table_schema = Schema(connection.connection).table(ITEM)
 
     def transaction(self, *steps, base: int) -> None:
         writer = self.writer
         writer._sequence += 1
-        body = encode_write_set(WriteSet(FORMAT, base, 0, [(ITEM, self.shape.digest)], list(steps), [], []))
+        body = encode_write_set(WriteSet(FORMAT, base, 0, [(ITEM, self.table_schema.digest)], list(steps), [], []))
         writer.raw(client_payload(TRANSACTION, SESSION, writer._sequence, 0, body))
 
 
@@ -255,13 +255,13 @@ def test_a_short_transaction_that_fails_leaves_nothing_and_gives_the_write_lock_
 
         def failing():
             with port.short_transaction() as cursor:
-                assert port._control.write_lock.held
+                assert port._interceptor.write_lock.held
                 cursor.execute("UPDATE raftlog_appliedindex SET applied_index = %s", [77])
                 raise ZeroDivisionError
 
         with pytest.raises(ZeroDivisionError):
             failing()
-        assert not port._control.write_lock.held
+        assert not port._interceptor.write_lock.held
         assert not connection.connection.in_transaction
         assert read_applied(connection).index == 3
         with port.short_transaction() as cursor:

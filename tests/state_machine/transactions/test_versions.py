@@ -6,41 +6,41 @@ import sqlite3
 import pytest
 
 from raftlog.state_machine.transactions import versions as marks_module
-from raftlog.state_machine.transactions.versions import NO_MARKS, Marks, TableMarks
+from raftlog.state_machine.transactions.versions import NO_VERSIONS, TableVersions, Versions
 
 
-def assert_answers(marks, tables, slots, source):
+def assert_answers(versions, tables, buckets, source):
     asked = source.sample(range(50), 3)
-    assert marks.newest_slot(asked) == max(slots.get(slot, 0) for slot in asked)
-    assert [marks.table(name) for name in "abc"] == [tables.get(name, NO_MARKS) for name in "abc"]
-    assert marks.tables() == tables
+    assert versions.newest_bucket(asked) == max(buckets.get(bucket, 0) for bucket in asked)
+    assert [versions.table(name) for name in "abc"] == [tables.get(name, NO_VERSIONS) for name in "abc"]
+    assert versions.tables() == tables
 
 
 @pytest.mark.parametrize("room", [0, 35, 1_000])
 def test_staged_marks_answer_as_those_written_at_once(monkeypatch, room):
     monkeypatch.setattr(marks_module, "MAX_RECENT", room)
     source, connection = random.Random(6), sqlite3.connect(":memory:", isolation_level=None)
-    marks, reader = Marks(connection), Marks(connection)
-    marks.make_tables(dict)
+    versions, reader = Versions(connection), Versions(connection)
+    versions.make_tables(dict)
     index, committed = 0, ({}, {})
     for batch in range(60):
         connection.execute("BEGIN")
-        tables, slots = map(dict, committed)
+        tables, buckets = map(dict, committed)
         for _ in range(source.randrange(1, 6)):
             index += 1
             name, written = source.choice("abc"), dict.fromkeys(source.sample(range(50), 3), index)
-            saved, table = marks.savepoint(), TableMarks(index, 0, 0, index, bytes(16))
-            marks.set_table(name, table)
-            marks.open().slots |= written
+            saved, table = versions.savepoint(), TableVersions(index, 0, 0, index, bytes(16))
+            versions.set_table(name, table)
+            versions.open().buckets |= written
             if source.random() < 0.2:
-                marks.restore(saved)
+                versions.restore(saved)
             else:
-                marks.end_entry()
+                versions.end_entry()
                 tables[name] = table
-                slots |= written
-            assert_answers(marks, tables, slots, source)
-        marks.write(marks.close(index))
+                buckets |= written
+            assert_answers(versions, tables, buckets, source)
+        versions.write(versions.close(index))
         connection.execute("ROLLBACK" if batch % 5 == 4 else "COMMIT")
-        committed = committed if batch % 5 == 4 else (tables, slots)
+        committed = committed if batch % 5 == 4 else (tables, buckets)
         assert_answers(reader, *committed, source)
     connection.close()

@@ -40,7 +40,7 @@ TABLE = 1  # the number that capture has given to the table t
 
 
 @pytest.fixture
-def shape():
+def table_schema():
     """The shape of a table with a key, a unique column, and two others. Rows in these tests are (id, u, a, b)."""
     connection = sqlite3.connect(":memory:")
     connection.execute("CREATE TABLE t (id integer PRIMARY KEY, u text UNIQUE, a integer, b text)")
@@ -48,9 +48,9 @@ def shape():
     connection.close()
 
 
-def build(shape, *changes):
+def build(table_schema, *changes):
     """The steps of captured changes: (kind, TABLE, row). For an UPDATE, the row is the old one and then the new one."""
-    builder = StepBuilder({TABLE: shape})
+    builder = StepBuilder({TABLE: table_schema})
     builder.add_all(changes)
     return builder
 
@@ -70,9 +70,9 @@ def test_values_are_the_same_if_they_are_stored_alike(left, right, same):
     assert (row_hash([left]) == row_hash([right])) is same
 
 
-def test_neighbouring_changes_of_one_kind_are_one_step(shape):
+def test_neighbouring_changes_of_one_kind_are_one_step(table_schema):
     builder = build(
-        shape,
+        table_schema,
         (INSERT, TABLE, (1, "x", 1, "p")),
         (INSERT, TABLE, (2, "y", 2, "q")),
         (DELETE, TABLE, (3, "z", 3, "r")),
@@ -83,17 +83,17 @@ def test_neighbouring_changes_of_one_kind_are_one_step(shape):
         Deletes(0, [[3, row_hash([3, "z", 3, "r"])]]),
         Inserts(0, [[4, "w", 4, "s"]]),
     ]
-    assert builder.tables == [("t", shape.digest)]
+    assert builder.tables == [("t", table_schema.digest)]
 
 
-def test_an_update_holds_the_changed_columns_only(shape):
-    builder = build(shape, (UPDATE, TABLE, (1, "x", 1, "p", 1, "x", 2, "p")))
+def test_an_update_holds_the_changed_columns_only(table_schema):
+    builder = build(table_schema, (UPDATE, TABLE, (1, "x", 1, "p", 1, "x", 2, "p")))
     assert builder.steps == [Updates(0, [2], [[1, row_hash([1, "x", 1, "p"]), 2]])]
 
 
-def test_later_changes_go_into_earlier_ones_where_no_unique_column_is_involved(shape):
+def test_later_changes_go_into_earlier_ones_where_no_unique_column_is_involved(table_schema):
     builder = build(
-        shape,
+        table_schema,
         (INSERT, TABLE, (1, "x", 1, "p")),
         (UPDATE, TABLE, (5, "v", 0, "", 5, "v", 1, "")),
         (UPDATE, TABLE, (1, "x", 1, "p", 1, "x", 2, "q")),
@@ -105,9 +105,9 @@ def test_later_changes_go_into_earlier_ones_where_no_unique_column_is_involved(s
     ]
 
 
-def test_changes_of_unique_columns_keep_their_order(shape):
+def test_changes_of_unique_columns_keep_their_order(table_schema):
     builder = build(
-        shape,
+        table_schema,
         (UPDATE, TABLE, (1, "x", 0, "", 1, None, 0, "")),
         (UPDATE, TABLE, (2, "y", 0, "", 2, "x", 0, "")),
         (UPDATE, TABLE, (1, None, 0, "", 1, "y", 0, "")),
@@ -121,40 +121,40 @@ def test_changes_of_unique_columns_keep_their_order(shape):
     ]
 
 
-def test_what_the_write_set_made_itself_has_no_hash(shape):
-    builder = build(shape, (INSERT, TABLE, (1, "x", 1, "p")), (DELETE, TABLE, (1, "x", 1, "p")))
+def test_what_the_write_set_made_itself_has_no_hash(table_schema):
+    builder = build(table_schema, (INSERT, TABLE, (1, "x", 1, "p")), (DELETE, TABLE, (1, "x", 1, "p")))
     assert builder.steps == [Inserts(0, [[1, "x", 1, "p"]]), Deletes(0, [[1, b""]])]
 
 
-def test_an_update_after_a_change_of_the_key_names_the_new_key(shape):
+def test_an_update_after_a_change_of_the_key_names_the_new_key(table_schema):
     builder = build(
-        shape, (UPDATE, TABLE, (1, "x", 0, "", 9, "x", 0, "")), (UPDATE, TABLE, (9, "x", 0, "", 9, "x", 1, ""))
+        table_schema, (UPDATE, TABLE, (1, "x", 0, "", 9, "x", 0, "")), (UPDATE, TABLE, (9, "x", 0, "", 9, "x", 1, ""))
     )
     assert builder.steps == [Updates(0, [0], [[1, row_hash([1, "x", 0, ""]), 9]]), Updates(0, [2], [[9, b"", 1]])]
 
 
-def test_an_update_to_the_same_values_changes_nothing_and_still_certifies_the_row(shape):
+def test_an_update_to_the_same_values_changes_nothing_and_still_certifies_the_row(table_schema):
     """Its step has no columns. It has the hash of the old row, which every host compares with its own."""
-    builder = build(shape, (UPDATE, TABLE, (1, "x", 1, "p", 1, "x", 1, "p")))
+    builder = build(table_schema, (UPDATE, TABLE, (1, "x", 1, "p", 1, "x", 1, "p")))
     assert not builder.changes_anything
     assert builder.steps == [Updates(table=0, columns=[], rows=[[1, row_hash([1, "x", 1, "p"])]])]
 
 
-def test_nothing_is_merged_across_a_schema_statement(shape):
+def test_nothing_is_merged_across_a_schema_statement(table_schema):
     statement = Statement("ALTER TABLE t ADD c", [])
     builder = build(
-        shape, (INSERT, TABLE, (1, "x", 1, "p")), statement, (UPDATE, TABLE, (1, "x", 1, "p", 1, "x", 2, "p"))
+        table_schema, (INSERT, TABLE, (1, "x", 1, "p")), statement, (UPDATE, TABLE, (1, "x", 1, "p", 1, "x", 2, "p"))
     )
     assert builder.steps == [Inserts(0, [[1, "x", 1, "p"]]), statement, Updates(0, [2], [[1, b"", 2]])]
 
 
-def test_encoding_keeps_every_value_and_type(shape):
+def test_encoding_keeps_every_value_and_type(table_schema):
     row = [2**63 - 1, "text\0", -0.0, b"\xff"]
     write_set = WriteSet(
         format=FORMAT,
         base=7,
         flags=FOREIGN_KEYS_OFF,
-        tables=[("t", shape.digest)],
+        tables=[("t", table_schema.digest)],
         steps=[Inserts(0, [row]), Statement("DROP TABLE x", [], {"legacy_alter_table": "1"})],
         read_tables=["r"],
         read_rows=[[0, 4]],

@@ -9,7 +9,7 @@ from typing import Any
 from django.db.backends.sqlite3._functions import register
 
 from raftlog.state_machine.transactions.virtual_contents import answers
-from raftlog.state_machine.transactions.virtual_tables import NONE, read_derived
+from raftlog.state_machine.transactions.virtual_tables import NONE, read_virtual_tables
 
 # The tables of the change feed, which differ from node to node.
 NODE_LOCAL = ("raftlog_change", "raftlog_changefeed")
@@ -25,18 +25,18 @@ class SqliteContents:
         self._read = read
         self._schema: list[tuple[Any, ...]] = []
         self._selects: dict[str, str] = {}
-        self._derived = NONE
+        self._virtual_tables = NONE
 
     def __call__(self) -> dict[str, list[tuple[Any, ...]]]:
         schema = self._read("SELECT type, name, sql FROM main.sqlite_master ORDER BY 1, 2")
         if schema != self._schema:
             self._schema = schema
-            self._derived = read_derived(self._read)
+            self._virtual_tables = read_virtual_tables(self._read)
             tables = [name for kind, name, _ in schema if kind == "table" and name not in NODE_LOCAL]
-            self._selects = {name: self._select(name) for name in tables if name not in self._derived}
+            self._selects = {name: self._select(name) for name in tables if name not in self._virtual_tables}
         found = {name: sorted(self._read(sql)) for name, sql in self._selects.items()}
-        for name in self._derived.modules:
-            found[name] = sorted(answers(self._read, self._derived, name), key=repr)
+        for name in self._virtual_tables.modules:
+            found[name] = sorted(answers(self._read, self._virtual_tables, name), key=repr)
         return {"": schema} | found
 
     def _select(self, table: str) -> str:

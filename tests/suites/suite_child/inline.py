@@ -38,19 +38,19 @@ class InlineCopies:
         self._mine = SqliteContents(self._read)
         use_log(alias, self.log)
 
-    def take(self, index, body, verdict) -> None:
+    def take(self, index, body, apply_result) -> None:
         self.entries += 1
         self.rows += decode_write_set(body).row_count
         for number, applier in enumerate(self.appliers):
             found = applier.apply_alone(index, body)
-            if found != verdict:
-                self.unequal.append(f"entry {index}: verdict {verdict} here, {found} on replica {number}")
+            if found != apply_result:
+                self.unequal.append(f"entry {index}: verdict {apply_result} here, {found} on replica {number}")
 
     def compare(self, moment: str) -> None:
         raw = connections[self.alias].connection
         if raw is None or not self.contents or raw.in_transaction:
             return
-        with raw.control.internal():
+        with raw.interceptor.internal():
             mine = self._mine()
         self.comparisons += 1
         for number, contents in enumerate(self.contents):

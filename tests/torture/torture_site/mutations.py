@@ -34,8 +34,8 @@ def skip_certification() -> None:
     """Apply every transaction, even after a conflict, and do not compare the hashes of rows."""
     old_image = TransactionEntry._old_image
 
-    def any_image(entry: Any, shape: Any, key: Any, before: bytes) -> Any:
-        return old_image(entry, shape, key, b"")
+    def any_image(entry: Any, table_schema: Any, key: Any, before: bytes) -> Any:
+        return old_image(entry, table_schema, key, b"")
 
     TransactionEntry._old_image = any_image  # type: ignore[method-assign]
     TransactionEntry.certify = lambda entry: None  # type: ignore[method-assign]
