@@ -46,7 +46,8 @@ def send_logged(signal: Signal, logger: logging.Logger, **arguments: Any) -> Non
         if isinstance(answer, Exception):
             logger.error(
                 "receiver %r of a signal failed: %s. Mend the receiver: this signal is not sent again",
-                *(receiver, answer),
+                receiver,
+                answer,
                 exc_info=answer,
                 extra=log_fields("receiver_failed", about=repr(receiver), reason=str(answer)),
             )

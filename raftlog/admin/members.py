@@ -221,6 +221,7 @@ def complete(row: Any, said: str) -> None:
     except (DatabaseError, RaftlogError) as error:
         logger.warning(
             "the history does not say how this went: %s: %s. See the members with `manage.py raft members`",
-            *(said, error),
+            said,
+            error,
             extra=log_fields("history_incomplete", about=said, reason=str(error)),
         )

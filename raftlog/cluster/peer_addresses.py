@@ -198,7 +198,9 @@ class PeerAddresses:
             runs = " and ".join([*others, remote.run])
             logger.error(
                 "%s: %s runs twice, as %s: its machine or folder was copied. Stop the copy",
-                *(self._own_id, node_id, runs),
+                self._own_id,
+                node_id,
+                runs,
                 extra=log_fields("runs_twice", node=self._own_id, peer=node_id, reason=runs),
             )
 

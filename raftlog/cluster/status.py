@@ -21,9 +21,25 @@ UNKNOWN: Final = "unknown"
 PATIENCE: Final = 0.5  # seconds for this host's node to name the members, before its folder is read
 
 _SHOWN = (
-    *("role", "current_term", "leader_id", "commit_index", "last_applied", "last_index", "first_index", "healthy"),
-    *("problems", "warnings", "divergence", "disk", "snapshots", "waiting_proposals", "uptime", "version"),
-    *("cluster_id", "incarnation", "database"),
+    "role",
+    "current_term",
+    "leader_id",
+    "commit_index",
+    "last_applied",
+    "last_index",
+    "first_index",
+    "healthy",
+    "problems",
+    "warnings",
+    "divergence",
+    "disk",
+    "snapshots",
+    "waiting_proposals",
+    "uptime",
+    "version",
+    "cluster_id",
+    "incarnation",
+    "database",
 )
 
 Status = dict[str, Any]

@@ -144,7 +144,8 @@ def run(main: Callable[[Fence], Any], *, name: str = DEFAULT_NAME, ttl: float = 
         except LockLost as error:
             logger.warning(
                 "this process does not lead %r any more: %s. If this happens often, raise its ttl",
-                *(name, error),
+                name,
+                error,
                 extra=log_fields("leadership_lost", about=name, reason=str(error)),
             )
         if has_ended:

@@ -53,8 +53,14 @@ class Idempotency:
     methods: frozenset[str] = frozenset({"POST", "PUT", "PATCH", "DELETE"})
     # Headers that are recorded. Cookies never are.
     recorded_headers: tuple[str, ...] = (
-        *("Content-Type", "Content-Language", "Content-Disposition", "Location", "ETag", "Last-Modified"),
-        *("Cache-Control", "Vary"),
+        "Content-Type",
+        "Content-Language",
+        "Content-Disposition",
+        "Location",
+        "ETag",
+        "Last-Modified",
+        "Cache-Control",
+        "Vary",
     )
     # A larger or streaming body is not recorded. A repeat then gets status and headers only.
     max_body_bytes: int = 64 * 1024
@@ -106,7 +112,10 @@ class Idempotency:
         except (NotProposed, OutcomeUnknown) as error:
             logger.warning(
                 "%s %s with idempotency key %r: %s. The client may repeat the request with the same key",
-                *(request.method, request.path, name.key, error),
+                request.method,
+                request.path,
+                name.key,
+                error,
                 extra=log_fields("response_not_recorded", about=name.key, reason=str(error)),
             )
             is_known = isinstance(error, NotProposed) and not hasattr(request, "raftlog_is_committed")
@@ -161,7 +170,8 @@ class Idempotency:
                 logger.warning(
                     "the response under idempotency key %r is not recorded: %s. A repeat runs the view again, "
                     "but none of its commands, which have keys of their own",
-                    *(name.key, error),
+                    name.key,
+                    error,
                     extra=log_fields("response_not_recorded", about=name.key, reason=str(error)),
                 )
         return response

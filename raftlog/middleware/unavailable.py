@@ -65,7 +65,10 @@ def unavailable(request: HttpRequest, error: BaseException, effects: Effects) ->
     status = 503 if is_undone or request.method in REPEATABLE else 500
     logger.warning(
         "%s %s is answered with %d: %s",
-        *(request.method, request.path, status, error),
+        request.method,
+        request.path,
+        status,
+        error,
         extra=log_fields("request_refused", about=f"{request.method} {request.path}", reason=str(error)),
     )
     if settings.DEBUG:

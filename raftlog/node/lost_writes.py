@@ -38,7 +38,10 @@ class LostWrites(Component):
         path = self._directory / f"{indexes[0]}-{indexes[-1]}.json"
         logger.critical(
             "%s: acknowledged writes may be lost: %s. They are being saved in %s. %s",
-            *(self._node_id, reason, path, ADVICE),
+            self._node_id,
+            reason,
+            path,
+            ADVICE,
             extra=log_fields("writes_lost", node=self._node_id, index=indexes[0], about=str(path), reason=reason),
         )
         with columns_of(self._alias) as columns:

@@ -186,7 +186,8 @@ class Node:
         if unfinished:
             logger.error(
                 "these threads did not end within %g s: %s. If the process stays, kill it: committed entries are safe",
-                *(timeout, ", ".join(unfinished)),
+                timeout,
+                ", ".join(unfinished),
                 extra=log_fields("threads_left", about=", ".join(unfinished)),
             )
         self._events.put(None)
@@ -244,7 +245,8 @@ class Node:
         if storage.log.torn:
             logger.warning(
                 "%s: %s. Nothing needs to be done",
-                *(settings.node_id, storage.log.torn),
+                settings.node_id,
+                storage.log.torn,
                 extra=log_fields("torn_tail", node=settings.node_id, reason=storage.log.torn),
             )
         log = load_raft_log(storage.log)

@@ -184,7 +184,9 @@ class Peer:
                 self._logged.add(reason)
                 logger.info(
                     "%s cannot connect to %s: %s",
-                    *(state.raft.node_id, self.peer, reason),
+                    state.raft.node_id,
+                    self.peer,
+                    reason,
                     extra=log_fields("peer_unreachable", node=state.raft.node_id, peer=self.peer, reason=reason),
                 )
             self.last_error = reason
@@ -197,7 +199,8 @@ class Peer:
             deferred = state.settle(state.monitor.monotonic(), wake=(self.peer,))
         logger.info(
             "%s is connected to %s",
-            *(state.raft.node_id, self.peer),
+            state.raft.node_id,
+            self.peer,
             extra=log_fields("peer_connected", node=state.raft.node_id, peer=self.peer),
         )
         run(deferred)
@@ -229,7 +232,9 @@ class Peer:
             deferred = state.settle(now)
         logger.info(
             "%s lost its connection to %s: %s",
-            *(state.raft.node_id, self.peer, reason),
+            state.raft.node_id,
+            self.peer,
+            reason,
             extra=log_fields("peer_lost", node=state.raft.node_id, peer=self.peer, reason=reason),
         )
         run(deferred)

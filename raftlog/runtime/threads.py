@@ -74,7 +74,8 @@ class NodeThread:
                 self.set_status(f"died: {error}")
                 logger.critical(
                     "thread %s died: %s. Mend that, and start the node again",
-                    *(self.name, error),
+                    self.name,
+                    error,
                     exc_info=True,
                     extra=log_fields("thread_died", about=self.name, reason=str(error)),
                 )

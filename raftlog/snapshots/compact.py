@@ -113,7 +113,9 @@ class Compactor:
         if base:
             logger.info(
                 "%s: the log (%s) begins after entry %d now",
-                *(self._state.raft.node_id, reason, base),
+                self._state.raft.node_id,
+                reason,
+                base,
                 extra=log_fields("log_compacted", node=self._state.raft.node_id, index=base, reason=reason),
             )
         return base

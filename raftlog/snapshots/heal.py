@@ -98,7 +98,10 @@ class Healing:
         refuse_lost(self._raft, machine.last_applied)
         logger.warning(
             "%s: the database had applied entry %d, and the one that is there now %d; it is brought up to date (%s)",
-            *(self._raft.node_id, before, machine.last_applied, error),
+            self._raft.node_id,
+            before,
+            machine.last_applied,
+            error,
             extra=log_fields("database_behind", node=self._raft.node_id, index=machine.last_applied, reason=str(error)),
         )
         return min(machine.last_applied, self._raft.log.last_index)  # a log that recovers may be behind
@@ -127,7 +130,8 @@ class Healing:
         except (SnapshotError, OSError) as error:
             logger.error(
                 "%s: the snapshot could not be installed: %s. The node tries again",
-                *(self._raft.node_id, error),
+                self._raft.node_id,
+                error,
                 extra=log_fields("snapshot_failed", node=self._raft.node_id, reason=str(error)),
             )
             snapshot.failure = str(error)
@@ -139,7 +143,9 @@ class Healing:
         self._tally.ended("install", DONE, clock.monotonic() - began, size)
         logger.warning(
             "%s: the database is now a snapshot at entry %d, with %d rows",
-            *(self._raft.node_id, header.index, header.total_rows),
+            self._raft.node_id,
+            header.index,
+            header.total_rows,
             extra=log_fields("snapshot_installed", node=self._raft.node_id, index=header.index),
         )
         return header.index, self._machine.outcomes(keys)

@@ -44,11 +44,21 @@ POLL: Final = 0.2  # seconds between two reports of progress
 OLD: Final = "raftlog_replaced_"  # prefix of schemas that are about to be dropped
 
 _DUMP: Final = (
-    *("--format=plain", "--encoding=UTF8", "--exclude-schema=raftlog", "--no-owner", "--no-privileges", "--no-blobs"),
+    "--format=plain",
+    "--encoding=UTF8",
+    "--exclude-schema=raftlog",
+    "--no-owner",
+    "--no-privileges",
+    "--no-blobs",
     "--compress=1",  # text shrinks to a third for little time
     # The change feed is this node's.
-    *("--exclude-table-data=raftlog_change", "--exclude-table-data=raftlog_changefeed"),
-    *("--no-tablespaces", "--no-publications", "--no-subscriptions", "--no-unlogged-table-data", "--no-sync"),
+    "--exclude-table-data=raftlog_change",
+    "--exclude-table-data=raftlog_changefeed",
+    "--no-tablespaces",
+    "--no-publications",
+    "--no-subscriptions",
+    "--no-unlogged-table-data",
+    "--no-sync",
 )
 _SIZE: Final = "pg_database_size(current_database())"
 _OWN_RELATIONS: Final = (

@@ -250,7 +250,11 @@ class Puller:
         received = incoming.received
         logger.info(
             "%s: pulling a snapshot at entry %d from %s: %d bytes, %d are here",
-            *(self._node_id, about.index, peer, about.bytes, received),
+            self._node_id,
+            about.index,
+            peer,
+            about.bytes,
+            received,
             extra=log_fields("snapshot_pulling", node=self._node_id, index=about.index, peer=peer, bytes=about.bytes),
         )
         self._set_step("pulling a snapshot from")

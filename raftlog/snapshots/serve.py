@@ -189,7 +189,9 @@ class SnapshotServer:
         self._tally.ended("make", tally.DONE, took, snapshot.bytes)
         logger.info(
             "a snapshot at entry %d was made: %d bytes in %.1f s",
-            *(header.index, snapshot.bytes, took),
+            header.index,
+            snapshot.bytes,
+            took,
             extra=log_fields("snapshot_made", index=header.index, bytes=snapshot.bytes, seconds=round(took, 3)),
         )
         with self._lock:

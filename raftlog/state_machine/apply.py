@@ -278,7 +278,8 @@ class DatabaseStateMachine:
         if not self.healthy:
             logger.warning(
                 "applying again, up to entry %d (%s)",
-                *(run.applied.index, self.last_error),
+                run.applied.index,
+                self.last_error,
                 extra=log_fields("apply_resumed", index=run.applied.index),
             )
             self.healthy, self.last_error = True, ""

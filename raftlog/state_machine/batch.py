@@ -146,7 +146,8 @@ def _send_signals(run: Run, sender: type) -> None:
             if isinstance(answer, Exception):
                 logger.error(
                     "entry_applied receiver %r failed at entry %d. Mend the receiver: the entry stays applied",
-                    *(receiver, context.index),
+                    receiver,
+                    context.index,
                     exc_info=answer,
                     extra=log_fields("receiver_failed", index=context.index, about=repr(receiver)),
                 )

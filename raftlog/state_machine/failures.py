@@ -36,8 +36,14 @@ NOT_DECLARABLE: Final = (MemoryError, RecursionError, ApplyStopped, InterfaceErr
 
 # SQLite reports these as OperationalError, though they are about the data alone, alike on every node.
 SQLITE_DATA_ERRORS: Final = (
-    *("integer overflow", "malformed JSON", "bad JSON path", "JSON path error", "JSON cannot hold BLOB values"),
-    *("LIKE or GLOB pattern too complex", "string or blob too big", "not authorized"),
+    "integer overflow",
+    "malformed JSON",
+    "bad JSON path",
+    "JSON path error",
+    "JSON cannot hold BLOB values",
+    "LIKE or GLOB pattern too complex",
+    "string or blob too big",
+    "not authorized",
 )
 
 # The command names a table or column that is not there.

@@ -18,8 +18,16 @@ from django.db.backends.signals import connection_created
 # The project's setup must not change the file, lock it, or restrict what raftlog does with it.
 _IGNORED_PRAGMAS: Final = frozenset(
     {
-        *("application_id", "auto_vacuum", "incremental_vacuum", "locking_mode", "max_page_count", "optimize"),
-        *("page_size", "query_only", "user_version", "wal_checkpoint"),
+        "application_id",
+        "auto_vacuum",
+        "incremental_vacuum",
+        "locking_mode",
+        "max_page_count",
+        "optimize",
+        "page_size",
+        "query_only",
+        "user_version",
+        "wal_checkpoint",
     }
 )
 _ACTIONS: Final = ("incremental_vacuum", "optimize", "wal_checkpoint")  # these write even without a value

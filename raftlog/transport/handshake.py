@@ -289,8 +289,16 @@ class ClientHandshake(_Side[T]):
         self._keys = {key_id(key, nonce): key for key in identity.secret_keys}
         self._hello = _encode(
             Hello(
-                *(MIN_VERSION, MAX_VERSION, role, identity.cluster, self._cluster_id, identity.node_id),
-                *(identity.incarnation, recipient, nonce, list(self._keys)),
+                MIN_VERSION,
+                MAX_VERSION,
+                role,
+                identity.cluster,
+                self._cluster_id,
+                identity.node_id,
+                identity.incarnation,
+                recipient,
+                nonce,
+                list(self._keys),
             )
         )
 

@@ -47,7 +47,10 @@ class Refusals:
         reason, remedy = REASONS.get(code, "?"), remedy or REMEDIES.get(code, "")
         logger.warning(
             "refused %s: %s (close code %d)%s%s",
-            *(client, detail if detail.startswith(reason) else f"{reason}: {detail}", code, more),
+            client,
+            detail if detail.startswith(reason) else f"{reason}: {detail}",
+            code,
+            more,
             f". {remedy}" if remedy else "",
             extra=log_fields("connection_refused", peer=client, reason=reason, code=code),
         )

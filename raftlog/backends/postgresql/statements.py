@@ -29,8 +29,31 @@ _KINDS: Final = {
 # Django writes these words before a parenthesis. None of them can be a function of the project's.
 _NO_CODE: Final = frozenset(
     (
-        *("AND", "AS", "AVG", "CASE", "CAST", "COALESCE", "COUNT", "DISTINCT", "EXISTS", "FILTER", "FROM", "IN", "MAX"),
-        *("MIN", "NOT", "ON", "OR", "OVER", "SELECT", "SUM", "THEN", "UPPER", "VALUES", "WHEN", "WHERE"),
+        "AND",
+        "AS",
+        "AVG",
+        "CASE",
+        "CAST",
+        "COALESCE",
+        "COUNT",
+        "DISTINCT",
+        "EXISTS",
+        "FILTER",
+        "FROM",
+        "IN",
+        "MAX",
+        "MIN",
+        "NOT",
+        "ON",
+        "OR",
+        "OVER",
+        "SELECT",
+        "SUM",
+        "THEN",
+        "UPPER",
+        "VALUES",
+        "WHEN",
+        "WHERE",
     )
 )
 _LOCKS: Final = ("UPDATE", "SHARE", "KEY", "NO")

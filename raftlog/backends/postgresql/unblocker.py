@@ -74,7 +74,10 @@ class Unblocker(threading.Thread):
                     logger.warning(
                         "process %d of the database (%s, %s) held up the log, and was cancelled. Run it again; "
                         "if this happens often, make it shorter: %s",
-                        *(pid, name or "no name", state, query),
+                        pid,
+                        name or "no name",
+                        state,
+                        query,
                         extra=log_fields("apply_held_up", about=f"process {pid}", reason=state),
                     )
             else:

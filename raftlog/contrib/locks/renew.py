@@ -102,7 +102,9 @@ class Keeper:
         self.forget(fence)
         logger.warning(
             "the lock %r (token %d) is lost: %s. Stop the work under it. If this happens often, raise its ttl",
-            *(fence.name, fence.token, reason),
+            fence.name,
+            fence.token,
+            reason,
             extra=log_fields("lock_lost", about=fence.name, reason=reason),
         )
         try:

@@ -82,14 +82,30 @@ def show(report: dict[str, Any], output: Output) -> None:
 def rendered(report: dict[str, Any]) -> RenderableType:
     """A table, a sentence that says whether the cluster can write, and what needs attention."""
     columns = [
-        *("node", "role", "term", "committed", "applied", "behind", "backlog"),
-        *("contact", "trip", "log", "folder", "free", "snapshot", "address"),
+        "node",
+        "role",
+        "term",
+        "committed",
+        "applied",
+        "behind",
+        "backlog",
+        "contact",
+        "trip",
+        "log",
+        "folder",
+        "free",
+        "snapshot",
+        "address",
     ]
     rows = [
         [
             row["node_id"],
             role_of(row),
-            *(row["current_term"], row["commit_index"], row["last_applied"], row["behind"], row["backlog"]),
+            row["current_term"],
+            row["commit_index"],
+            row["last_applied"],
+            row["behind"],
+            row["backlog"],
             row["last_contact"],
             milliseconds(row["round_trip"]),
             size(row["log_bytes"]),

@@ -21,8 +21,21 @@ from asgiref.sync import iscoroutinefunction
 from raftlog.exceptions import InvalidArguments
 
 CHECKED_TYPES: Final = (
-    *(int, str, bool, float, bytes, list, dict, tuple, type(None), Decimal),
-    *(datetime.datetime, datetime.date, datetime.time, datetime.timedelta, uuid.UUID),
+    int,
+    str,
+    bool,
+    float,
+    bytes,
+    list,
+    dict,
+    tuple,
+    type(None),
+    Decimal,
+    datetime.datetime,
+    datetime.date,
+    datetime.time,
+    datetime.timedelta,
+    uuid.UUID,
 )
 # Annotation -> other types that are accepted for it, beside its subclasses
 _ALSO: Final[dict[type, tuple[type, ...]]] = {float: (int,), Decimal: (int,), list: (tuple,), tuple: (list,)}

@@ -27,8 +27,12 @@ from raftlog.state_machine.transactions.virtual_tables import TRIGGERS, VirtualT
 # raftlog's own tables, which each node makes for itself. Tables of its batteries (raftlog_locks_…) are replicated.
 NODE_LOCAL_TABLES: Final = ("raftlog_change", "raftlog_changefeed")  # their content differs between nodes
 OWN_TABLES: Final = (
-    *("raftlog_appliedindex", "raftlog_clientsession", "raftlog_sessionresult"),
-    *("raftlog_tables", "raftlog_slots", "raftlog_counters"),
+    "raftlog_appliedindex",
+    "raftlog_clientsession",
+    "raftlog_sessionresult",
+    "raftlog_tables",
+    "raftlog_slots",
+    "raftlog_counters",
     *NODE_LOCAL_TABLES,
 )
 OWN_TABLES_SQL: Final = ", ".join(f"'{name}'" for name in OWN_TABLES)
