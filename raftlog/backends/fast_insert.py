@@ -4,7 +4,7 @@ Other statements run on this host, are captured and taken back, and then travel.
 all the rest. Here the values that the database will store are known before any SQL runs. Where they are not certain,
 the INSERT goes the ordinary way. So does a row that the log refuses: then the error comes from where Django expects it.
 
-The connection's thread runs this. Rule: untried rows.
+The connection's thread runs this. Rule: insert fast path.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Counts the data that would be lost if this host's log or database were set aside (rule: rows set aside).
+"""Counts the data that would be lost if this host's log or database were set aside (rule: unreplicated rows).
 
 There are two kinds: rows of the database that no log holds, and entries of the log that the database has not applied.
 A verb that sets them aside first asks the user for their number (management/confirm.py).

@@ -4,7 +4,7 @@ Such a request, retried function or task is called *work* here. `Effects` and `W
 stand in context variables, so they also see what asgiref's threads do for a request. Those threads may run at
 once, if a view says `thread_sensitive=False`.
 
-Rule: run again.
+Rule: retries.
 """
 
 from __future__ import annotations

@@ -40,7 +40,7 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 def refuse_inside_transaction(alias: str, what: str) -> None:
-    """Raises InsideTransaction: an open transaction goes on reading its old snapshot (rule: batteries)."""
+    """Raises InsideTransaction: an open transaction goes on reading its old snapshot (rule: contrib apps)."""
     if is_applying():
         raise InsideTransaction(
             f"{what}: a command or hook that is being applied reads the state at its own place in the log. It cannot "

@@ -1,6 +1,6 @@
 """`retry_on_conflict` runs a function again after a conflict. The middleware RetryConflictsMiddleware does so for requests.
 
-Rule: run again.
+Rule: retries.
 """
 
 from __future__ import annotations

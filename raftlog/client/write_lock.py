@@ -1,6 +1,6 @@
 """Takes, renews and releases the cluster's write lock for transactions of this process.
 
-Rules: run again, cluster's write lock.
+Rules: retries, cluster's write lock.
 
 A transaction runs without the lock at first. If it conflicts, the next attempt takes the lock, so that it succeeds.
 

@@ -329,7 +329,7 @@ class Namer:
     def overruled_entry(self, differing: int, peer: str) -> int:
         """The entry since which this database differs from that of `peer`, if a snapshot may repair that; else 0.
 
-        That is a schema entry, or any entry that was applied here and failed there (rule: always a verdict).
+        That is a schema entry, or any entry that was applied here and failed there (rule: always a result).
         """
         index, is_exact = self._first_difference(differing, peer)
         if not is_exact:

@@ -1,4 +1,4 @@
-"""Finds the writes that this host has applied and a majority has rejected (rule: always a verdict).
+"""Finds the writes that this host has applied and a majority has rejected (rule: always a result).
 
 A host acknowledges a write as soon as it has applied it. If the other hosts' databases reject that entry, the majority
 wins, and a snapshot replaces this database. The write must not vanish unnoticed, so it is saved first.

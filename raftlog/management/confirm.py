@@ -1,4 +1,4 @@
-"""Questions before a verb changes something, on the terminal or answered by options (rule: rows set aside).
+"""Questions before a verb changes something, on the terminal or answered by options (rule: unreplicated rows).
 
 The functions run on the main thread of a verb.
 """

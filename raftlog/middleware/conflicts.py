@@ -37,7 +37,7 @@ class _Run:
 
 
 class RetryConflictsMiddleware:
-    """Run a request again if its transaction conflicted and it has had no final effect (rule: run again).
+    """Run a request again if its transaction conflicted and it has had no final effect (rule: retries).
 
     Put it first in MIDDLEWARE, so that the others run again with it. With ATOMIC_REQUESTS, and in the admin, users then
     hardly ever see a conflict. A second run takes the cluster's write lock, so that it succeeds.

@@ -1,6 +1,6 @@
 """The state-machine thread: it applies committed entries to the database.
 
-It waits for entries that are committed and durable in this node's own log (rule: point of the log). Outside the monitor
+It waits for entries that are committed and durable in this node's own log (rule: log position). Outside the monitor
 it reads them, from memory or from disk, and applies them in batches. apply_pace.py decides when. Then, inside, it moves
 last_applied, and the waiting callers are answered. Every quarter of a second it looks whether another process has
 written the database.

@@ -71,7 +71,7 @@ class Healing:
     def edits(self, *, anew: bool = False) -> str:
         """Rows that something else than the log has written, and that no snapshot may replace; "": none.
 
-        Reads every table, once for each database, or `anew` (rule: rows set aside). Any one thread.
+        Reads every table, once for each database, or `anew` (rule: unreplicated rows). Any one thread.
         """
         if anew:
             self._edits = (-1, "")

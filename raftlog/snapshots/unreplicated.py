@@ -5,7 +5,7 @@ database with tables of the project, to which no entry was ever applied, is some
 
 The database is read on a connection of its own, which changes nothing, not even SQLite's journal mode.
 
-Rule: rows set aside.
+Rule: unreplicated rows.
 
 It runs on the caller's thread, and keeps no state.
 """

@@ -1,6 +1,6 @@
 """Runs the entries of one apply transaction, each according to its kind. In the state-machine thread.
 
-Rule: always a verdict.
+Rule: always a result.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Is a failure the command's, and so alike on every node, or does this node alone have it? (rule: verdicts)
+"""Is a failure the command's, and so alike on every node, or does this node alone have it? (rule: apply results)
 
 - Verdict: IntegrityError, DataError, and any exception of the command's function. The changes are rolled back. The
   failure is recorded alike on every node, and the caller gets it.
 - Uncertain: any other rejection by the database, a missing module or file, RecursionError, SystemExit. The entry or
-  this host may be at fault, so the failure counts only if a majority meets it (rule: always a verdict).
+  this host may be at fault, so the failure counts only if a majority meets it (rule: always a result).
 - Infrastructure: the database is locked, full or gone. Apply tries again until it works.
 - Node: MemoryError, and errors of a disk or a connection. Apply stops on this node.
 
@@ -121,7 +121,7 @@ def is_damage(error: Exception) -> bool:
     return getattr(cause, "sqlite_errorcode", 0) & 0xFF in SQLITE_DAMAGED  # the rest says more exactly what
 
 
-# Refusals (rule: always a verdict). An error that is about the statement is the same on every host that has the same
+# Refusals (rule: always a result). An error that is about the statement is the same on every host that has the same
 # schema and code, so it may become the result of the entry.
 
 # PostgreSQL: connection, conflict with another transaction, resources, operator, system, configuration, internal,

@@ -2,7 +2,7 @@
 
 SQLite and PostgreSQL have different rules for this. sqlparse, which comes with Django, follows neither.
 
-Nothing here changes once it is made, so any thread may use it. Rule: words prove nothing.
+Nothing here changes once it is made, so any thread may use it. Rule: observed effects.
 """
 
 from __future__ import annotations

@@ -137,7 +137,7 @@ def test_a_missing_sqlite_file_has_no_tables_and_is_not_made(tmp_path, settings,
 
 
 def test_a_node_does_not_begin_on_a_database_that_no_log_holds(databases, settings):
-    """Rule: rows set aside. Nothing is written: neither folder, nor raftlog's tables, nor SQLite's journal mode."""
+    """Rule: unreplicated rows. Nothing is written: neither folder, nor raftlog's tables, nor SQLite's journal mode."""
     stock, ours = databases
     with default_database(ours):
         for _ in range(2):

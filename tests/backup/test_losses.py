@@ -1,4 +1,4 @@
-"""An error of the database does not pass for a database without rows (rule: rows set aside)."""
+"""An error of the database does not pass for a database without rows (rule: unreplicated rows)."""
 
 import sqlite3
 from contextlib import closing

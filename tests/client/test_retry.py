@@ -1,4 +1,4 @@
-"""A function or request runs again after a conflict, unless that would repeat a final effect (rule: run again)."""
+"""A function or request runs again after a conflict, unless that would repeat a final effect (rule: retries)."""
 
 from contextlib import contextmanager
 from pathlib import Path

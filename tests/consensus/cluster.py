@@ -278,7 +278,7 @@ class Cluster:
     # The database is only its applied index here, and so is a snapshot.
 
     def apply(self, node_id: str) -> None:
-        """Apply every entry that is committed, and durable in this server's own log (rule: point of the log)."""
+        """Apply every entry that is committed, and durable in this server's own log (rule: log position)."""
         raft = self.rafts[node_id]
         index = min(raft.commit_index, raft.log.stable_index)
         if not raft.lacks_database and index > raft.last_applied:

@@ -77,7 +77,7 @@ def _comment_hides_the_verb() -> list[Patch]:
 )
 def _hosts_compute_values() -> list[Patch]:
     return [
-        (module.Altering, "rehearse", lambda self, write_set, kept, *, applies_inline: APPLIED)
+        (module.Altering, "dry_run", lambda self, write_set, kept, *, applies_inline: APPLIED)
         for module in (sqlite_altering, postgresql_altering)
     ]
 

@@ -1,4 +1,4 @@
-"""No snapshot replaces tables that could not be read, unless the database is damaged (rule: rows set aside)."""
+"""No snapshot replaces tables that could not be read, unless the database is damaged (rule: unreplicated rows)."""
 
 import sqlite3
 from contextlib import closing

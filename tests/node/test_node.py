@@ -127,7 +127,7 @@ class MachineAt(LogOnlyStateMachine):
     ],
 )
 def test_a_database_whose_position_is_not_in_the_log_is_refused(position, word):
-    """Rule: point of the log."""
+    """Rule: log position."""
     log = RaftLog(last_index=5, term_runs=[TermRun(first_index=1, term=1), TermRun(first_index=3, term=2)])
     if word is None:
         check_position(MachineAt(*position), log, CLUSTER)

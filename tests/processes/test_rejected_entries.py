@@ -1,6 +1,6 @@
 """Every type of entry gets a result, whichever hosts' databases reject it, and the cluster keeps accepting writes.
 
-Rule: always a verdict.
+Rule: always a result.
 """
 
 import contextlib

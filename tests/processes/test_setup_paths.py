@@ -1,5 +1,5 @@
 """A project with data moves to raftlog, in the wrong way too. The test carries out each command that raftlog prints,
-until three hosts are well. No row is ever lost (rule: rows set aside)."""
+until three hosts are well. No row is ever lost (rule: unreplicated rows)."""
 
 import re
 import sqlite3

@@ -4,7 +4,7 @@ State, sessions with their recorded answers, and the applied index change togeth
 transaction. After a power failure the machine may be back at an earlier transaction, as a database
 whose last commits were not synced; never between two.
 
-Rules: applied once, point of the log.
+Rules: applied once, log position.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ The rules are those of Figure 3 of the paper, and the promises of our storage:
 8. Over crashes, the current term never goes back, a vote given is never changed, and entries that the node
    called durable are still there.
 9. A read sees every entry that was committed when it was asked for (checked by the clients).
-10. Nothing is applied that the node's own log does not hold durably (rule: point of the log).
+10. Nothing is applied that the node's own log does not hold durably (rule: log position).
 11. A log begins after a committed entry, with the term and the configuration of that entry. At its compaction, the
 node's own
     database had durably applied that entry. The database of a new leader reaches at least to the beginning of its log.

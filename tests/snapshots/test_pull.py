@@ -68,7 +68,7 @@ def test_a_database_that_is_behind_the_log_becomes_a_snapshot(cluster):
 
 
 def test_a_database_that_somebody_else_has_written_is_not_replaced(cluster):
-    """No other copy of the rows may exist (rule: rows set aside)."""
+    """No other copy of the rows may exist (rule: unreplicated rows)."""
     follower = cluster.followers()[0]
     cluster.stop(follower)
     cluster.write(200)
@@ -81,7 +81,7 @@ def test_a_database_that_somebody_else_has_written_is_not_replaced(cluster):
 
 
 def test_a_database_that_somebody_writes_during_the_pull_is_not_replaced(cluster):
-    """A pull may take hours (rule: rows set aside)."""
+    """A pull may take hours (rule: unreplicated rows)."""
     follower = cluster.followers()[0]
     cluster.stop(follower)
     cluster.write(200)

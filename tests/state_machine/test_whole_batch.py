@@ -55,7 +55,7 @@ def test_a_command_that_ends_the_drivers_transaction_fails(vendor, end, tmp_path
 
 @pytest.mark.parametrize("is_caught", [False, True])
 def test_a_trigger_that_hosts_cannot_follow_is_refused_to_its_command_alone(is_caught, tmp_path, django_db_blocker):
-    """Rule: derived tables."""
+    """Rule: virtual tables."""
 
     def makes_trigger(ctx):
         with connection.cursor() as cursor, suppress(*[NotReplicable] * is_caught):

@@ -4,7 +4,7 @@ An image is the text that PostgreSQL prints for each value. This module writes t
 columns. Only a plain table qualifies, since an error of an expression or of an index is no verdict.
 In a transaction, the rows wait: see held.py.
 
-The connection's thread runs this, with no lock. Rule: untried rows.
+The connection's thread runs this, with no lock. Rule: insert fast path.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Rows wait only while PostgreSQL has not heard of their transaction. So it has no reads, no savepoints and no settings.
 Each check sees the newest state, as an INSERT does. A check in a snapshot would miss a value that was committed since.
 
-The connection's thread runs this, with no lock. Rule: untried rows.
+The connection's thread runs this, with no lock. Rule: insert fast path.
 """
 
 from __future__ import annotations

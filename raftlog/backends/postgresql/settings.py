@@ -3,7 +3,7 @@
 An entry carries the settings that differ from PostgreSQL's built-in values. So neither a host's configuration nor its
 roles decide anything. Time limits, and settings of the planner and of PostgreSQL's log, change no result and stay out.
 No catalog lists a project's own settings (`app.tenant`). Their names are looked for in the statements of the session,
-and PostgreSQL gives their values. The connection's thread runs this, with no lock. Rule: words prove nothing.
+and PostgreSQL gives their values. The connection's thread runs this, with no lock. Rule: observed effects.
 """
 
 from __future__ import annotations

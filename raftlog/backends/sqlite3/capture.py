@@ -215,7 +215,7 @@ class Capture:
             self.sink.changes.append((INSERT, number, tuple(image)))
 
     def check_foreign_keys(self) -> None:
-        """Raises IntegrityError. SQLite checks deferred foreign keys at COMMIT, which never comes (rule: verdicts)."""
+        """Raises IntegrityError. SQLite checks deferred foreign keys at COMMIT, which never comes (rule: apply results)."""
         check = ForeignKeyCheck(self._cursor, self.schema)
         for table_schema, old, new in changed_rows(self.sink.changes, self.sink.table_schemas):
             if not table_schema.foreign_keys and not check.referring_to(table_schema.name):

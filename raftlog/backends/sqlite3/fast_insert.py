@@ -2,7 +2,7 @@
 
 In a transaction, new rows wait for the commit. Another statement has to see them, so they run before it.
 
-Rule: untried rows.
+Rule: insert fast path.
 """
 
 from __future__ import annotations

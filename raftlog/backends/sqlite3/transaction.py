@@ -66,7 +66,7 @@ class Transaction(BaseTransaction):
         self.altering = Altering(self._cursor, self.applier, self.capture)
         # Each open savepoint, and how many changes came before it. Changes: StatementInterceptor, pause(), _reset().
         self._savepoints: list[tuple[str, int]] = []
-        # Keys and unique values of captured rows that SQLite has not seen yet (rule: untried rows). Changes:
+        # Keys and unique values of captured rows that SQLite has not seen yet (rule: insert fast path). Changes:
         # FastInsert.add(), _roll_back_locally().
         self.held: set[UniqueValues] = set()
         self._has_tables = False  # tables_exist() has found raftlog's tables; it stays true

@@ -1,4 +1,4 @@
-"""A write to a derived table travels as its statement, and every host runs that again (rule: derived tables).
+"""A write to a derived table travels as its statement, and every host runs that again (rule: virtual tables).
 
 StatementInterceptor calls this with the connection's lock held.
 """

@@ -1,4 +1,4 @@
-"""The books of apply: one row that says where the database stands, and has all recent marks and sessions (rule: books).
+"""The books of apply: one row that says where the database stands, and has all recent marks and sessions (rule: apply metadata).
 
 A transaction of apply writes this row once, whatever its entries did. Older marks (versions.py) and sessions (sessions.py)
 stand in tables, which are called the checkpoint. A reader looks into the row first, and then into the checkpoint.

@@ -16,7 +16,7 @@ LOST: Final = (
 
 
 def check_position(machine: object, log: RaftLog, cluster_id: str, *, may_be_ahead: bool = False) -> None:
-    """Refuse a database that is not a point of this node's own log (rule: point of the log).
+    """Refuse a database that is not a point of this node's own log (rule: log position).
 
     machine: its position() is that of the database. A machine without this method keeps nothing.
     may_be_ahead: the log was repaired, and the node fetches the missing entries again.

@@ -7,7 +7,7 @@ Foreign keys are checked by key, entry by entry. SQLite's own check waits for th
 give an entry a verdict that depends on its neighbours.
 
 All of this runs in the connection's thread, inside its transaction.
-Rules: verdicts, reads before writes, certification.
+Rules: apply results, reads before writes, certification.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class Unexplained(NamedTuple):
     """An entry was refused, although no entry since its base has changed the tables that it uses.
 
     Either a database has diverged (rule: fingerprints), or `is_refusal` is set: this host met an error that the others
-    may or may not meet, such as a missing function (rule: always a verdict).
+    may or may not meet, such as a missing function (rule: always a result).
     """
 
     table: str

@@ -1,6 +1,6 @@
 """Sets SQLite up for an entry: its statements get the pragmas of their origin, and its rows fire no triggers.
 
-The functions run in the thread of the connection that they get. Rule: words prove nothing.
+The functions run in the thread of the connection that they get. Rule: observed effects.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ Two things fill them:
 - Statements of the application. They travel between the rows, and run on each host (write_set.Derive).
 
 A Derived and a Trigger never change once they are made. Copies belong to the thread of their connection.
-Rule: derived tables.
+Rule: virtual tables.
 """
 
 from __future__ import annotations

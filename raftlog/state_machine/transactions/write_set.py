@@ -27,7 +27,7 @@ HASH_BYTES: Final = 16
 # Flags of a write set
 FOREIGN_KEYS_OFF: Final = 1  # ran under PRAGMA foreign_keys = OFF: no foreign key is checked
 SNAPSHOT: Final = 2  # ran under snapshot isolation; for people who read the log
-FAST_INSERT: Final = 4  # did not run before it was proposed, so a database may refuse it (rule: untried rows)
+FAST_INSERT: Final = 4  # did not run before it was proposed, so a database may refuse it (rule: insert fast path)
 
 _encode = msgspec.msgpack.Encoder().encode
 

@@ -1,6 +1,6 @@
 """PostgreSQL says what a statement does, whatever its text holds: comments, several statements, functions, settings.
 
-Rule: words prove nothing.
+Rule: observed effects.
 """
 
 from contextlib import closing, nullcontext

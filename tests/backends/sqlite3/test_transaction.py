@@ -2,7 +2,7 @@
 
 `held` runs a transaction to its commit, and keeps its entry. The test lets others commit, and then applies it.
 
-Rules: verdicts, reads before writes, certification.
+Rules: apply results, reads before writes, certification.
 """
 
 from contextlib import contextmanager

@@ -1,4 +1,4 @@
-"""Each host keeps its own search indexes. They follow the rows, whichever host wrote them (rule: derived tables)."""
+"""Each host keeps its own search indexes. They follow the rows, whichever host wrote them (rule: virtual tables)."""
 
 from __future__ import annotations
 
