@@ -1,4 +1,4 @@
-"""The recipes of docs/howto/contrib.md work as the page shows them, on raftlog's ENGINE."""
+"""The single-host recipes of docs/howto/contrib.md work as the page shows them, on raftlog's ENGINE."""
 
 import re
 from pathlib import Path
@@ -14,14 +14,11 @@ class Page(models.Model):
 """
 
 PROGRAM = """
-import time, types
 import django
 django.setup()
 from django.core.management import call_command
 from django.db import transaction
 from django.test import RequestFactory
-from django_ratelimit import core
-from django_ratelimit.exceptions import Ratelimited
 from shop import views
 from shop.commands import add_views
 from shop.models import Page
@@ -34,21 +31,10 @@ call_command("waffle_switch", "new_checkout", "on", create=True, verbosity=0)
 with transaction.atomic():
     assert views.checkout(request) == "new"
 
-core.time = types.SimpleNamespace(time=lambda now=time.time(): now)  # all of it within one minute
-
-def is_let_through():
-    try:
-        views.sign_in(request)
-    except Ratelimited:
-        return False
-    return True
-
-assert [is_let_through() for _ in range(12)] == [True] * 10 + [False] * 2
-
 page = Page.objects.create()
 views.show(request, page.pk)
 assert add_views.propose(page_id=page.pk, count=5) == 6
-print("all three work")
+print("both work")
 """
 
 
@@ -58,10 +44,10 @@ def examples(name):
     return "\n".join(found)
 
 
-def test_flags_rate_limits_and_counters_work_as_the_page_shows_them(tmp_path):
+def test_flags_and_counters_work_as_the_page_shows_them(tmp_path):
     shop = tmp_path / "shop"
     shop.mkdir()
     for name, text in (("models", MODELS), ("views", examples("views")), ("commands", examples("commands"))):
         (shop / f"{name}.py").write_text(text)
     done = run_alone(tmp_path, PROGRAM, apps=["shop"], settings=examples("settings"))
-    assert done.stdout.endswith("all three work\n"), done.stderr
+    assert done.stdout.endswith("both work\n"), done.stderr

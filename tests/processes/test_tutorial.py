@@ -32,7 +32,7 @@ def test_a_project_with_data_comes_from_startproject_to_three_equal_databases(tm
         assert "old 300" in tutorial.manage("c", "shell", "-v", "0", "-c", OLD)
 
 
-def test_the_tutorial_of_the_batteries_works_though_a_leader_is_killed_in_it(tmp_path):
+def test_the_shop_tutorial_works_although_its_leader_is_killed(tmp_path):
     with Tutorial(tmp_path, "docs/tutorial-shop.md") as tutorial:
         kinds = [kind for kind, _, _ in tutorial.blocks]
         assert (kinds.count("prints"), kinds.count("kill"), kinds.count("create")) == (6, 1, 1)
