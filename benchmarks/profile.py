@@ -161,7 +161,7 @@ def flame(cluster: ProcessCluster, leader: NodeProcess, folder: Path, seconds: f
     """Let py-spy record the leader and one follower, while clients write."""
     program = shutil.which("py-spy")
     if program is None:
-        tell("no flame graphs: py-spy is not installed (pip install raftlog[bench])")
+        tell("no flame graphs: py-spy is not installed (pip install py-spy)")
         return
     folder.mkdir(parents=True, exist_ok=True)
     follower = next(node for node in cluster if node is not leader)
