@@ -1,7 +1,7 @@
-"""The log, term and vote on disk. No Django, no threads.
+"""Durable storage for the Raft log, term and vote. This package uses neither Django nor threads.
 
-`open_storage()` is the way in. For the promises see interface.py, for the files data_directory.py. The format is described byte
-by byte in record.py and segment.py, and the way back from a crash in recovery.py.
+The entry point is `open_storage()`. interface.py states the durability guarantees and data_directory.py lists the
+files. record.py and segment.py specify the binary format, and recovery.py describes crash recovery.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ from raftlog.storage.segmented_log import SEGMENT_BYTES, SegmentedLog
 
 __all__ = ["SEGMENT_BYTES", "Metadata", "Storage", "open_for_reading", "open_storage"]
 
-# How often open_for_reading() looks at a folder in use before it believes what it sees.
-_LOOKS: Final = 3
+# How many times open_for_reading() reads a directory that is in use before it reports damage.
+_READ_ATTEMPTS: Final = 3
 
 
 @dataclass(slots=True)
 class Storage:
-    """An open folder, owned by this process. `log` and `hard_state` each have one writer at a time."""
+    """An open data directory, owned by this process. `log` and `hard_state` each have one writer at a time."""
 
     directory: str
     log: SegmentedLog
@@ -57,28 +57,28 @@ class Storage:
     _lock: Lock
 
     def set_cluster_id(self, cluster_id: str) -> None:
-        """Write the cluster's id into the folder, once, durably.
+        """Record the cluster ID durably, unless it is already recorded.
 
-        Raises IdentityMismatch if the folder has another one, StorageFailed.
+        Raises IdentityMismatch if the directory has a different ID, or StorageFailed.
         """
         if self.metadata.cluster_id == cluster_id:
             return
         if self.metadata.cluster_id:
             raise IdentityMismatch(
                 f"{self.directory}/{METADATA} belongs to cluster_id {self.metadata.cluster_id!r}, not {cluster_id!r}. "
-                "Give this node a directory of its own"
+                "Give this node its own directory"
             )
         self.replace_cluster_id(cluster_id)
 
     def replace_cluster_id(self, cluster_id: str) -> None:
-        """Write the cluster's id, even over another one: a new cluster goes on with the log of another."""
+        """Record the cluster ID, overwriting any other, for a new cluster that takes over an existing log."""
         metadata = msgspec.structs.replace(self.metadata, cluster_id=cluster_id)
         with _storage_errors(self.directory):
             save_metadata(self.filesystem, self.directory, metadata)
         self.metadata = metadata
 
     def close(self) -> None:
-        """Give the folder back. Idempotent. Nothing may be written afterwards."""
+        """Release the directory. Idempotent. Nothing may be written afterwards."""
         self.log.close()
         self.hard_state.close()
         self._lock.release()
@@ -94,21 +94,20 @@ def open_storage(
     filesystem: FileSystem | None = None,
     segment_bytes: int = SEGMENT_BYTES,
 ) -> Storage:
-    """Take a node's folder, make it if it is new, and bring it to a state that is known to be durable.
+    """Lock a node's data directory, create it if necessary, and recover it to a durable state.
 
     Args:
-        directory: made, with its parents, if it does not exist.
-        node_id, cluster, cluster_id: the owner that the folder must have. A cluster or cluster_id that is not known is
-            "".
-        new_incarnation: 32 hex digits (a new uuid4), used only if the folder is made now.
-        filesystem: the operating system's by default.
-        segment_bytes: size of new segment files, at least 4096.
+        directory: Created, with its parents, if it does not exist.
+        node_id, cluster, cluster_id: The expected owner. Pass "" for an unknown cluster or cluster_id.
+        new_incarnation: 32 hex digits (a new uuid4), used only if this call creates the directory.
+        filesystem: Defaults to the real file system.
+        segment_bytes: The size of new segment files, at least 4096.
 
     Raises:
-        DirectoryInUse: another process has it.
-        IdentityMismatch: it belongs to another node or cluster.
-        LogDamaged: a file in it is not what was written. Nothing was changed.
-        DiskFull, StorageFailed: it could not be made or read.
+        DirectoryInUse: Another process holds the lock.
+        IdentityMismatch: The directory belongs to another node or cluster.
+        LogDamaged: A file is corrupt. Nothing was changed.
+        DiskFull, StorageFailed: The directory could not be created or read.
     """
     disk = filesystem or RealFileSystem()
     path = os.fspath(directory)
@@ -133,22 +132,22 @@ def open_storage(
 
 
 def open_for_reading(directory: str | os.PathLike[str], filesystem: FileSystem | None = None) -> SegmentedLog:
-    """The log as it is now, to be read only, also beside its owner. The caller closes it.
+    """Open the log read-only, even while its owner is running. The caller must close it.
 
-    This takes no lock, writes nothing, and shows no entry that is appended later. Every write on the log raises
-    StorageFailed. Raises LogDamaged, OSError.
+    This takes no lock and does not see entries that are appended later. Any attempt to write raises StorageFailed.
+    Raises LogDamaged or OSError.
     """
     disk = filesystem or RealFileSystem()
     path = os.fspath(directory)
-    for _ in range(_LOOKS - 1):
-        # The owner may have been writing or removing a file. So look again before damage is believed.
+    for _ in range(_READ_ATTEMPTS - 1):
+        # The owner may have been writing or removing a file, so retry before reporting damage.
         with contextlib.suppress(LogDamaged, FileNotFoundError):
             return SegmentedLog(disk, path, SEGMENT_BYTES, writable=False)
     return SegmentedLog(disk, path, SEGMENT_BYTES, writable=False)
 
 
 def _create(disk: FileSystem, path: str, metadata: Metadata, segment_bytes: int) -> None:
-    """Make a node's files, the metadata last. First remove the files of an earlier, unfinished making."""
+    """Remove what an interrupted attempt left behind, then create a node's files, writing the metadata last."""
     for name in _leftovers(disk, path):
         disk.remove(f"{path}/{name}")
     HARD_STATE_SLOTS.create(disk, path, HardState())
@@ -159,7 +158,7 @@ def _create(disk: FileSystem, path: str, metadata: Metadata, segment_bytes: int)
 
 
 def _leftovers(disk: FileSystem, path: str) -> list[str]:
-    """Files of an unfinished making. Raises LogDamaged if they hold an entry or a vote: the folder was in use."""
+    """Return the files left by an interrupted _create(). Raises LogDamaged if they contain an entry or a vote."""
     names = disk.list_directory(path)
     segments = list_segments(disk, path)
     blank = True
@@ -184,10 +183,10 @@ def _is_blank(disk: FileSystem, path: str) -> bool:
 
 @contextlib.contextmanager
 def _storage_errors(path: str) -> Iterator[None]:
-    """Turn an OSError into one of storage's errors."""
+    """Convert an OSError to a StorageError."""
     try:
         yield
     except OSError as error:
         kind: type[StorageError] = DiskFull if error.errno in (errno.ENOSPC, errno.EDQUOT) else StorageFailed
-        advice = "Make room on the disk" if kind is DiskFull else "Check the disk, and the folder's owner and mode"
+        advice = "Free some disk space" if kind is DiskFull else "Check the disk and the directory's owner and mode"
         raise kind(f"{path} could not be opened or written: {error}. {advice}") from error

@@ -1,10 +1,10 @@
-"""Owner, group and mode of a node's new files: only users who may write the database can use its locks and socket.
+"""Ownership and permissions that restrict a node's lock files and socket to users who can write the database.
 
-A local user who can open a lock file can hold its lock, and so stop every write of the host. The right to read is
-enough. A user who can read a SQLite database can do the same with the database's own locks. So files beside the
-database take its owner, its group, and its group's right to write. Other users get no rights.
+A local user who can open a lock file, even read-only, can hold the lock and block every write on the host. (A user who
+can read a SQLite database can do the same with SQLite's own locks.) Files next to the database therefore inherit its
+owner, its group and its group write permission, and grant nothing to other users.
 
-A web server may run as another user than the node. Then the two share the database by its group, as with stock SQLite.
+If the web server and the node run as different users, they share the database through its group, as with stock SQLite.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Writers(NamedTuple):
 
 
 def writers_of(database: str) -> Writers:
-    """The writers of a SQLite file, or of the one that make_database() would make. Raises OSError."""
+    """Return the writers of a SQLite file, or of the file that make_database() would create. Raises OSError."""
     try:
         found = os.stat(database)
     except FileNotFoundError:
@@ -36,10 +36,10 @@ def writers_of(database: str) -> Writers:
 
 
 def make_database(path: str) -> None:
-    """Make an empty file for a SQLite database, unless there is one. Raises OSError.
+    """Create an empty SQLite database file unless it exists. Raises OSError.
 
-    Its group may write it if the group may write the folder, since SQLite needs both. Else the umask decides whether
-    the group may read it.
+    The file is group-writable if its directory is, because SQLite needs both. Otherwise the umask decides whether the
+    group can read it.
     """
     writers = writers_of(path)
     try:
@@ -47,16 +47,16 @@ def make_database(path: str) -> None:
     except FileExistsError:
         return
     try:
-        _give(descriptor, writers, stat.S_IMODE(os.fstat(descriptor).st_mode))
+        _set_access(descriptor, writers, stat.S_IMODE(os.fstat(descriptor).st_mode))
     finally:
         os.close(descriptor)
 
 
 def open_beside(path: str, database: str) -> int:
-    """Open a file that all writers of `database` may open, and make it if it is missing. Raises OSError."""
+    """Open or create a file that all writers of `database` can open. Raises OSError."""
     descriptor = os.open(path, _OPEN | os.O_CREAT, 0o600)
     try:
-        _give(descriptor, writers_of(database), 0o600)
+        _set_access(descriptor, writers_of(database), 0o600)
     except BaseException:
         os.close(descriptor)
         raise
@@ -64,28 +64,28 @@ def open_beside(path: str, database: str) -> int:
 
 
 def share_socket(path: Path, database: str) -> None:
-    """Let all writers of `database` connect to the socket at `path`, and enter its folder. Raises OSError.
+    """Let all writers of `database` connect to the socket at `path` and enter its directory. Raises OSError.
 
-    Without a SQLite file (""), all users who may enter the folder may connect.
+    If there is no SQLite file (`database` is ""), any user who can enter the directory can connect.
     """
-    folder = path.parent.stat()
-    writers = Writers(folder.st_uid, folder.st_gid, bool(folder.st_mode & stat.S_IXGRP))
+    directory = path.parent.stat()
+    writers = Writers(directory.st_uid, directory.st_gid, bool(directory.st_mode & stat.S_IXGRP))
     if database:
         writers = writers_of(database)
-        _give(path.parent, writers, stat.S_IMODE(folder.st_mode) | 0o700, group_mode=stat.S_IXGRP)
-    _give(path, writers, 0o600)
+        _set_access(path.parent, writers, stat.S_IMODE(directory.st_mode) | 0o700, group_mode=stat.S_IXGRP)
+    _set_access(path, writers, 0o600)
 
 
 def own_as_directory(descriptor: int, path: str) -> None:
-    """Give a file that root made at `path` to the owner of its folder, whose processes must go on with it."""
+    """Transfer a file that root created to the owner of its directory, whose processes will need to use it."""
     if os.geteuid() == 0:
-        folder = os.stat(os.path.dirname(path) or ".")
+        directory = os.stat(os.path.dirname(path) or ".")
         with contextlib.suppress(OSError):  # root in a container may not be allowed to
-            os.fchown(descriptor, folder.st_uid, folder.st_gid)
+            os.fchown(descriptor, directory.st_uid, directory.st_gid)
 
 
-def _give(file: int | Path, writers: Writers, mode: int, group_mode: int = 0o060) -> None:
-    """Set owner, group and mode, as far as this process may. Another user's file stays as it is."""
+def _set_access(file: int | Path, writers: Writers, mode: int, group_mode: int = 0o060) -> None:
+    """Set the owner, group and mode as far as permitted. Files of other users are left unchanged."""
     found = os.stat(file)
     is_root = os.geteuid() == 0
     if not is_root and found.st_uid != os.geteuid():

@@ -1,20 +1,18 @@
-"""A node's folder: the names of its files, and the small files that are replaced as a whole.
+"""The layout of a node's data directory, and the small files in it that are replaced as a whole.
 
-- lock: the owning process holds it, and writes its pid into it
-- metadata: whose folder this is, as checksummed text
-- hard_state: term and vote, see hard_state.py
-- base: the entry before the log's first one, see log_base.py
-- log-SEQUENCE-INDEX.segment: entries from INDEX on, see segment.py; sequences count up without gaps
-- wanted: processes that wait for the lock have a lock on this file, see interest.py
-- last_end: why the node does not run
-- members: the commands that the other members had when they were last heard
-- damaged-NAME: folders with files that repairs have set aside; no program reads them
-- NAME.new: a file that is being made; the next start removes it
+- lock: held by the owning process, and contains its PID
+- metadata: the identity of the node and cluster, as checksummed text
+- hard_state: the term and vote (see hard_state.py)
+- base: the entry preceding the first one in the log (see log_base.py)
+- log-SEQUENCE-INDEX.segment: entries starting at INDEX (see segment.py); sequence numbers are consecutive
+- wanted: locked by processes that are waiting for the lock (see interest.py)
+- last_end: why the node is not running
+- members: the commands that the other members last reported
+- damaged-NAME: directories of files quarantined by a repair, which no program reads
+- NAME.new: a file under construction, removed at the next startup
 
-A folder is a node's once `metadata` is in it. That file is written last. So a crash before it leaves a folder that is
-made again from the beginning, and a file that is missing later is damage.
-
-Functions run on the caller's thread. damaged() adds the remedy to each report of damage.
+`metadata` is written last and marks the directory as initialized. After a crash before that point, the directory is
+initialized again from scratch. After that point, a missing file counts as damage.
 """
 
 from __future__ import annotations
@@ -40,8 +38,8 @@ LAST_END: Final = "last_end"
 TEMPORARY: Final = ".new"
 
 WHAT_TO_DO: Final = (
-    "This node must not vote with it. Change nothing by hand: `manage.py raft repair` shows what is lost, keeps the "
-    'damaged files aside, and lets this node fetch it again from the others ("A log is damaged" in docs/operations.md)'
+    "This node must not vote with damaged data. Do not edit the files: run `manage.py raft repair`, which shows what "
+    "is lost, quarantines the damaged files and lets this node fetch the data again from the other nodes"
 )
 
 _SEGMENT: Final = re.compile(r"log-(\d{10})-(\d{20})\.segment")
@@ -63,7 +61,7 @@ def segments_in(filesystem: FileSystem, directory: str) -> list[tuple[int, int]]
 
 
 def damaged(path: str, what: str, *, offset: int | None = None, entries: str = "") -> LogDamaged:
-    """The error for a damaged file: which file, where, which entries it costs, what to do."""
+    """Build the error for a damaged file, with the location, the affected entries and the remedy."""
     place = path if offset is None else f"{path}, offset {offset}"
     cost = f" It affects entries {entries}." if entries else ""
     error = LogDamaged(f"{place}: {what}.{cost} {WHAT_TO_DO}")
@@ -91,10 +89,10 @@ def _read_file(filesystem: FileSystem, path: str) -> bytes:
 
 
 class Metadata(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """The owner of the folder.
+    """The identity of the directory's owner.
 
-    `cluster` is the name from the settings. `cluster_id` is the random id of the cluster, "" until it was formed.
-    `incarnation` is 32 hex digits, drawn when the folder was made.
+    `cluster` is the name from the settings. `cluster_id` is the cluster's random ID, or "" until the cluster is formed.
+    `incarnation` is 32 random hex digits, generated when the directory was created.
     """
 
     format: int
@@ -120,24 +118,24 @@ def load_metadata(filesystem: FileSystem, directory: str) -> Metadata:
         metadata = msgspec.json.decode(body, type=Metadata)
     except msgspec.DecodeError as error:
         raise IdentityMismatch(
-            f"{path} is not of a format that this version of raftlog reads: {error}. Run the version that wrote it"
+            f"{path} is in a format that this version of raftlog cannot read: {error}. Run the version that wrote it"
         ) from error
     if metadata.format != FORMAT:
         raise IdentityMismatch(
-            f"{path} says format {metadata.format}; this version of raftlog reads format {FORMAT}. "
+            f"{path} has format {metadata.format}, but this version of raftlog reads format {FORMAT}. "
             "Run the version that wrote it, or follow the upgrade notes in CHANGELOG.md"
         )
     return metadata
 
 
 def save_metadata(filesystem: FileSystem, directory: str, metadata: Metadata) -> None:
-    """Replace the metadata file, atomically and durably. Raises OSError; then the old one stands."""
+    """Replace the metadata file atomically and durably. On OSError, the old file remains."""
     replace_file(filesystem, f"{directory}/{METADATA}", encode_metadata(metadata))
     filesystem.sync_directory(directory)
 
 
 def check_identity(path: str, metadata: Metadata, *, node_id: str, cluster: str, cluster_id: str) -> None:
-    """Raise IdentityMismatch, naming both values, if the folder belongs to another node or cluster."""
+    """Raise IdentityMismatch, naming both values, if the directory belongs to another node or cluster."""
     for name, found, expected in (
         ("node_id", metadata.node_id, node_id),
         ("cluster", metadata.cluster, cluster),
@@ -145,8 +143,8 @@ def check_identity(path: str, metadata: Metadata, *, node_id: str, cluster: str,
     ):
         if found and expected and found != expected:
             raise IdentityMismatch(
-                f"{path} belongs to {name} {found!r}, the settings say {expected!r}. "
-                "Give this node its own directory, or mend the setting; never share or rename a directory"
+                f"{path} belongs to {name} {found!r}, but the settings specify {expected!r}. "
+                "Give this node its own directory or correct the setting. Never share or rename a data directory"
             )
 
 
@@ -157,7 +155,7 @@ MemberCommands = dict[str, dict[str, list[int]]]
 
 
 def load_members(filesystem: FileSystem, directory: str) -> MemberCommands:
-    """Empty if the file is missing or cannot be read: the members will say again what they have."""
+    """Return an empty mapping if the file is missing or unreadable, since members report their commands again."""
     path = f"{directory}/{MEMBERS}"
     if not filesystem.exists(path):
         return {}
@@ -168,18 +166,18 @@ def load_members(filesystem: FileSystem, directory: str) -> MemberCommands:
 
 
 def save_members(filesystem: FileSystem, directory: str, members: MemberCommands) -> None:
-    """Raises OSError; then the old file stands."""
+    """Replace the members file. On OSError, the old file remains."""
     replace_file(filesystem, f"{directory}/{MEMBERS}", msgspec.json.encode(members))
 
 
-# last_end: `raft run` writes it, and removes it once the node serves. `raft status` on the same host reads it if no
-# node answers, so that an operator need not search the output of a service manager.
+# last_end: `raft run` writes this file and removes it once the node is serving. If no node responds, `raft status` on
+# the same host reads it, which saves the operator from searching the service manager's logs.
 
 
 class LastEnd(msgspec.Struct, frozen=True):
-    """Why a node ended by itself or did not start.
+    """Why a node exited on its own or failed to start.
 
-    `condition` is its name in cluster/conditions.py, `ended_at` microseconds since 1970.
+    `condition` is a name from cluster/conditions.py. `ended_at` is in microseconds since the Unix epoch.
     """
 
     condition: str
@@ -188,7 +186,7 @@ class LastEnd(msgspec.Struct, frozen=True):
 
 
 def write_last_end(directory: Path, end: LastEnd) -> None:
-    """Not synced: after a power cut the host's restart is the reason. Raises OSError, also if there is no folder."""
+    """Write without syncing, since a power failure explains itself. Raises OSError, also for a missing directory."""
     (directory / LAST_END).write_bytes(msgspec.json.encode(end))
 
 

@@ -1,16 +1,15 @@
-"""`FileSystem`: the calls by which storage reads and writes the log, the hard state and the metadata.
+"""The file system interface through which the log, the hard state and the metadata are read and written.
 
-`FileSystem` and `File` are protocols, with an implementation on the operating system. Tests implement them too: over a
-disk that loses and reorders writes (`tests.simulation.disk`), and over one that fails on command
-(`tests.torture.disk_faults`).
+`FileSystem` and `File` are protocols. Besides the real implementation here, the tests have one that loses and reorders
+writes (`tests.simulation.disk`) and one that fails on demand (`tests.torture.disk_faults`).
 
-Storage relies on these promises after a crash, and on nothing else:
+Storage relies on only these guarantees after a crash:
 
-1. The bytes of a file survive once `File.sync()` has returned. Before that, any sector of 512 bytes may have reached
-   the disk or not, in any order. A sector is never torn.
-2. `create`, `rename` and `remove` survive once `sync_directory()` of their directory has returned.
-3. A file's size survives `File.sync()` (fdatasync writes the size if reading the data needs it).
-4. A rename is atomic: after a crash the new name is the old file or the new one.
+1. A file's contents are durable once `File.sync()` has returned. Until then, 512-byte sectors may reach the disk in any
+   order or not at all, but a sector is never torn.
+2. `create`, `rename` and `remove` are durable once `sync_directory()` has returned for their directory.
+3. `File.sync()` also makes the file's size durable (fdatasync writes the size if it is needed to read the data).
+4. A rename is atomic: after a crash, the new name refers to either the old file or the new one.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ SECTOR_BYTES: Final = 512
 Buffer: TypeAlias = bytes | bytearray | memoryview
 _ZEROS: Final = bytes(1 << 20)
 _sync_data: Final = getattr(os, "fdatasync", os.fsync)
-# Errors by which some C libraries and file systems say that they cannot reserve space.
+# The errors with which C libraries and file systems report that they cannot preallocate space.
 _NO_RESERVING: Final = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
 
 
@@ -39,18 +38,18 @@ class File(Protocol):
         """Up to `size` bytes from `offset`; fewer only at the end of the file. Raises OSError."""
 
     def pwrite(self, data: Buffer, offset: int) -> None:
-        """Write all of `data` at `offset`. Raises OSError; then a part of it may have been written."""
+        """Write all of `data` at `offset`. On OSError, part of it may have been written."""
 
     def size(self) -> int:
-        """Bytes in the file."""
+        """Return the file size in bytes."""
 
     def sync(self) -> None:
         """Make everything written to this file durable (fdatasync). After an OSError the file must not be used."""
 
     def close(self) -> None:
-        """Idempotent. No other thread may be using the file: the number of its descriptor may soon mean another one.
+        """Close the file. Idempotent. No other thread may be using it, because the descriptor may be reused.
 
-        Where readers may be at work, nobody calls this. The last of them to drop its reference closes the file.
+        If there may be concurrent readers, don't call this. The file closes when its last reference is dropped.
         """
 
 
@@ -64,10 +63,9 @@ class FileSystem(Protocol):
     """Paths are strings, joined with "/". Errors are OSErrors, with their errno."""
 
     def create(self, path: str, size: int) -> File:
-        """A new file of `size` zero bytes whose space is reserved, open for writing.
+        """Create a preallocated file of `size` zero bytes and open it for writing.
 
-        Raises FileExistsError if `path` exists, and OSError with ENOSPC if there is no room. Then no file is left
-        behind.
+        Raises FileExistsError if `path` exists, or OSError with ENOSPC if the disk is full. No file is left behind.
         """
 
     def open(self, path: str, *, writable: bool = False) -> File:
@@ -84,7 +82,7 @@ class FileSystem(Protocol):
     def remove(self, path: str) -> None: ...
 
     def make_directory(self, path: str) -> None:
-        """With parents, mode 0700. It may exist. Under root, it goes to the owner of its parent."""
+        """Create a directory and its parents with mode 0700, if missing. Root transfers it to the parent's owner."""
 
     def sync_directory(self, path: str) -> None:
         """Make creations, renames and removals in this directory durable."""
@@ -94,22 +92,22 @@ class FileSystem(Protocol):
 
 
 class RealFile:
-    """A file of the operating system.
+    """A file on the real file system.
 
-    The first write into reserved space costs a journal commit on ext4 and others, which doubles the price of its sync.
-    So such a write also writes up to 1 MiB of zeros behind itself. The next thousands of small writes then find written
-    space.
+    On ext4 and others, the first write to preallocated space needs a journal commit, which doubles the cost of the
+    sync. Such a write is therefore followed by up to 1 MiB of zeros, so that the next few thousand small writes land in
+    space that has already been written.
     """
 
     def __init__(self, path: str, descriptor: int, written_end: int, size: int) -> None:
         self.path = path
-        self._descriptor = descriptor  # -1 after close(), which no other thread may overlap
-        # From here to `_size` the file is reserved space: zeros that were never written. Changes: the writing thread.
+        self._descriptor = descriptor  # -1 after close(), which must not run concurrently with other calls
+        # From here to `_size`, the file is preallocated but unwritten. Only the writing thread changes this.
         self._written_end = written_end
         self._size = size
 
     def reserve(self) -> None:
-        """Take the space of a new file, so that an append cannot run out of it. Raises OSError."""
+        """Preallocate a new file, so that appends cannot run out of space. Raises OSError."""
         if hasattr(os, "posix_fallocate"):
             try:
                 if self._size:
@@ -124,7 +122,7 @@ class RealFile:
 
     def pread(self, size: int, offset: int) -> bytes:
         data = os.pread(self._descriptor, size, offset)
-        # A signal or Linux' limit of 2 GiB may cut a read short.
+        # A signal or Linux's 2 GiB limit may cause a short read.
         while 0 < len(data) < size and (more := os.pread(self._descriptor, size - len(data), offset + len(data))):
             data += more
         return data
@@ -145,7 +143,7 @@ class RealFile:
         while len(data):
             written = os.pwrite(self._descriptor, data, offset)
             if written == 0:
-                raise OSError(errno.ENOSPC, "the file took no more bytes", self.path)
+                raise OSError(errno.ENOSPC, "no more bytes could be written", self.path)
             data = data[written:]
             offset += written
 
@@ -168,8 +166,8 @@ class RealLock:
     """flock() on a file that names its holder. A forked child does not hold it."""
 
     def __init__(self, descriptor: int) -> None:
-        # Open and locked until release() sets it to -1. No lock guards it: only the folder's owner releases, or a
-        # forked child, which has one thread.
+        # Open and locked until release() sets it to -1. This needs no mutex, because only the directory's owner or a
+        # single-threaded forked child calls release().
         self._descriptor = descriptor
         _held_locks.add(self)
 
@@ -182,7 +180,7 @@ class RealLock:
             os.close(descriptor)  # the file stays, harmless
 
 
-# Every RealLock of this process adds itself, and stays until it is collected. A forked child gives them up.
+# Every live RealLock in this process, so that a forked child can close its copies.
 _held_locks: weakref.WeakSet[RealLock] = weakref.WeakSet()
 
 
@@ -195,7 +193,7 @@ os.register_at_fork(after_in_child=_leave_locks_to_the_parent)
 
 
 class RealFileSystem:
-    """The operating system's files."""
+    """The operating system's file system."""
 
     def create(self, path: str, size: int) -> File:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -247,7 +245,7 @@ class RealFileSystem:
         except BlockingIOError:
             holder = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip()
             os.close(descriptor)
-            # The caller says what to do: `manage.py raft` wants that process to end, others wait and try again.
+            # The caller adds the advice: `manage.py raft` needs that process to exit, while others wait and retry.
             raise DirectoryInUse(
                 f"{path} is locked by process {holder or 'unknown'}, a node or another `manage.py raft`"
             ) from None
@@ -257,7 +255,7 @@ class RealFileSystem:
 
 
 def _written_end(descriptor: int, size: int) -> int:
-    """The end of the written space, if the file system can tell; else `size`."""
+    """Return the end of the written space, or `size` if the file system cannot report it."""
     hole = 0
     try:
         while hole < size:

@@ -1,8 +1,8 @@
 """Term, vote and recovery id on disk (Figure 2: "updated on stable storage before responding to RPCs").
 
-They lie in two alternating slots (slots.py) of one sector each. A disk never tears a sector, so at any time, crash or
-not, both slots are valid and their sequence numbers are neighbours. Anything else is damage (rule: torn or damaged). A
-vote may have been lost with it, so loading refuses the file instead of going back to the older slot.
+They are stored in two alternating slots (slots.py) of one sector each. Because a disk never tears a sector, both slots
+are always valid and have consecutive sequence numbers, even after a crash. Anything else is damage (rule: torn or
+damaged). A vote may have been lost in that case, so loading rejects the file instead of falling back to the older slot.
 """
 
 from __future__ import annotations
@@ -19,36 +19,36 @@ HARD_STATE_SLOTS: Final = Slots(HARD_STATE, b"RLHARD1\n", 1, HardState, "term an
 
 
 class DurableHardState:
-    """HardStateStore on disk. One thread saves at a time; it alone changes the fields."""
+    """The on-disk HardStateStore. Only one thread at a time may save."""
 
     def __init__(self, file: SlotFile[HardState]) -> None:
         self._file = file
-        # Why this store takes no more writes, or "". A failed save() or close() sets it for good.
+        # Why this store rejects writes, or "". Set permanently by a failed save() or by close().
         self._failure = ""
 
     def load(self) -> HardState:
         return self._file.value
 
     def save(self, hard_state: HardState) -> None:
-        """Durable when it returns. Raises StorageFailed; then the process must stop."""
+        """Save durably. After StorageFailed, the process must stop."""
         if self._failure:
             raise StorageFailed(self._failure)
         try:
             self._file.save(hard_state)
         except OSError as error:
             self._failure = (
-                f"{self._file.path}: the hard state could not be saved: {error}. The process must stop. Start it again "
-                "once the disk is in order"
+                f"{self._file.path}: the hard state could not be saved: {error}. The process must stop. Restart it "
+                "after fixing the disk"
             )
             raise StorageFailed(self._failure) from error
 
     def close(self) -> None:
-        self._failure = self._failure or f"{self._file.path} is closed: a write after that is a bug in raftlog"
+        self._failure = self._failure or f"{self._file.path} is closed. Writing to it is a bug in raftlog"
         self._file.close()
 
 
 def read_hard_state(path: str, file: File) -> tuple[int, HardState]:
-    """(sequence, hard state) of the newest slot. Raises LogDamaged unless both slots are valid neighbours."""
+    """Return the newest (sequence, hard state). Raises LogDamaged unless both slots are valid and consecutive."""
     slots = []
     for number, slot in enumerate(HARD_STATE_SLOTS.read(path, file)):
         if slot is None:
@@ -60,7 +60,7 @@ def read_hard_state(path: str, file: File) -> tuple[int, HardState]:
         raise damaged(
             path,
             f"the slots have sequences {older[0]} and {newer[0]}, terms {older[1].current_term} and "
-            f"{newer[1].current_term}; they must follow each other, so a term or a vote may be lost",
+            f"{newer[1].current_term}; they are out of sequence, so a term or a vote may be lost",
         )
     return newer
 

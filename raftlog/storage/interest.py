@@ -1,6 +1,6 @@
-"""A process that waits for a folder's lock shows its interest, so that the owner can let the lock go.
+"""Lets a process signal that it is waiting for a data directory's lock, so that the owner can release it.
 
-It holds a shared flock on a file beside the lock. The kernel releases it when the process ends, in whatever way.
+The waiter holds a shared flock on a file next to the lock. The kernel releases it however the process exits.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ WANTED: Final = "wanted"
 
 
 class Interest:
-    """The waiting process uses it as a context manager; the owner asks `is_shown()`. The folder must exist."""
+    """The waiter uses this as a context manager, and the owner polls `is_shown()`. The directory must exist."""
 
     def __init__(self, directory: str | os.PathLike[str]) -> None:
         self._path = os.path.join(directory, WANTED)
@@ -31,7 +31,7 @@ class Interest:
         os.close(descriptor)
 
     def is_shown(self) -> bool:
-        """Whether another process (or another Interest of this one) waits."""
+        """Return whether another process (or another Interest in this one) is waiting."""
         descriptor = self._open()
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -1,6 +1,6 @@
-"""The promises of storage: which call makes what durable (rules: one disk writer, torn or damaged).
+"""The storage interfaces and their durability guarantees (rules: one disk writer, torn or damaged).
 
-One thread writes at a time, which the caller ensures. Any thread may call `read` at any time.
+The caller must ensure that only one thread writes at a time. Any thread may call `read` at any time.
 """
 
 from __future__ import annotations
@@ -15,13 +15,12 @@ from raftlog.consensus.state import HardState, TermRun
 class LogStore(Protocol):
     """The log on disk.
 
-    1. append() alone promises nothing. Entries that were appended before a sync() that returned survive any crash.
+    1. append() alone guarantees nothing. Entries survive any crash once a subsequent sync() has returned.
     2. truncate_from(index) is durable when it returns: the entries from `index` on never come back.
     3. After a crash the log holds a prefix of the appended entries, and at least the synced ones.
     4. An OSError from append, sync or truncate_from leaves the store *failed*: every later write raises StorageFailed.
-       The exception is a full disk, which raises DiskFull. Then the log is as it was, and the write may be tried again.
-    5. compact_to() and reset_to() are durable when they return. A crash during them leaves the log as before or as
-       after.
+       The exception is a full disk, which raises DiskFull and leaves the log unchanged, so the write can be retried.
+    5. compact_to() and reset_to() are atomic, and durable when they return.
     6. read() returns the entries that append() was given, synced or not, or raises. It never returns other bytes.
     """
 
@@ -46,35 +45,35 @@ class LogStore(Protocol):
         """Write a batch whose first_index is last_index + 1. Raises DiskFull, StorageFailed, InvalidEntry."""
 
     def sync(self) -> None:
-        """Make everything appended durable. Raises StorageFailed; then the process must stop."""
+        """Make all appended entries durable. After StorageFailed, the process must stop."""
 
     def truncate_from(self, index: int) -> None:
         """Remove the entries from `index` (inclusive) on, durably. Does nothing if `index` is after the last entry.
 
-        Raises DiskFull (only if not even the reserved room is left), StorageFailed.
+        Raises StorageFailed, or DiskFull if even the reserved space is used up.
         """
 
     def compactable_to(self, index: int) -> int:
         """Highest index at or below `index` to which compacting frees disk space; base.index if there is none."""
 
     def compact_to(self, base: LogBase) -> None:
-        """Give up the entries up to base.index, durably, and the files that hold nothing else.
+        """Durably discard the entries up to base.index, and the files that contain nothing else.
 
-        `base` is from Raft.base_at(), and a durable snapshot must hold everything up to it. Does nothing if the log
-        begins there or later. Raises ValueError if `base` is not an entry of this log, DiskFull, StorageFailed.
+        `base` comes from Raft.base_at() and must be covered by a durable snapshot. Does nothing if the log is already
+        compacted that far. Raises DiskFull, StorageFailed, or ValueError if `base` is not an entry of this log.
         """
 
     def reset_to(self, base: LogBase) -> None:
-        """Replace the whole log by `base`, durably: it is empty and goes on at base.index + 1.
+        """Durably replace the log with an empty one that continues at base.index + 1.
 
-        A durable snapshot must hold everything up to `base`. Raises DiskFull, StorageFailed.
+        `base` must be covered by a durable snapshot. Raises DiskFull or StorageFailed.
         """
 
     def read(self, first_index: int, last_index: int, max_bytes: int) -> EntryBatch:
-        """Entries from `first_index` to at most `last_index` (inclusive), at least one, else about max_bytes.
+        """Return entries from `first_index` to at most `last_index`: about `max_bytes`, but at least one entry.
 
-        Raises LogCompacted below first_index, and LogTruncated beyond the log. Raises LogDamaged if the bytes on disk
-        are not what was written, StorageFailed if they cannot be read. Thread-safe.
+        Raises LogCompacted below the start of the log, LogTruncated beyond its end, LogDamaged if the data on disk is
+        corrupt, and StorageFailed if it cannot be read. Thread-safe.
         """
 
     def close(self) -> None: ...

@@ -1,16 +1,16 @@
 """The base of the log on disk: the entry before its first one (paper §7: last included index and term).
 
-The log is compacted or replaced by writing this file, which has two alternating slots (slots.py). A synced slot is the
-decision, and recovery completes the rest. It says:
+Compacting or resetting the log starts with a write to this file, which has two alternating slots (slots.py). Syncing
+the slot commits the operation, and after a crash, recovery completes the remaining steps. A slot records:
 
-- The base: the log gave up the entries up to it, even if segments still hold them.
-- The sequence of the oldest segment that is needed. Older segments are removed, or about to be. If the oldest needed
-  segment is missing and older ones are there, the log was reset, and begins anew.
+- The base. Entries up to it are discarded, even if segments still contain them.
+- The sequence number of the oldest segment that is needed. Older segments have been removed or are about to be. If that
+  segment is missing while older ones exist, the log was being reset and starts empty.
 
-A crash may tear the slot that is being written. Then the older slot is valid, and no segment has been removed yet. If a
-slot becomes invalid later, needed segments are missing by the older slot, and recovery refuses them.
+A crash may tear the slot that is being written. In that case the older slot is valid and no segment has been removed
+yet. If a slot is corrupted later, the older slot refers to segments that are missing, and recovery rejects the log.
 
-Only the log's writer saves it, one thread at a time.
+Only the log's writer saves this file.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Make the Raft core's view of the log from the log on disk, when a node starts."""
+"""Build the Raft core's in-memory view of the log from the log on disk at startup."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from raftlog.storage.interface import LogStore
 
 
 def load_raft_log(store: LogStore) -> RaftLog:
-    """Base, term runs and configurations of the whole log, and no payloads. Raises LogDamaged."""
+    """Load the base, term runs and configurations of the log, without payloads. Raises LogDamaged."""
     indices = store.configuration_indices()
     has_entries = store.last_index > store.base.index
     return RaftLog(

@@ -1,32 +1,32 @@
-"""One record of a segment file: a batch of entries, a truncation, or a footer (rule: torn or damaged).
+"""The format of a record in a segment file: a batch of entries, a truncation or a footer (rule: torn or damaged).
 
-A record is a whole number of sectors of 512 bytes. The last byte of each sector is its *marker*: HEAD on the first
-sector of a record, REST on the others. New files are zeros, and a sector is written at most once in a file's life. Only
-recovery zeroes sectors, which a crash left unfinished. So a zero sector was never written, and a marked one was. That
-tells a torn record from a damaged one:
+A record occupies a whole number of 512-byte sectors. The last byte of each sector is its *marker*: HEAD in the first
+sector of a record and REST in the others. New files are filled with zeros and each sector is written at most once,
+except that recovery zeroes the sectors of an unfinished write. A zero sector was therefore never written, which
+distinguishes a torn record from a damaged one:
 
-- A sector of it was never written: it is torn, and a crash explains it.
-- Every sector was written, and a checksum is wrong: it is damaged, wherever it stands in the file.
+- If one of its sectors was never written, the record is torn, which a crash can explain.
+- If every sector was written but a checksum is wrong, the record is damaged, wherever it is in the file.
 
-The other 511 bytes of each sector, joined, are the header, the body, and zeros up to the end. The header has these
-fields, with their bytes. All numbers are little-endian.
+The other 511 bytes of each sector, concatenated, contain the header, the body and zero padding. The header has the
+following fields, with sizes in bytes. All numbers are little-endian.
 
     magic (4): "RL", type, version
     CRC32 (4): of magic and the header's other fields
-    CRC32 (4): of everything behind the header
-    sectors (4): of this record
-    sequence (8): of the segment
+    CRC32 (4): of everything after the header
+    sectors (4): the length of this record
+    sequence (8): the segment's sequence number
     position (4): the sector at which the record starts
     synced (4): the file was synced up to this sector before the record was written
-    first_index (8): of the entries
+    first_index (8): the index of the first entry
     entries, runs, configurations (4 each): how many there are
 
 A batch's body has its runs (count 4, term 8, log_time 8 bytes each), the lengths of the payloads (4 each), and the
-payloads. A truncation has no body: entries from first_index on are void. segment.py describes the footer.
+payloads. A truncation has no body, and discards the entries from first_index on. segment.py describes the footer.
 
-`synced` proves that a hole is damage. If a later record was written after a sync, the sectors before it had been there.
+`synced` proves that a hole is damage: if a later record was written after a sync, the synced sectors were on disk.
 
-BadRecord names no remedy: its catcher decides between a torn tail and damage, and reports that.
+BadRecord suggests no remedy, because the code that catches it decides between a torn tail and damage.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ HEAD: Final = b"\xb5"
 REST: Final = b"\xca"
 SECTOR_DATA: Final = SECTOR_BYTES - 1
 MARKERS: Final = slice(SECTOR_DATA, None, SECTOR_BYTES)
-# A larger batch becomes several records (with one write), so that reading a part of it costs less.
+# A larger batch is split into several records (in a single write), so that reading part of it is cheaper.
 RECORD_BYTES: Final = 256 << 10
 
 _HEADER: Final = struct.Struct("<4sIIIQIIQIII")
@@ -65,7 +65,7 @@ _first_of = itemgetter(0)
 
 
 class BadRecord(Exception):
-    """The bytes are no whole, correct record. The text says why."""
+    """The bytes are not a complete, valid record."""
 
 
 class RecordHeader(NamedTuple):
@@ -88,7 +88,7 @@ class RecordHeader(NamedTuple):
 
 
 class Draft(msgspec.Struct, frozen=True):
-    """A record that has no place in a file yet. `configurations` are the indices of its CONFIGURATION entries."""
+    """A record that has no file position yet. `configurations` are the indices of its CONFIGURATION entries."""
 
     magic: bytes
     first_index: int
@@ -104,9 +104,9 @@ def sectors_for(body_bytes: int) -> int:
 
 
 def encode_batch(batch: EntryBatch) -> list[Draft]:
-    """The records of a batch: mostly one. Raises InvalidEntry if the batch breaks a guarantee of its type.
+    """Encode a batch as records, usually one. Raises InvalidEntry if the batch violates its invariants.
 
-    For speed this works on whole lists instead of single entries (`benchmarks/`, log only).
+    For speed, this operates on whole lists instead of single entries (see the log-only benchmark).
     """
     batch.check()
     payloads = batch.payloads
@@ -134,7 +134,7 @@ def configurations_in(batch: EntryBatch) -> list[int]:
 
 
 def little_endian(numbers: array[int]) -> array[int]:
-    """Turn this machine's order of bytes into that of the disk, or back."""
+    """Convert between native and on-disk byte order."""
     if sys.byteorder == "big":
         numbers = numbers[:]
         numbers.byteswap()
@@ -142,7 +142,7 @@ def little_endian(numbers: array[int]) -> array[int]:
 
 
 def frame(draft: Draft, sequence: int, position: int, synced: int) -> bytes:
-    """The bytes of a record as they stand on disk, markers included."""
+    """Return the on-disk bytes of a record, including the markers."""
     sectors = sectors_for(len(draft.body))
     body = draft.body.ljust(sectors * SECTOR_DATA - HEADER_BYTES, b"\0")
     counts = draft.entries, draft.runs, len(draft.configurations)
@@ -155,7 +155,7 @@ def frame(draft: Draft, sequence: int, position: int, synced: int) -> bytes:
 
 
 def parse_header(sector: bytes, *, sequence: int, position: int) -> RecordHeader:
-    """Decode the header in a record's first sector. Raises BadRecord if it is none, or of another place."""
+    """Decode the header in a record's first sector. Raises BadRecord if it is invalid or misplaced."""
     if len(sector) < SECTOR_BYTES:
         raise BadRecord("the file ends here")
     magic, header_crc, *rest = _HEADER.unpack_from(sector)
@@ -190,7 +190,7 @@ def is_whole(data: bytes) -> bool:
 
 
 def body_of(header: RecordHeader, data: bytes) -> bytes:
-    """The body of a whole record, padding included. Raises BadRecord if its checksum is wrong."""
+    """Return the body of a complete record, including padding. Raises BadRecord if its checksum is wrong."""
     if header.sectors == 1:
         body = data[HEADER_BYTES:SECTOR_DATA]
     else:

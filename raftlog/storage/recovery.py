@@ -1,20 +1,20 @@
-"""Start-up of the log: read the footers, scan the newest segment, cut a torn tail, refuse damage.
+"""Crash recovery at startup: read the footers, scan the newest segment, cut off a torn tail and reject damage.
 
-A crash can leave these things behind:
+A crash can leave the following behind:
 
-- A file under a temporary name. It is removed.
-- The newest segment ends in a record of which some sectors were never written, or in later records of the same sync.
-  That sync never returned, so nobody took them for durable. They are zeroed, and reported.
-- Segments older than the base (log_base.py) says the log needs. Their removal was under way, and is completed.
-- No segment that the base says is needed. The log was being reset, and begins anew after its base.
-- A footer, whole or not, on the newest segment. The crash came before the next segment was made. The footer is zeroed,
-  and the segment stays open.
-- Records that a killed process wrote and did not sync. A page that a failed sync left behind counts as clean. So they
-  are written anew and synced before anybody relies on them.
+- A file with a temporary name, which is removed.
+- A partly written record at the end of the newest segment, possibly followed by other records of the same sync. That
+  sync never returned, so nothing relied on these records. They are zeroed and reported.
+- Segments that the base (log_base.py) no longer needs. Their removal was interrupted and is completed.
+- None of the segments that the base needs. The log was being reset, and starts empty after its base.
+- A complete or partial footer in the newest segment, if the crash came before the next segment was created. The footer
+  is zeroed and the segment stays open.
+- Records that a killed process wrote but did not sync. Because the kernel marks pages as clean after a failed sync,
+  they are rewritten and synced before anything relies on them.
 
-Everything else is damage: LogDamaged, and nothing is changed (rule: torn or damaged).
+Anything else is damage, which raises LogDamaged and changes nothing (rule: torn or damaged).
 
-It runs on the thread that opens the log, before others can use it. folder.damaged() adds the remedy to errors.
+Recovery runs on the thread that opens the log, before other threads can use it.
 """
 
 from __future__ import annotations
@@ -48,12 +48,12 @@ _ZEROS: Final = bytes(_CHUNK_SECTORS * SECTOR_BYTES)
 
 @dataclass(slots=True)
 class LogContents:
-    """The index of a log's segments, without payloads: recovery makes it, and the writer goes on with it.
+    """The index of a log's segments, without payloads. Recovery builds it and the writer maintains it.
 
-    The first segment may begin before the log does: its entries up to the base are not the log's any more.
+    The first segment may begin before the log does, since its entries up to the base are no longer part of the log.
     """
 
-    # All three ascend. `configurations` has the indices of the CONFIGURATION entries.
+    # All three are in ascending order. `configurations` has the indices of the CONFIGURATION entries.
     sealed: list[Segment] = field(default_factory=list)
     term_runs: list[TermRun] = field(default_factory=list)
     configurations: list[int] = field(default_factory=list)
@@ -80,37 +80,37 @@ class LogContents:
         return runs, self.configurations[bisect_left(self.configurations, index) :]
 
     def add_run(self, first_index: int, term: int) -> bool:
-        """Note that entries from `first_index` on have `term`. Returns False if the term would go back."""
+        """Record that the entries from `first_index` on have `term`. Returns False if the term would decrease."""
         if not self.term_runs or self.term_runs[-1].term < term:
             self.term_runs.append(TermRun(first_index, term))
         return self.term_runs[-1].term == term
 
 
 class LoadedLog(NamedTuple):
-    """The log as load_log() has found it. SegmentedLog goes on with its parts."""
+    """The result of load_log(), which becomes the state of a SegmentedLog."""
 
     contents: LogContents
     open_segment: OpenSegment
     base: BaseFile
-    # The unfinished write at the end that was cut off, for the node's log. "": there was none.
+    # A log message about the unfinished write that was cut off, or "" if there was none.
     torn: str = ""
 
 
 def list_segments(filesystem: FileSystem, directory: str) -> list[tuple[int, int]]:
-    """(sequence, first index) of each segment, in order. Raises LogDamaged if one is missing or doubled."""
+    """Return each segment's (sequence, first index) in order. Raises LogDamaged on a gap or a duplicate."""
     found = segments_in(filesystem, directory)
     for (before, first_index), (sequence, _) in pairwise(found):
         if sequence != before + 1:
             what = f"segment {before + 1} is missing" if sequence > before else f"there are two segments {sequence}"
-            raise damaged(directory, f"{what}; the segments must count up without gaps", entries=f"after {first_index}")
+            raise damaged(directory, f"{what}; segment numbers must be consecutive", entries=f"after {first_index}")
     return found
 
 
 def load_log(filesystem: FileSystem, directory: str, *, writable: bool) -> LoadedLog:
-    """Load the log of a folder that has at least one segment. Raises LogDamaged, OSError.
+    """Load the log from a directory that has at least one segment. Raises LogDamaged or OSError.
 
-    With `writable` this completes or removes what a crash left unfinished, and everything found is durable on return.
-    Without it nothing is changed, so that it can be called beside the owner.
+    With `writable`, this completes or removes what a crash left unfinished, and everything it finds is durable on
+    return. Otherwise it changes nothing, so it can be called while the owner is running.
     """
     if writable:
         for name in filesystem.list_directory(directory):
@@ -129,7 +129,7 @@ def load_base(filesystem: FileSystem, directory: str, *, writable: bool) -> tupl
     """The log's base, and the segments as list_segments() has them. Raises LogDamaged if one is missing, OSError."""
     names = list_segments(filesystem, directory)
     if not names:
-        raise damaged(directory, "there is no segment of the log", entries="all")
+        raise damaged(directory, "the log has no segment files", entries="all")
     base = open_base(filesystem, directory, writable=writable)
     oldest = base.value.oldest
     if names[0][0] > oldest:
@@ -170,13 +170,13 @@ def _load_segments(
         raise
     torn = (
         f"{path}, offset {segment.position * SECTOR_BYTES}: an unfinished write after entry "
-        f"{segment.table.last_index} was cut off. A crash before its sync explains it, so it was never acknowledged"
+        f"{segment.table.last_index} was cut off. A crash interrupted it before the sync, so it was never acknowledged"
     )
     return LoadedLog(contents, segment, base, torn if scanner.is_torn else "")
 
 
 def _restart(filesystem: FileSystem, directory: str, base: BaseFile, last: tuple[int, int]) -> tuple[int, int]:
-    """Make the first segment of a log that was being reset, as long as its `last` segment was. Raises OSError."""
+    """Create the first segment of a log that was being reset, with the size of its `last` one. Raises OSError."""
     with closing(filesystem.open(f"{directory}/{segment_name(*last)}")) as old:
         sectors = max(old.size() // SECTOR_BYTES, 8)
     sequence, first_index = base.value.oldest, base.value.base.index + 1
@@ -186,7 +186,7 @@ def _restart(filesystem: FileSystem, directory: str, base: BaseFile, last: tuple
 
 
 def _before_reset(filesystem: FileSystem, directory: str, base: BaseFile, last: tuple[int, int]) -> LoadedLog:
-    """For a reader, a log that is being reset is empty. The `last` segment stands in for the one to come."""
+    """Present a log that is being reset as empty, using the `last` segment as a placeholder for the new one."""
     path = f"{directory}/{segment_name(*last)}"
     last_index = base.value.base.index
     file = filesystem.open(path)
@@ -196,14 +196,14 @@ def _before_reset(filesystem: FileSystem, directory: str, base: BaseFile, last: 
 
 
 def _check_base(base: BaseFile, contents: LogContents, newest: OpenSegment, oldest_then: int) -> None:
-    """Raise LogDamaged unless the log goes on from its base."""
+    """Raise LogDamaged unless the log continues from its base."""
     record, last_index = base.value, newest.table.last_index
     first_index = contents.sealed[0].first_index if contents.sealed else newest.first_index
     if oldest_then > record.oldest:
         raise damaged(
             base.path,
             f"its newest valid slot says that segment {record.oldest} is needed, but when segment {newest.sequence} "
-            f"was made it was {oldest_then}: a newer slot is lost",
+            f"was created it was {oldest_then}: a newer slot is lost",
         )
     if not first_index - 1 <= record.base.index <= last_index:
         raise damaged(
@@ -216,7 +216,7 @@ def _check_base(base: BaseFile, contents: LogContents, newest: OpenSegment, olde
 def remove_segments(filesystem: FileSystem, directory: str, paths: list[str]) -> None:
     """Remove segments that are not needed, oldest first. Raises OSError.
 
-    Each removal is synced alone. If a crash undid the first of two removals only, the gap would look like damage.
+    Each removal is synced separately, because if a crash undid only an earlier one, the gap would look like damage.
     """
     for path in paths:
         filesystem.remove(path)
@@ -224,7 +224,7 @@ def remove_segments(filesystem: FileSystem, directory: str, paths: list[str]) ->
 
 
 def _load_sealed(disk: FileSystem, directory: str, contents: LogContents, sequence: int, first_index: int) -> None:
-    """Add a sealed segment by its footer."""
+    """Add a sealed segment to `contents` from its footer."""
     path = f"{directory}/{segment_name(sequence, first_index)}"
     with closing(disk.open(path)) as file:
         sectors, _ = check_first_sector(path, file, sequence, first_index)
@@ -232,7 +232,7 @@ def _load_sealed(disk: FileSystem, directory: str, contents: LogContents, sequen
         footer = load_footer(path, file, sequence, sectors)
     contents.cut(footer.first_index)
     if not all(contents.add_run(run.first_index, run.term) for run in footer.term_runs):
-        raise damaged(path, "the footer's terms go back", entries=f"{footer.first_index}-{footer.table.last_index}")
+        raise damaged(path, "the footer's terms decrease", entries=f"{footer.first_index}-{footer.table.last_index}")
     contents.configurations.extend(footer.configurations)
     contents.sealed.append(Segment(sequence, path, sectors, footer.first_index, footer.table.last_index))
 
@@ -259,7 +259,7 @@ def _replay(scanner: Scanner, segment: OpenSegment, contents: LogContents) -> in
             raise _damaged(segment, position, str(error)) from error
         last_synced = record.header.synced
     segment.position = scanner.position
-    if problem := next(scanner.look_behind(), None):
+    if problem := next(scanner.scan_tail(), None):
         raise _damaged(segment, *problem)
     return last_synced
 
@@ -282,7 +282,7 @@ def _replay_record(segment: OpenSegment, contents: LogContents, header: RecordHe
     index = header.first_index
     for run in runs_of(header, body):
         if not contents.add_run(index, run.term):
-            raise BadRecord(f"the term goes back to {run.term} at entry {index}")
+            raise BadRecord(f"the term decreases to {run.term} at entry {index}")
         index += run.count
     segment.term_runs += header.runs
     if header.configurations:
@@ -292,7 +292,7 @@ def _replay_record(segment: OpenSegment, contents: LogContents, header: RecordHe
 
 
 def _repair(scanner: Scanner, segment: OpenSegment, last_synced: int) -> None:
-    """Zero the sectors behind the log, and make durable what is in it. Raises OSError."""
+    """Zero the sectors after the end of the log and make its contents durable. Raises OSError."""
     file = segment.file
     for position in range(last_synced, segment.position, _CHUNK_SECTORS):
         count = min(_CHUNK_SECTORS, segment.position - position)

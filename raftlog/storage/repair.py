@@ -1,24 +1,24 @@
-"""Repair of a damaged folder: the lost part is cut off and noted, so that the node may fetch it again from the others.
+"""Repair a damaged data directory by cutting off the lost entries, which the node then fetches from its peers.
 
-    plan_repair(): reads everything and says what would be done; changes nothing
-    carry_out(): does it
+plan_repair() reads everything and reports what would be done, without changing anything. carry_out() executes the plan.
 
-After "Protocol-Aware Recovery for Consensus-Based Storage" (FAST '18). The node may have acknowledged entries that it
-lost, so it must not go on as if it had never had them. So the hard state first gets a `recovery_id`, durably. A node
-with such a folder neither votes nor counts until it has everything again (consensus/recovery.py).
+The approach follows "Protocol-Aware Recovery for Consensus-Based Storage" (FAST '18). The node may have acknowledged
+the entries that it lost, so it must not continue as if it had never had them. The repair therefore starts by durably
+writing a `recovery_id` to the hard state. While that is set, the node neither votes nor counts towards a quorum, until
+it has caught up (consensus/recovery.py).
 
-A crash between two of these steps leaves a folder that is refused and can be repaired again, or one that is repaired:
+A crash between any two steps leaves a directory that is either repaired, or rejected at startup and repairable again:
 
-1. Make the folder `damaged-…`.
-2. Copy the hard state there, and replace it by one with the `recovery_id`. If it is damaged, the newest whole slot
-   gives term and vote, but no term below the log's.
-3. Move segments after the first damage aside, the newest first.
-4. Copy the damaged segment aside, and replace it by one with its records before the damage. If nothing is left after
-   the log's base, the log begins anew there.
+1. Create the directory `damaged-…`.
+2. Copy the hard state there and replace it with one that has the `recovery_id`. If it is damaged, the term and vote
+   come from the newest intact slot, but the term is never lower than the log's.
+3. Move the segments after the first damage aside, newest first.
+4. Copy the damaged segment aside and replace it with one that has only the records before the damage. If nothing is
+   left after the log's base, the log starts empty there.
 
-The log is cut before the first damaged entry. Readable records behind the damage may be from after a truncation, which
-made the entries from their first index on void. So the log is also cut before each of these indices. Nothing is
-deleted: the rest stands in the folder `damaged-…` beside the log.
+The log is cut before the first damaged entry. Readable records after the damage may have followed a truncation, which
+discarded the entries from their first index on, so the log is also cut before each of those indices. Nothing is
+deleted: everything that is cut off is kept in `damaged-…`.
 """
 
 from __future__ import annotations
@@ -46,14 +46,14 @@ _COPY_BYTES: Final = 1 << 20
 _SPARE_SECTORS: Final = 16
 
 REPLACE: Final = (
-    "What is left cannot be repaired. Start this node with an empty DATA_DIR and an empty database, and then, on any "
-    'host, `manage.py raft replace` it ("Change the members" in docs/operations.md)'
+    "The remaining data cannot be repaired. Start this node with an empty DATA_DIR and an empty database, then run "
+    "`manage.py raft replace` for it on any host"
 )
 
 
 @dataclass(slots=True)
 class RepairPlan:
-    """The damage of a folder, and the steps by which carry_out() would repair it. Only plan_repair() fills it."""
+    """The damage found in a directory and the steps that would repair it. Filled in by plan_repair()."""
 
     directory: str
     findings: list[Finding] = field(default_factory=list)
@@ -63,17 +63,17 @@ class RepairPlan:
     cut_from: int = 0
     promised_index: int = 0
     promised_term: int = 0
-    # The newest members that any readable record names.
+    # The newest configuration in any readable record.
     configuration: Configuration = field(default_factory=Configuration)
-    # The new hard state; None if the old one is whole.
+    # The new hard state, or None if the old one is intact.
     hard_state: HardState | None = None
     # Names of segments that are moved aside, and of the one that is replaced by its first `keep_sectors` sectors.
     moved: list[str] = field(default_factory=list)
     replaced: str = ""
     keep_sectors: int = 0
-    # Not 0: no entry of the log is left, so it begins anew after its base, in a segment of this sequence.
+    # If nonzero, no entries are left, and the log restarts after its base in a segment with this sequence number.
     restarts: int = 0
-    # The replaced segment ends in a truncation: its entries from `cut_from` on are void.
+    # Whether the replaced segment ends with a truncation that discards its entries from `cut_from` on.
     truncates: bool = False
 
     @property
@@ -82,12 +82,12 @@ class RepairPlan:
 
 
 def plan_repair(filesystem: FileSystem, directory: str) -> RepairPlan:
-    """Read everything and say what would be done. The caller holds the folder's lock. Raises OSError."""
+    """Read everything and plan a repair. The caller must hold the directory's lock. Raises OSError."""
     plan = RepairPlan(directory)
     plan.findings = [seen for seen in check_directory(filesystem, directory) if isinstance(seen, Finding)]
     damaged = {finding.path for finding in plan.findings}
     if f"{directory}/{METADATA}" in damaged:
-        plan.impossible = f"The file that says whose folder this is, {METADATA}, is lost. {REPLACE}"
+        plan.impossible = f"The {METADATA} file, which identifies the directory's owner, is lost. {REPLACE}"
         return plan
     names = segments_in(filesystem, directory)
     try:
@@ -100,7 +100,7 @@ def plan_repair(filesystem: FileSystem, directory: str) -> RepairPlan:
     if f"{directory}/{HARD_STATE}" in damaged:
         plan.hard_state = _best_hard_state(filesystem, directory, max(plan.promised_term, record.base.term))
     if plan.is_needed and not (plan.cut_from or plan.moved) and plan.hard_state is None:
-        plan.impossible = f"The files do not belong together. {REPLACE}"
+        plan.impossible = f"The files are inconsistent with each other. {REPLACE}"
     return plan
 
 
@@ -123,7 +123,7 @@ def _plan_log(filesystem: FileSystem, plan: RepairPlan, names: list[tuple[int, i
 
 
 def _plan_cut(filesystem: FileSystem, plan: RepairPlan, needed: list[tuple[int, int]], last_index: int) -> None:
-    """Go through the segments in order. `last_index` begins at the base, and follows the entries before the damage."""
+    """Scan the segments in order. `last_index` starts at the base and tracks the last entry before the damage."""
     before = "", 0  # the last segment before the damage, and its sectors in use
     for number, (sequence, first_index) in enumerate(needed):
         name = segment_name(sequence, first_index)
@@ -160,7 +160,7 @@ def _count_before(records: list[RecordSeen], bad: list[Finding]) -> int:
 
 
 def _best_hard_state(filesystem: FileSystem, directory: str, log_term: int) -> HardState:
-    """The newest slot that is whole, in no term below the log's."""
+    """Return the newest intact slot, with a term no lower than the log's."""
     path = f"{directory}/{HARD_STATE}"
     slots = []
     if filesystem.exists(path):
@@ -171,16 +171,16 @@ def _best_hard_state(filesystem: FileSystem, directory: str, log_term: int) -> H
 
 
 def carry_out(filesystem: FileSystem, plan: RepairPlan, *, recovery_id: int, aside: str) -> None:
-    """Do what the plan says. The caller holds the folder's lock.
+    """Execute a repair plan. The caller must hold the directory's lock.
 
     Args:
-        recovery_id: drawn at random, not 0.
-        aside: name of the folder, inside this one, for what is set aside.
+        recovery_id: A random nonzero number.
+        aside: The name of the subdirectory for quarantined files.
 
     Raises:
-        ValueError: the plan is not needed, or cannot be carried out.
-        LogDamaged: there is more damage than the plan knew of: plan again.
-        OSError: call both again.
+        ValueError: The repair is unnecessary or impossible.
+        LogDamaged: There is more damage than the plan covers. Plan again.
+        OSError: Plan and execute again.
     """
     if plan.impossible or not plan.is_needed:
         raise ValueError(plan.impossible or f"nothing is wrong with {plan.directory}")
@@ -205,9 +205,9 @@ def carry_out(filesystem: FileSystem, plan: RepairPlan, *, recovery_id: int, asi
 
 
 def _replace_segment(filesystem: FileSystem, plan: RepairPlan, aside: str) -> None:
-    """Replace the damaged segment by one of the same name, with the records before the damage.
+    """Replace the damaged segment with one of the same name that has only the records before the damage.
 
-    If they reach too far, a truncation follows.
+    If they extend beyond the cut, a truncation record is added.
     """
     directory = plan.directory
     parsed = parse_segment_name(plan.replaced)
@@ -240,7 +240,7 @@ def _copy_aside(filesystem: FileSystem, directory: str, aside: str, name: str) -
     with closing(filesystem.open(f"{directory}/{name}")) as source:
         copy = f"{directory}/{aside}/{name}"
         if filesystem.exists(copy):
-            filesystem.remove(copy)  # of a repair that was interrupted
+            filesystem.remove(copy)  # left by an interrupted repair
         with closing(filesystem.create(copy, source.size())) as target:
             _copy(source, target, 0, source.size())
             target.sync()

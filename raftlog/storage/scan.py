@@ -1,7 +1,7 @@
-"""The records of one segment, read one after the other, and the sectors behind them (rule: torn or damaged).
+"""Read a segment's records sequentially and examine the sectors that follow them (rule: torn or damaged).
 
-There are two users. Recovery replays the newest segment, and refuses the log at the first damage. Verification checks
-every segment, and goes on behind damage. Both catch BadRecord, and report it as damage.
+Recovery uses this to replay the newest segment, and rejects the log at the first damage. Verification uses it to check
+every segment, and continues past damage. Both catch BadRecord and report it as damage.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ _ZEROS: Final = bytes(CHUNK_SECTORS * SECTOR_BYTES)
 
 
 class Record(NamedTuple):
-    """A record whose every sector was written. `body` is checked; a footer comes without one."""
+    """A completely written record. The checksum of `body` has been verified; it is empty for a footer."""
 
     header: RecordHeader
     body: bytes
 
 
 class Scanner:
-    """Reads one segment, for one thread. Positions count sectors.
+    """Reads one segment. Not thread-safe. Positions are in sectors.
 
     Args:
-        sectors: of the file.
-        end: behind the last record; by default the records may reach to the last sector.
+        sectors: The size of the file.
+        end: The position after the last record. By default, records may extend to the last sector.
     """
 
     def __init__(self, file: File, sequence: int, sectors: int, end: int = 0) -> None:
@@ -48,8 +48,8 @@ class Scanner:
         self.end = end or sectors - 1
         # Where the next record begins. next_record() moves it. verify.py moves it past damage, and also sets `end`.
         self.position = 1
-        # Results of look_behind(). `used_end` is the end of the sectors that are not zero. `is_sealed`: the last sector
-        # of the file has a seal. `is_torn`: an unfinished write stands there, which is not a footer.
+        # Results of scan_tail(). `used_end` is the end of the sectors that are not zero. `is_sealed`: the last sector
+        # of the file has a seal. `is_torn`: the tail has an unfinished write other than a footer.
         self.used_end = 0
         self.is_sealed = self.is_torn = False
         self._file = file
@@ -57,7 +57,7 @@ class Scanner:
         self._chunk_position = 0
 
     def next_record(self) -> Record | None:
-        """Read the record at `position`, and step behind it. None: a sector of it was never written.
+        """Read the record at `position` and advance past it. Returns None if one of its sectors was never written.
 
         `position` does not move at a footer, or when BadRecord is raised.
         """
@@ -76,8 +76,8 @@ class Scanner:
         self.position += header.sectors
         return Record(header, body)
 
-    def look_behind(self) -> Iterator[tuple[int, str]]:
-        """Examine the sectors behind the last whole record. Gives (position, damage) for each damage."""
+    def scan_tail(self) -> Iterator[tuple[int, str]]:
+        """Examine the sectors after the last complete record, yielding (position, description) for any damage."""
         start = self.used_end = self.position
         for position, sector in self.nonzero_sectors(start, self.sectors - 1):
             self.used_end = position + 1
@@ -94,7 +94,7 @@ class Scanner:
             if header.synced > start:
                 yield (
                     start,
-                    f"the record here is not whole, but the one at offset {position * SECTOR_BYTES} was written after "
+                    f"this record is incomplete, but the one at offset {position * SECTOR_BYTES} was written after "
                     f"a sync of everything up to offset {header.synced * SECTOR_BYTES}",
                 )
             self.is_torn |= header.magic != FOOTER

@@ -1,4 +1,4 @@
-"""The format of a segment, which is one file of the log, and the functions that make, seal and read it.
+"""The format of a segment (one file of the log), and the functions that create, seal and read it.
 
 - First sector: magic (8), format (4), sequence (8), first_index (8), oldest (8), sectors in the file (4), CRC32.
 - Records (record.py), one after the other: batches and truncations.
@@ -7,15 +7,15 @@
 - Last sector: zeros while the segment is open, then a seal. That is magic (8), sequence (8), position and sectors of
   the footer (4 each), CRC32.
 
-`oldest` is the sequence of the oldest segment that was needed when this one was made.
+`oldest` is the sequence number of the oldest segment that was needed when this one was created.
 
-A file never changes its length. A sector never changes once written, except that an unfinished write at the end of
-the newest segment is zeroed. A truncation is a record of its own. One write of one sector makes it effective, and no
-crash can bring the entries back. Only the newest segment is open. The others were synced, footer included, before the
-next one was made.
+A file never changes its length, and a sector never changes once written, except that an unfinished write at the end of
+the newest segment is zeroed. A truncation is a separate record, so it takes effect with a single-sector write and no
+crash can bring the entries back. Only the newest segment is open. Each of the others was synced, including its footer,
+before its successor was created.
 
-The live entries of a segment are one range. The footer says at which index it begins. If an earlier segment has that
-index or a later one, those entries are void. The footer's body has these parts, with their bytes:
+The live entries of a segment form a contiguous range, whose first index is stored in the footer. Entries at or after
+that index in earlier segments are superseded. The footer's body has these fields, with sizes in bytes:
 
 - first_index and last_index (8 each) of the live range
 - the numbers of batches, term runs and configurations (4 each)
@@ -23,7 +23,7 @@ index or a later one, those entries are void. The footer's body has these parts,
 - for each term run first index and term (8 each)
 - for each CONFIGURATION entry its index (8)
 
-One thread at a time writes; others may read meanwhile. folder.damaged() adds the remedy to errors.
+One thread writes at a time, and other threads may read concurrently.
 """
 
 from __future__ import annotations
@@ -66,9 +66,9 @@ ZERO_SECTOR: Final = bytes(SECTOR_BYTES)
 
 @dataclass(slots=True)
 class BatchTable:
-    """The places of a segment's live batches: three columns, sorted by first index. `last_index` ends the last batch.
+    """The locations of a segment's live batches, as three columns sorted by first index, up to `last_index`.
 
-    Only add() changes it. So a reader that has one sees a consistent log, though perhaps not the newest.
+    Only add() mutates a table, so a reader always sees a consistent log, though perhaps not the newest.
     """
 
     firsts: array[int]
@@ -81,7 +81,7 @@ class BatchTable:
         return cls(array("Q"), array("I"), array("I"), last_index)
 
     def add(self, first_index: int, last_index: int, position: int, sectors: int) -> None:
-        # In this order, so that a reader finds each batch up to `last_index`, and its place.
+        # The order matters: a concurrent reader must find the location of every batch up to `last_index`.
         self.positions.append(position)
         self.sectors.append(sectors)
         self.firsts.append(first_index)
@@ -111,7 +111,7 @@ class Segment:
 
 
 class DurableEnd(NamedTuple):
-    """The end of a log on disk: sector `sectors` of the open segment, which has that `sequence`."""
+    """The end of the durable log: sector `sectors` of the open segment, whose number is `sequence`."""
 
     sequence: int
     sectors: int
@@ -119,7 +119,7 @@ class DurableEnd(NamedTuple):
 
 @dataclass(slots=True)
 class OpenSegment:
-    """The newest segment, which takes the appends. Only the log's writer changes it. Positions count sectors."""
+    """The newest segment, which receives appends. Only the log's writer changes it. Positions are in sectors."""
 
     sequence: int
     path: str
@@ -128,12 +128,12 @@ class OpenSegment:
     # The first live entry. A truncation below it lowers it.
     first_index: int
     table: BatchTable
-    # The place of the next record. Invariant: every sector from here to the end of the file is zero. Only a write that
-    # found the disk full breaks it, and SegmentedLog._clean() restores it before the next write.
+    # Where the next record goes. Invariant: every sector from here to the end of the file is zero. Only a write that
+    # fails on a full disk violates this, and SegmentedLog._clean() restores it before the next write.
     position: int = 1
     # Everything before it is synced. Invariant: synced <= position.
     synced: int = 1
-    # Upper bounds for the parts of the footer, which reserve its room.
+    # Upper bounds on the footer's contents, used to reserve space for it.
     term_runs: int = 1
     configurations: int = 0
 
@@ -162,7 +162,7 @@ class Footer:
 
 
 def footer_sectors(batches: int, term_runs: int, configurations: int) -> int:
-    """Sectors of a footer with these parts."""
+    """Return the size in sectors of a footer with these contents."""
     return sectors_for(_FOOTER.size + _FOOTER_BYTES_PER_BATCH * batches + 16 * term_runs + 8 * configurations)
 
 
@@ -172,7 +172,7 @@ def footer_sectors(batches: int, term_runs: int, configurations: int) -> int:
 def create_segment(
     filesystem: FileSystem, directory: str, sequence: int, first_index: int, oldest: int, sectors: int
 ) -> File:
-    """Make a segment under a temporary name, with its first sector durable. Raises OSError and leaves no file."""
+    """Create a segment under a temporary name and sync its first sector. On OSError, no file is left behind."""
     path = f"{directory}/{segment_name(sequence, first_index)}{TEMPORARY}"
     if filesystem.exists(path):
         filesystem.remove(path)
@@ -188,7 +188,7 @@ def create_segment(
 
 
 def publish_segment(filesystem: FileSystem, directory: str, sequence: int, first_index: int) -> str:
-    """Give a created segment its name, durably. Raises OSError."""
+    """Durably rename a new segment to its final name. Raises OSError."""
     path = f"{directory}/{segment_name(sequence, first_index)}"
     filesystem.rename(path + TEMPORARY, path)
     filesystem.sync_directory(directory)
@@ -209,9 +209,9 @@ def encode_seal(segment: OpenSegment, term_runs: list[TermRun], configurations: 
 
 
 def check_first_sector(path: str, file: File, sequence: int, first_index: int) -> tuple[int, int]:
-    """Sectors of the file, and the oldest segment that was needed when it was made.
+    """Return the file's size in sectors, and the oldest segment that was needed when it was created.
 
-    Raises LogDamaged if the first sector or the length is not what was written.
+    Raises LogDamaged if the first sector is corrupt or the file has the wrong length.
     """
     sector = file.pread(SECTOR_BYTES, 0)
     if not has_crc(sector):
@@ -238,7 +238,7 @@ def is_valid_last_sector(sector: bytes, sequence: int) -> bool:
 
 
 def load_footer(path: str, file: File, sequence: int, sectors: int) -> Footer:
-    """The index of a sealed segment. Raises LogDamaged if it is missing or not what was written."""
+    """Load the index of a sealed segment. Raises LogDamaged if it is missing or corrupt."""
     offset = (sectors - 1) * SECTOR_BYTES
     last = file.pread(SECTOR_BYTES, offset)
     if not is_valid_last_sector(last, sequence):
@@ -250,7 +250,7 @@ def load_footer(path: str, file: File, sequence: int, sectors: int) -> Footer:
         data = file.pread(count * SECTOR_BYTES, offset)
         header = parse_header(data[:SECTOR_BYTES], sequence=sequence, position=position)
         if header.magic != FOOTER or header.sectors != count or not is_whole(data):
-            raise BadRecord("the footer is not whole")
+            raise BadRecord("the footer is incomplete")
         return _decode_footer(body_of(header, data), range(position, position + count))
     except (BadRecord, struct.error) as error:
         raise damaged(path, f"footer: {error}", offset=offset, entries="of this file and all later ones") from error
@@ -273,9 +273,9 @@ def _decode_footer(body: bytes, place: range) -> Footer:
 def read_batches(
     path: str, sequence: int, file: File, table: BatchTable, index: int, max_bytes: int
 ) -> list[EntryBatch]:
-    """The batch that holds `index` and the ones behind it, at least one, about `max_bytes` in all.
+    """Read the batch that contains `index`, and those after it up to about `max_bytes` in total.
 
-    Raises LogDamaged if the bytes on disk are not what was written.
+    Raises LogDamaged if the data on disk is corrupt.
     """
     row = bisect_right(table.firsts, index) - 1
     rows = len(table.firsts)
@@ -284,7 +284,7 @@ def read_batches(
     position = table.positions[row]
     end = position + table.sectors[row]
     stop = row + 1
-    # One read for neighbours: their records touch, unless a truncation stands between them.
+    # Read consecutive batches at once. Their records are adjacent unless a truncation lies between them.
     while stop < rows and table.positions[stop] == end and (end - position) * SECTOR_DATA < max_bytes:
         end += table.sectors[stop]
         stop += 1
@@ -304,7 +304,7 @@ def _decode_at(path: str, sequence: int, data: bytes, position: int, first_index
     try:
         header = parse_header(data[:SECTOR_BYTES], sequence=sequence, position=position)
         if header.magic != BATCH or header.first_index != first_index or header.sectors * SECTOR_BYTES != len(data):
-            raise BadRecord("another record stands here than the segment's index says")
+            raise BadRecord("the record does not match the segment's index")
         if not is_whole(data):
             raise BadRecord("a sector of the record is zero")
         return decode_batch(header, body_of(header, data))

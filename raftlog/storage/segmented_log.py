@@ -1,14 +1,14 @@
-"""The log on disk: LogStore over segment files.
+"""The on-disk log: an implementation of LogStore based on segment files.
 
-Rules about this file:
+Invariants:
 
-1. One thread writes at a time, which the caller ensures. No lock is taken here.
-2. `read` may run in any thread at any time. It takes `_view` once. Files of a view are only added to, and a truncation
-   makes new tables. A removed file fails the read, which then tries again with the newest view.
-3. A record is written with one write, at the end of the log, into space that is reserved and zero. Readers see it only
-   after its write has returned.
-4. After an OSError this log takes no more writes, since a failed fsync is final. A full disk is the exception. Then the
-   leftovers of the failed write are zeroed and synced before the next write.
+1. The caller ensures that only one thread writes at a time. This module takes no locks.
+2. Any thread may call `read` at any time. It reads `_view` once. A view's files are append-only, and a truncation
+   creates new tables. If a file has been removed, the read fails and is retried with the newest view.
+3. A record is written with a single write at the end of the log, into preallocated, zeroed space. Readers see it only
+   after the write has returned.
+4. After an OSError the log rejects all writes, because a failed fsync cannot be retried. The exception is a full disk,
+   where the remains of the failed write are zeroed and synced before the next write.
 
 See the rules "one disk writer", "torn or damaged" and "bounded messages".
 A ValueError is a bug in raftlog, and so is a write to a log that is closed or opened for reading.
@@ -57,7 +57,7 @@ CACHED_TABLES: Final = 8
 
 
 class View(NamedTuple):
-    """The segments at one moment. A change of them makes a new view; only the open segment's table grows."""
+    """The segments at one moment. Any change creates a new view, except that the open segment's table grows."""
 
     first_index: int  # of the log; the oldest segment may begin before it
     sealed: list[Segment]  # those with live entries
@@ -65,7 +65,7 @@ class View(NamedTuple):
 
 
 class SegmentedLog:
-    """LogStore on disk. Made by `open_storage()`. Raises as load_log() does."""
+    """The on-disk LogStore, created by `open_storage()`. Raises the same errors as load_log()."""
 
     def __init__(self, filesystem: FileSystem, directory: str, segment_bytes: int, *, writable: bool) -> None:
         if segment_bytes < MIN_SEGMENT_BYTES:
@@ -73,18 +73,18 @@ class SegmentedLog:
         self._filesystem = filesystem
         self._directory = directory
         self._segment_sectors = segment_bytes // SECTOR_BYTES
-        # See LoadedLog. Only the writing thread changes these. Readers go by `_view`.
+        # See LoadedLog. Only the writing thread changes these. Readers use `_view`.
         self._contents, self._open, self._base, self.torn = load_log(filesystem, directory, writable=writable)
-        # Why this log takes no more writes, or "". Invariant: never becomes "" again.
+        # Why this log rejects writes, or "". Once set, it is never cleared.
         self._failure = "" if writable else f"the log in {directory} was opened for reading"
         # Sectors (from, up to) of the open segment that may hold leftovers of a write on a full disk.
         self._unclean: list[tuple[int, int]] = []
-        # lru_cache is safe in threads: a table may be loaded twice, never wrongly.
+        # lru_cache is thread-safe. At worst, a table is loaded twice.
         self._load_table = lru_cache(CACHED_TABLES)(self._open_sealed)
-        # The segments as readers see them. Changes: _publish() replaces it as a whole.
+        # The segments as readers see them. _publish() replaces this as a whole.
         self._view = self._publish()
 
-    # Its entries
+    # Contents
 
     @property
     def base(self) -> LogBase:
@@ -100,7 +100,7 @@ class SegmentedLog:
 
     @property
     def durable_end(self) -> DurableEnd:
-        """Every record before it was synced, and no sector before it changes any more. For any thread."""
+        """The position before which all records are synced and no sector will change. Thread-safe."""
         segment = self._open
         return DurableEnd(segment.sequence, segment.synced)
 
@@ -121,7 +121,7 @@ class SegmentedLog:
         if not batch.payloads:
             return
         drafts, new_runs = encode_batch(batch), self._new_runs(batch)
-        starts = [0]  # of each record and of the space behind them, in sectors from the first
+        starts = [0]  # the relative position of each record and of the end, in sectors
         configurations: list[int] = []
         for draft in drafts:
             starts.append(starts[-1] + sectors_for(len(draft.body)))
@@ -167,7 +167,7 @@ class SegmentedLog:
         segment.synced = segment.position
 
     def truncate_from(self, index: int) -> None:
-        """Remove the entries from `index` on, by one record and one sync."""
+        """Remove the entries from `index` on, with one record and one sync."""
         self._check_writable()
         if index < self.first_index:
             raise ValueError(f"entries from {index} on cannot be removed: the log begins at {self.first_index}")
@@ -212,14 +212,14 @@ class SegmentedLog:
         return runs[bisect_right(runs, index, key=lambda run: run.first_index) - 1].term
 
     def reset_to(self, base: LogBase) -> None:
-        """Make the new segment, save the base, publish the segment, and remove the old ones."""
+        """Create the new segment, save the base, publish the segment, and remove the old ones."""
         self._check_writable()
         old = self._open
         new = self._create(old.sequence + 1, base.index + 1, old.sequence + 1, self._segment_sectors)
         try:
             self._save_base(base, new.sequence)
         except DiskFull:
-            self._give_up(new)
+            self._discard(new)
             raise
         self._publish_segment(new)
         unneeded = [*(segment.path for segment in self._contents.sealed), old.path]
@@ -239,7 +239,7 @@ class SegmentedLog:
             remove_segments(self._filesystem, self._directory, paths)
 
     def close(self) -> None:
-        """Idempotent. Call it once no thread reads or writes the log. It syncs nothing: what was promised is synced."""
+        """Close without syncing. Idempotent. No other thread may be reading or writing the log."""
         self._failure = self._failure or f"the log in {self._directory} is closed"
         self._open.file.close()
         self._base.close()
@@ -248,7 +248,7 @@ class SegmentedLog:
     # Reading
 
     def read(self, first_index: int, last_index: int, max_bytes: int) -> EntryBatch:
-        """Read as LogStore.read() promises. Try again if a truncation, a compaction or a reset came between."""
+        """Implement LogStore.read(), retrying after a concurrent truncation, compaction or reset."""
         while True:
             view = self._view
             try:
@@ -260,14 +260,14 @@ class SegmentedLog:
                     raise StorageFailed(
                         f"entries from {first_index} on cannot be read from {self._directory}: {error}. Check the disk"
                     ) from error
-                continue  # the file was removed, or a truncation came between: look again
+                continue  # the file was removed or the log was truncated concurrently
             if self._view is view:
                 return batch
 
     def _read(self, view: View, first_index: int, last_index: int, max_bytes: int) -> EntryBatch:
         last_held = view.open.table.last_index
         if first_index < view.first_index:
-            raise LogCompacted(f"entry {first_index} is no more held: the log begins at {view.first_index}")
+            raise LogCompacted(f"entry {first_index} has been compacted: the log begins at {view.first_index}")
         if first_index > last_held or last_index < first_index:
             raise LogTruncated(f"entries {first_index}-{last_index} are not in the log, which ends at {last_held}")
         runs: list[Run] = []
@@ -311,15 +311,15 @@ class SegmentedLog:
     # Segments
 
     def _publish(self) -> View:
-        """Show readers the segments as they are now."""
+        """Make the current segments visible to readers."""
         live = [old for old in self._contents.sealed if old.first_index <= old.last_index]
         self._view = View(self.base.index + 1, live, replace(self._open))
         return self._view
 
     def _with_room(self, sectors: int, batches: int, term_runs: int, configurations: int, spare: int) -> OpenSegment:
-        """The segment that takes records of `sectors`. If the open one is too full, seal it and begin a new one.
+        """Return a segment with room for `sectors`. If the open one is too full, seal it and start a new one.
 
-        The new file is made first. If there is no room for it, DiskFull leaves everything as it was.
+        The new file is created first, so that DiskFull leaves everything unchanged.
         """
         if self._unclean:
             self._clean()
@@ -338,18 +338,18 @@ class SegmentedLog:
         return new
 
     def _create(self, sequence: int, first_index: int, oldest: int, sectors: int) -> OpenSegment:
-        """Make a segment under a temporary name. Raises DiskFull, StorageFailed."""
+        """Create a segment under a temporary name. Raises DiskFull or StorageFailed."""
         path = f"{self._directory}/{segment_name(sequence, first_index)}"
-        with self._errors_of(path, "made", may_be_full=True):
+        with self._errors_of(path, "created", may_be_full=True):
             file = create_segment(self._filesystem, self._directory, sequence, first_index, oldest, sectors)
         return OpenSegment(sequence, path, file, sectors, first_index, BatchTable.empty(first_index - 1))
 
     def _publish_segment(self, segment: OpenSegment) -> None:
-        with self._errors_of(segment.path, "made"):
+        with self._errors_of(segment.path, "created"):
             publish_segment(self._filesystem, self._directory, segment.sequence, segment.first_index)
 
-    def _give_up(self, segment: OpenSegment) -> None:
-        """Remove a segment that was made and not published."""
+    def _discard(self, segment: OpenSegment) -> None:
+        """Remove a segment that was created but not published."""
         segment.file.close()
         with self._errors_of(segment.path + TEMPORARY, "removed"):
             self._filesystem.remove(segment.path + TEMPORARY)
@@ -361,9 +361,9 @@ class SegmentedLog:
             self._write(record, segment.position)
             self._write(last, segment.sectors - 1)
         except DiskFull:
-            # Both lie in reserved space, so only a file system that copies on write can fail here.
+            # Both are in preallocated space, so only a copy-on-write file system can fail here.
             self._unclean.append((segment.position, segment.position + len(record) // SECTOR_BYTES))
-            self._give_up(successor)
+            self._discard(successor)
             raise
         with self._errors_of(segment.path, "synced"):
             segment.file.sync()
@@ -402,12 +402,12 @@ class SegmentedLog:
             raise self._error(path, done, error, may_be_full=may_be_full) from error
 
     def _error(self, path: str, done: str, error: OSError, *, may_be_full: bool = False) -> StorageError:
-        """DiskFull leaves the log as it was. After StorageFailed it takes no more writes."""
+        """Build the error to raise. DiskFull leaves the log unchanged, while StorageFailed disables all writes."""
         what = f"{path} could not be {done}"
         if may_be_full and error.errno in NO_ROOM:
-            return DiskFull(f"{what}: {error.strerror}. The log is unharmed and goes on when there is room")
+            return DiskFull(f"{what}: {error.strerror}. The log is intact, and writes resume when space is available")
         self._failure = (
-            f"{what}: {error}. What is on the disk is not known any more, so this process must stop. "
-            "Start it again once the disk is in order; see the kernel's log"
+            f"{what}: {error}. The state of the disk is now unknown, so this process must stop. "
+            "Check the kernel log, and restart the process after fixing the disk"
         )
         return StorageFailed(self._failure)

@@ -1,10 +1,10 @@
-"""A small value on disk in two alternating slots, as the hard state and the log's base are kept.
+"""Store a small value on disk in two alternating slots. Used for the hard state and the log's base.
 
-A save writes the slot with the older value, then syncs. A crash may tear that slot, and the other one is whole. The
-file has its full size from the beginning, so that a full disk takes a new value too.
+Saving overwrites the slot with the older value and then syncs. If a crash tears that slot, the other is still intact.
+The file is created at its full size, so saving also works on a full disk.
 
-A slot has magic (8 bytes), sequence (8), length (4), and the value in msgpack. Zeros follow up to the end of a sector,
-and there the CRC32 (4) of everything before it. Numbers are little-endian.
+A slot contains magic (8 bytes), sequence (8), length (4) and the value in msgpack, followed by zero padding and, at the
+end of a sector, the CRC32 (4) of everything before it. Numbers are little-endian.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def has_crc(sectors: bytes) -> bool:
 
 
 class Slots(Generic[Value]):
-    """One kind of file with two slots. It never changes. `loss` says in words what is lost with such a file."""
+    """The format of one kind of two-slot file. Immutable. `loss` describes what is lost if the file is."""
 
     def __init__(self, name: str, magic: bytes, sectors: int, kind: type[Value], loss: str) -> None:
         self.name = name
@@ -71,7 +71,7 @@ class Slots(Generic[Value]):
             return None
 
     def create(self, filesystem: FileSystem, directory: str, value: Value) -> None:
-        """Make the file, or replace it, durably, with `value` in both slots. Raises OSError."""
+        """Durably create or replace the file, with `value` in both slots. Raises OSError."""
         path = f"{directory}/{self.name}"
         if filesystem.exists(path + TEMPORARY):
             filesystem.remove(path + TEMPORARY)
@@ -105,7 +105,7 @@ class Slots(Generic[Value]):
             opened = SlotFile(self, path, file, *newest(path, file))
             if writable:
                 # A process that died between write and sync left this slot in the page cache only. A failed sync may
-                # even have marked the page as clean. So write it anew before this process relies on it.
+                # even have marked the page as clean, so rewrite it before this process relies on it.
                 opened.save(opened.value, is_new=False)
         except BaseException:
             file.close()
@@ -115,7 +115,7 @@ class Slots(Generic[Value]):
 
 @dataclass(slots=True)
 class SlotFile(Generic[Value]):
-    """An open file whose newest slot has `sequence` and `value`. One thread saves at a time, and changes the two."""
+    """An open file whose newest slot has `sequence` and `value`. Only one thread at a time may save."""
 
     slots: Slots[Value]
     path: str
@@ -124,7 +124,7 @@ class SlotFile(Generic[Value]):
     value: Value
 
     def save(self, value: Value, *, is_new: bool = True) -> None:
-        """Durable when it returns. Raises OSError: then the older value stands, unless it was the sync that failed."""
+        """Save durably. On OSError the older value remains, unless it was the sync that failed."""
         sequence = self.sequence + 1 if is_new else self.sequence
         self.file.pwrite(self.slots.encode(sequence, value), sequence % 2 * self.slots.slot_bytes)
         self.file.sync()

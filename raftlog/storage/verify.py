@@ -1,16 +1,14 @@
-"""Check every checksum of a node's folder: all records of all segments, footers, hard state, metadata.
+"""Verify every checksum in a data directory: all segment records, the footers, the hard state and the metadata.
 
-check_directory() is a generator, so its caller sets the pace (the scrubber), shows progress (`raft verify`) or stops.
-It reads and takes no lock, so the folder may be a copy, or belong to a running node.
+check_directory() is a generator, so the caller can throttle it (the scrubber), show progress (`raft verify`) or stop.
+It only reads and takes no lock, so the directory may be a copy or belong to a running node.
 
-- The running node itself knows how far its log is on disk (DurableEnd). No sector before that changes any more. So it
+- The running node knows how much of its log is durable (DurableEnd). No sector before that point will change, so it
   reads the open segment up to there once.
-- Another process does not know it. A record that the node is just writing may look like damage for a moment.
+- Another process does not know this, and a record that the node is writing may briefly look damaged. Such a finding
+  counts only if it is found again later (Finding.is_in_use, still_found()).
 
-Such a finding counts only if it is found again after a while (Finding.is_in_use, still_found()).
-
-This checks more than a start-up reads: the bodies of sealed segments, records that a truncation made void, and the
-zeros behind a footer.
+This checks more than startup does: the bodies of sealed segments, truncated records and the zeros after a footer.
 """
 
 from __future__ import annotations
@@ -32,14 +30,14 @@ from raftlog.storage.segment import DurableEnd, check_first_sector, load_footer
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """Bytes that are not what was written. `offset` in bytes; None: the file as a whole."""
+    """A corrupt location. `offset` is in bytes, or None for the file as a whole."""
 
     path: str
     offset: int | None
     what: str
-    # The entries that it affects, in words; "" if there are none.
+    # A description of the affected entries, or "" if there are none.
     entries: str = ""
-    # A running owner may have been writing here: believe it only if it is still_found() after a while.
+    # A running owner may have been writing here, so confirm the finding later with still_found().
     is_in_use: bool = False
 
     def __str__(self) -> str:
@@ -53,7 +51,7 @@ class Finding:
 
 @dataclass(slots=True)
 class Checked:
-    """`size` more bytes of `path` were read; they held so many whole `entries`."""
+    """Progress: another `size` bytes of `path` were read, containing `entries` intact entries."""
 
     path: str
     size: int
@@ -62,7 +60,7 @@ class Checked:
 
 @dataclass(slots=True)
 class RecordSeen(Checked):
-    """A record of a segment, whole and correct."""
+    """A complete and valid record."""
 
     header: RecordHeader
     last_term: int = 0  # of a batch; else 0
@@ -72,11 +70,11 @@ class RecordSeen(Checked):
 def check_directory(
     filesystem: FileSystem, directory: str, end: DurableEnd | None = None, only: Collection[str] | None = None
 ) -> Iterator[Finding | Checked]:
-    """Read everything. Gives findings as they come, and after each piece what was read.
+    """Read everything, yielding findings as they occur and progress after each piece.
 
     Args:
-        end: the running owner reads up to here.
-        only: paths of the segments to read; None: all.
+        end: Where to stop, if the caller is the running owner.
+        only: The paths of the segments to read, or None for all.
     """
     yield from _check_small_files(filesystem, directory)
     try:
@@ -99,7 +97,7 @@ def check_directory(
                     found.add((seen.path, seen.offset))
                 yield seen
         except FileNotFoundError:
-            continue  # compacted meanwhile; if it was not, the whole does not fit together
+            continue  # compacted in the meantime; otherwise _check_together() reports it
         except OSError as error:
             found.add((path, None))
             yield Finding(path, None, f"it cannot be read: {error}")
@@ -109,7 +107,7 @@ def check_directory(
 def still_found(
     filesystem: FileSystem, directory: str, findings: list[Finding], end: DurableEnd | None = None
 ) -> list[Finding]:
-    """Those of `findings` that a running owner was not just writing: they are found again, in the same place."""
+    """Drop the findings that do not recur, because a running owner was merely writing there."""
     files = {finding.path for finding in findings if finding.is_in_use}
     if not files:
         return findings
@@ -148,9 +146,9 @@ def _check_small_files(filesystem: FileSystem, directory: str) -> Iterator[Findi
 def _check_together(
     filesystem: FileSystem, directory: str, found: set[tuple[str, int | None]], *, is_owner: bool
 ) -> Iterator[Finding]:
-    """The other reasons for which a start-up would refuse the folder: files are missing, or do not fit each other.
+    """Check the other reasons for which startup would reject the directory: missing or inconsistent files.
 
-    load_log() reads the open segment to its end. The owner has that in memory, and need not.
+    The owner skips load_log(), which reads the whole open segment, because it has that state in memory.
     """
     try:
         if is_owner:
@@ -171,11 +169,11 @@ def _check_together(
 def check_segment(
     filesystem: FileSystem, path: str, sequence: int, first_index: int, *, is_newest: bool, durable: int | None = None
 ) -> Iterator[Finding | Checked]:
-    """Every record, in the order of the file, also after damage. Raises OSError, FileNotFoundError.
+    """Check every record in file order, continuing past damage. Raises OSError, including FileNotFoundError.
 
     Args:
-        is_newest: it may be open, and end anywhere.
-        durable: it is open, so many of its sectors are on disk, and only those are read.
+        is_newest: The segment may be open, and may end anywhere.
+        durable: The number of durable sectors in an open segment. Only those are read.
     """
     with closing(filesystem.open(path)) as file:
         try:
@@ -203,7 +201,7 @@ def check_segment(
 
 @dataclass(slots=True)
 class _RecordCheck:
-    """Goes through one segment, for one thread."""
+    """Checks the records of one segment. Not thread-safe."""
 
     path: str
     scanner: Scanner
@@ -232,10 +230,10 @@ class _RecordCheck:
             self.batches.discard(position)
             yield seen
         for position in sorted(self.batches):
-            yield self._finding(position, "the footer names a batch here, and there is none")
+            yield self._finding(position, "the footer lists a batch here, but there is none")
 
     def _skip(self, start: int) -> Checked:
-        """Go on behind a bad record if its header is whole, else at the next sector that may begin one."""
+        """Skip a bad record if its header is intact, or else advance to the next sector that may start a record."""
         scanner = self.scanner
         self.batches.discard(start)
         try:
@@ -250,18 +248,18 @@ class _RecordCheck:
         return Checked(self.path, (scanner.position - start) * SECTOR_BYTES, 0)
 
     def tail(self) -> Iterator[Finding | Checked]:
-        """Behind the last record of an open segment stands what a crash left there, or what is being written."""
-        for position, what in self.scanner.look_behind():
+        """Check the tail of an open segment, which may contain the remains of a crash or a write in progress."""
+        for position, what in self.scanner.scan_tail():
             yield self._finding(position, what)
         yield Checked(self.path, (self.scanner.sectors - self.scanner.position) * SECTOR_BYTES, 0)
 
     def zeros(self, start: int) -> Iterator[Finding | Checked]:
-        """Nothing was ever written between the footer and the last sector."""
+        """Check that the sectors between the footer and the last sector are zero."""
         end = self.scanner.sectors - 1
         for piece in range(start, end, CHUNK_SECTORS):
             piece_end = min(piece + CHUNK_SECTORS, end)
             for position, _ in self.scanner.nonzero_sectors(piece, piece_end):
-                what = "a sector that was never written is not zero; no entry is there"
+                what = "an unused sector is not zero; no entry is affected"
                 yield Finding(self.path, position * SECTOR_BYTES, what)
             yield Checked(self.path, (piece_end - piece) * SECTOR_BYTES, 0)
 

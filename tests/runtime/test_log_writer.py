@@ -291,7 +291,7 @@ def test_apply_goes_on_if_a_snapshot_replaces_the_log_that_it_reads(leader):
 
     def read(first_index, last_index, max_bytes):
         leader.call_locked(lambda raft, now: raft.restore_snapshot(LogBase(9, 2), now))
-        raise LogCompacted("entry 1 is no more held: the log begins at 10")
+        raise LogCompacted("entry 1 has been compacted: the log begins at 10")
 
     leader.log_store = Mock(read=read)
     StateMachineThread(leader, machine, print, NoMaintenance(), print).round()

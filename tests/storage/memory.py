@@ -96,7 +96,7 @@ class MemoryLog:
     def read(self, first_index: int, last_index: int, max_bytes: int) -> EntryBatch:
         entries, start = self._entries, self.first_index
         if first_index < start:
-            raise LogCompacted(f"entry {first_index} is no more held: the log begins at {start}")
+            raise LogCompacted(f"entry {first_index} has been compacted: the log begins at {start}")
         wanted = entries[first_index - start : last_index - start + 1]
         if not wanted:
             raise LogTruncated(f"entries {first_index}-{last_index} are not in the log")

@@ -202,14 +202,14 @@ def test_command_reports_a_violation_with_how_to_replay_it(monkeypatch):
 
 
 def test_torn_tail_taken_for_damage_is_found(monkeypatch):
-    original = Scanner.look_behind
+    original = Scanner.scan_tail
 
-    def look_behind(self):
+    def scan_tail(self):
         yield from original(self)
         if self.is_torn:
             yield self.position, "strict"
 
-    monkeypatch.setattr(Scanner, "look_behind", look_behind)
+    monkeypatch.setattr(Scanner, "scan_tail", scan_tail)
     assert_found("LogDamaged")
 
 

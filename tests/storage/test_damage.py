@@ -99,7 +99,7 @@ def test_complete_last_batch_with_a_wrong_checksum_is_damage_not_a_torn_tail(dis
     assert segment.path in text
     assert f"offset {last * SECTOR_BYTES}" in text
     assert f"entries from {segment.table.firsts[-1]} on" in text
-    assert "docs/operations.md" in text
+    assert "manage.py raft repair" in text
 
 
 def test_last_batch_with_a_sector_never_written_is_torn(disk):

@@ -41,7 +41,7 @@ def test_a_disk_that_takes_no_bytes_is_full(tmp_path, monkeypatch):
     answers = iter([0])
     monkeypatch.delattr(os, "posix_fallocate")
     monkeypatch.setattr(os, "pwrite", lambda *_: next(answers))
-    with pytest.raises(OSError, match="took no more bytes"):
+    with pytest.raises(OSError, match="no more bytes could be written"):
         filesystem.create(str(tmp_path / "a"), 10)
     assert os.listdir(tmp_path) == []
 

@@ -77,7 +77,7 @@ def test_slot_from_an_older_time_is_refused(disk):
     for term in range(1, 5):
         store.save(HardState(current_term=term, voted_for=""))
     slots(disk)[:SECTOR_BYTES] = old
-    with pytest.raises(LogDamaged, match="must follow each other"):
+    with pytest.raises(LogDamaged, match="out of sequence"):
         open_hard_state(disk, "d")
 
 

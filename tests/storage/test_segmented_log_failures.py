@@ -17,7 +17,7 @@ def test_full_disk_leaves_the_log_as_it_was_and_goes_on_later():
     storage.log.append(batch(1, count=3))
     for room in (0, 1, 2):
         disk.room = room
-        with pytest.raises(DiskFull, match="goes on when there is room"):
+        with pytest.raises(DiskFull, match="writes resume when space is available"):
             storage.log.append(batch(4, count=10, size=100))
         assert storage.log.last_index == 3
     with pytest.raises(DiskFull):
