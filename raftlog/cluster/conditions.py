@@ -151,7 +151,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
         "{detail}", "Make room on its host; it goes on by itself.", reported_as=r"^the disk is full"
     ),
     "disk_stalled": Condition(
-        "{detail}", "Look at its host's disk; it goes on by itself.", reported_as=r"^the disk does not answer"
+        "{detail}", "Look at its host's disk; it goes on by itself.", reported_as=r"^the disk is not responding"
     ),
     "repairing": Condition("{detail}", "It votes again once it has what its disk had lost.", reported_as=r"^repairing"),
     "log_damaged": Condition("{detail}", steps=(_STOP, _REPAIR_LOG, _RUN), reported_as=r"^its log is damaged"),

@@ -40,7 +40,7 @@ from raftlog.node.snapshots import Snapshots
 from raftlog.node.status import node_status
 from raftlog.runtime import clock
 from raftlog.runtime.component import Component, Request, requests_of
-from raftlog.runtime.known_commands import IDEMPOTENCY_KEYS, Abilities
+from raftlog.runtime.known_commands import IDEMPOTENCY_KEYS, KnownCommands
 from raftlog.runtime.log_only import LogOnlyStateMachine
 from raftlog.runtime.ports import ChannelFactory, Outcome, PeerChannel, StateMachine
 from raftlog.runtime.scrubber import Scrubber
@@ -114,7 +114,7 @@ class Node:
         self._storage: Storage
         self._started_at = clock.monotonic()
         # The commands that each member can apply. None until start(), or if the state machine has no commands.
-        self._abilities: Abilities | None = None
+        self._abilities: KnownCommands | None = None
         self._count_sessions: Callable[[], int] = lambda: 0  # of the state machine. Set by start()
         # For the event thread: Raft's events, and the members' commands to save. None ends the thread.
         self._events: queue.SimpleQueue[Event | MemberCommands | None] = queue.SimpleQueue()
@@ -315,7 +315,7 @@ class Node:
         self._count_sessions = lambda: machine.session_count
         remembered = load_members(storage.filesystem, storage.directory)
         state = service.state
-        self._abilities = state.proposals.abilities = Abilities(
+        self._abilities = state.proposals.abilities = KnownCommands(
             state.raft, state.monitor, self.identity.commands, remembered, self._events.put
         )
         comparison = Comparison(service, machine, self._peers.ask, self._has_diverged, service.died)

@@ -1,9 +1,9 @@
-"""The state-machine thread: it applies committed entries to the database.
+"""The state machine thread, which applies committed entries to the database.
 
-It waits for entries that are committed and durable in this node's own log (rule: log position). Outside the monitor
-it reads them, from memory or from disk, and applies them in batches. apply_pace.py decides when. Then, inside, it moves
-last_applied, and the waiting callers are answered. Every quarter of a second it looks whether another process has
-written the database.
+It waits for entries that are both committed and durable in this node's log (rule: log position). Outside the monitor,
+it reads them from memory or disk and applies them in batches, at times chosen by apply_pace.py. It then enters the
+monitor to advance last_applied and notify the waiting callers. Four times a second, it checks whether another process
+has written to the database.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ from raftlog.exceptions import ApplyStopped, DatabaseReplaced, LogCompacted, Nee
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.ports import MaintenanceHooks, Outcome, StateMachine
 
-LOOK_INTERVAL: Final = 0.25  # seconds between two looks around the database
+CHECK_INTERVAL: Final = 0.25  # seconds between checks for other writers to the database
 MAX_APPLY_BYTES: Final = 1 << 20  # payload bytes of one batch, and so about the size of one database transaction
 
 OnApplied = Callable[[int, list[Outcome]], None]
 
 
 class StateMachineThread:
-    """The thread runs `main`. Only this thread uses the fields, so they need no lock.
+    """The thread runs `main`. No other thread uses the fields, so they need no lock.
 
     `on_applied` is called outside the monitor with the last index and the outcomes of each batch, before the batch's
-    callers are answered.
+    callers are notified.
     """
 
     def __init__(
@@ -43,12 +43,12 @@ class StateMachineThread:
         self._on_applied = on_applied
         self._maintenance = maintenance
         self._set_status = set_status
-        self._look_at = -inf  # when to look for other writers next
+        self._check_at = -inf  # when to check for other writers next
         # The first commit index seen under a leader, since the start or the last _recover(). 0: none was seen yet.
         self._catch_up_to = 0
-        # Whether `maintenance` has yet to hear that this node has caught up.
+        # Whether `maintenance` still has to be told that this node has caught up.
         self._is_behind = True
-        # The last batch had several entries. More are likely then, so this thread waits with a short deadline.
+        # Whether the last batch had several entries. If so, more are likely, and the next wait is short.
         self._is_busy = False
 
     def main(self) -> None:
@@ -72,11 +72,11 @@ class StateMachineThread:
             self._machine.close()
 
     def round(self) -> None:
-        """Notice other writers if that is due. Then apply a batch, or wait for one. Monitor: takes it."""
+        """Check for other writers if that is due, then apply a batch or wait for one. Monitor: takes it."""
         state, set_status = self._state, self._set_status
-        if state.monitor.monotonic() >= self._look_at:
+        if state.monitor.monotonic() >= self._check_at:
             self._maintenance.notice_other_writers()
-            self._look_at = state.monitor.monotonic() + LOOK_INTERVAL
+            self._check_at = state.monitor.monotonic() + CHECK_INTERVAL
         if self._is_behind and self._has_caught_up():
             self._is_behind = False
             self._maintenance.caught_up()
@@ -91,14 +91,14 @@ class StateMachineThread:
                 set_status("waiting for a snapshot" if state.raft.lacks_database else "waiting for committed entries")
                 due_at = state.apply_pace.due_at(1, is_awaited=False) if self._is_busy else inf
                 self._is_busy = False
-                state.apply_work.wait_until(min(self._look_at, due_at))
+                state.apply_work.wait_until(min(self._check_at, due_at))
                 return
             due_at = state.applies_at()
             if due_at > state.monitor.monotonic():
                 set_status("gathering committed entries")
-                state.apply_work.wait_until(min(self._look_at, due_at))
+                state.apply_work.wait_until(min(self._check_at, due_at))
                 return
-            # This limits the time of a batch: the callers of its first entries wait for the whole batch.
+            # Limit the duration of a batch, because the callers of its first entries wait for all of it.
             last_index = min(last_index, first_index + self._machine.max_entries - 1)
             batch = state.raft.log.slice(first_index, last_index, MAX_APPLY_BYTES)
         if batch is None:
@@ -116,7 +116,7 @@ class StateMachineThread:
         self._is_busy = last_index > first_index
 
     def _install(self) -> None:
-        """Replace the database by the snapshot that waits, and tell the core. Monitor: takes it."""
+        """Replace the database with the pending snapshot and inform the core. Monitor: takes it."""
         state = self._state
         self._set_status("installing a snapshot")
         with state.monitor:
@@ -126,11 +126,11 @@ class StateMachineThread:
             self._on_applied(index, outcomes)
             state.applied(index, outcomes)
             state.call_locked(lambda raft, now: setattr(raft, "transfer", NO_TRANSFER))
-        else:  # the database is as before, so the entries that the log still has may be applied to it
+        else:  # the database is unchanged, so the entries that are still in the log can be applied to it
             state.call_locked(lambda raft, now: raft.machine_is_at(raft.last_applied))
 
     def _wait_for_snapshot(self, needed: NeedsSnapshot) -> None:
-        """Entry `needed.index` can only come with a snapshot of the database. Monitor: takes it."""
+        """Request a snapshot, because entry `needed.index` cannot be applied here. Monitor: takes it."""
         self._state.call_locked(lambda raft, now: raft.need_snapshot(needed.index))
 
     def _has_caught_up(self) -> bool:
@@ -141,7 +141,7 @@ class StateMachineThread:
             return 0 < self._catch_up_to <= raft.last_applied
 
     def _recover(self, replaced: DatabaseReplaced) -> None:
-        """The database was replaced. Open the one that is there now, and apply what it lacks. Monitor: takes it."""
+        """Reopen a database that was replaced, so that its missing entries are applied. Monitor: takes it."""
         self._set_status("opening the database again")
         self._is_behind, self._catch_up_to = True, 0
         index = self._maintenance.recover(replaced)

@@ -1,6 +1,6 @@
-"""When to apply committed entries: at once if a caller on this node waits, else one batch every 10 ms.
+"""Decide when to apply committed entries: immediately if a local caller is waiting, otherwise every 10 ms.
 
-A transaction of the database costs several times what one more entry in it costs.
+Batching pays because a database transaction costs several times as much as an additional entry within it.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ NOW: Final = -inf
 
 
 class ApplyPace:
-    """Monitor: held. Only the state-machine thread changes the fields. Times are monotonic seconds."""
+    """Monitor: held. Only the state machine thread changes the fields. Times are monotonic seconds."""
 
     def __init__(self) -> None:
-        self.max_entries = 0  # the most entries of one batch. 0: waiting for more saves nothing
+        self.max_entries = 0  # the maximum batch size, or 0 if batching saves nothing
         self.ended_at = -inf  # of the last batch
 
     def due_at(self, count: int, *, is_awaited: bool) -> float:

@@ -1,6 +1,6 @@
-"""The pause between two attempts to reach another process.
+"""Exponential backoff between attempts to reach another process.
 
-A Backoff has no lock. Another thread may call reset(): a race changes only the length of the next pauses.
+Another thread may call reset() without a lock, because a race affects only the length of the next delays.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 
 class Backoff:
-    """The pause doubles from `first` to `limit` seconds. `jitter` returns a random number from 0 up to 1."""
+    """The delay doubles from `first` to `limit` seconds. `jitter` returns a random number in [0, 1)."""
 
     def __init__(self, first: float, limit: float, jitter: Callable[[], float]) -> None:
         self._first = first
@@ -18,10 +18,10 @@ class Backoff:
         self._next = first  # the next step. Changes: next(), reset()
 
     def next(self) -> float:
-        """Seconds to wait now: a half to the whole of the step, so that nodes do not try in step."""
+        """Return the seconds to wait: 50 to 100% of the current step, so that nodes don't retry in lockstep."""
         step, self._next = self._next, min(self._next * 2, self._limit)
         return step * (0.5 + self._jitter() / 2)
 
     def reset(self) -> None:
-        """The attempt has succeeded: begin with the shortest pause again."""
+        """Return to the shortest delay after a successful attempt."""
         self._next = self._first

@@ -1,7 +1,7 @@
 """The node's only source of time.
 
-It keeps the functions of `time` from when it was loaded. A project's test may replace time.sleep() by a mock, and that
-must not reach the node's threads.
+The functions of `time` are captured at import, so that a project's tests can mock time.sleep() without affecting the
+node's threads.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ _sleep, _time_ns = time.sleep, time.time_ns
 _BOOTTIME: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
-# monotonic(): seconds on a clock that never goes back and has no meaning outside this machine.
+# monotonic() returns seconds on a clock that never goes backwards and is meaningful only on this host.
 #
-# CLOCK_BOOTTIME also counts while the machine sleeps, as a suspended laptop does. So a lease from before the sleep has
-# expired. Systems other than Linux lack that clock. It is called without a Python function in between, because one
-# command needs it some thirty times (`python -m benchmarks.profile`).
+# CLOCK_BOOTTIME, which only Linux has, keeps counting while the host is suspended, so a lease from before the
+# suspension expires correctly. There is no Python wrapper function because each command reads the clock about thirty
+# times (`python -m benchmarks.profile`).
 monotonic: Final[Callable[[], float]] = partial(time.clock_gettime, _BOOTTIME)
 
 
@@ -36,5 +36,5 @@ def sleep(seconds: float) -> None:
 
 
 def has_green_threads() -> bool:
-    """Whether gevent has replaced threads by greenlets. A call that blocks in the kernel then stops all of them."""
+    """Whether gevent has replaced threads with greenlets, in which case a blocking system call stops them all."""
     return not isinstance(threading.get_ident, BuiltinFunctionType)

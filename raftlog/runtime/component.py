@@ -1,4 +1,4 @@
-"""Part: the base of a node's services beside Raft, such as the scrubber. Each has threads, a status and requests."""
+"""The base class for a node's services other than Raft, such as the scrubber, with threads, status and requests."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import Any, TypeVar
 from raftlog.runtime import clock
 from raftlog.runtime.threads import NodeThread
 
-# Arguments and answer are plain data. A client or a peer asks for it by name.
+# A handler that clients and peers call by name. Its arguments and result are plain data.
 Request = Callable[[dict[str, Any]], Any]
 Method = TypeVar("Method", bound=Callable[..., Any])
 
 
 def request(name: str) -> Callable[[Method], Method]:
-    """Make a method the answer to requests of this name. The method gets the arguments, on any thread."""
+    """Register a method as the handler for requests with this name. It may be called on any thread."""
 
     def mark(method: Method) -> Method:
         method.answers_request = name  # type: ignore[attr-defined]
@@ -25,7 +25,7 @@ def request(name: str) -> Callable[[Method], Method]:
 
 
 def requests_of(answering: object) -> dict[str, Request]:
-    """Name -> method, for each method of `answering` that is marked with @request."""
+    """Map request names to the methods of `answering` that are decorated with @request."""
     methods = [getattr(answering, name) for name in dir(type(answering)) if callable(getattr(type(answering), name))]
     return {method.answers_request: method for method in methods if hasattr(method, "answers_request")}
 
@@ -41,7 +41,7 @@ class Component:
         self._on_death = on_death
 
     def add_thread(self, name: str, main: Callable[[Callable[[str], None]], None]) -> None:
-        """Add a thread; call this before start(). `main` gets NodeThread.set_status(), to tell what it does."""
+        """Add a thread before start(). `main` receives NodeThread.set_status(), to report what it is doing."""
         thread = NodeThread(f"raftlog-{self._node_id}-{name}", main, self._on_death)
         self.threads.append(thread)
 
@@ -58,7 +58,7 @@ class Component:
         return [thread.name for thread in self.threads if not thread.join(deadline - clock.monotonic())]
 
     def status(self) -> dict[str, Any]:
-        """Entries for the status of the node, which joins the lists "problems" and "warnings" of all parts."""
+        """Return items for the node's status, which merges the "problems" and "warnings" of all components."""
         return {}
 
     def requests(self) -> dict[str, Request]:

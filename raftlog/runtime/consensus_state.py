@@ -1,18 +1,22 @@
-"""ConsensusState: the monitor that every thread of a node enters (LogCabin's RaftConsensus, made small).
+"""The shared state of a node's threads, guarded by a monitor (a small version of LogCabin's RaftConsensus).
 
-It holds the lock, the conditions, the Raft core, the log's memory and the waiting callers. log_writer.py has the part
-that writes the log.
+It holds the lock, the condition variables, the Raft core, the in-memory log and the waiting callers. The code that
+writes the log is in log_writer.py.
 
-Rules about this file:
-- No thread does network I/O or runs a caller's code inside the monitor. Methods collect such calls as `DeferredCalls`, and
-  make them after they have left it.
-- Only two things are written to disk inside the monitor: a follower's log, and a changed term or vote. The log-sync
-  thread writes a leader's log outside.
+Invariants:
+- No thread does network I/O or runs a caller's code inside the monitor. Methods collect such calls as `DeferredCalls`
+  and run them after leaving it.
+- The only disk writes inside the monitor are a follower's log and a changed term or vote. The log-sync thread writes a
+  leader's log outside it.
 - Storage has one writer at a time (rule: one disk writer). While `log_writer_busy` is set, no other thread truncates or
   appends.
-- Each condition has its reasons to be notified. `log_sync_work`: entries are not synced. `apply_work`: entries are due
-  earlier than the state-machine thread knows. `election_timer_work`, `step_down_timer_work`: a deadline is earlier
-  than its timer knows. `log_writer_idle`: the log's writer has finished. `role_changed`: role, term or leader is new.
+
+Each condition is notified for a specific reason:
+- `log_sync_work`: there are unsynced entries.
+- `apply_work`: entries are due earlier than the state machine thread expects.
+- `election_timer_work`, `step_down_timer_work`: a deadline is earlier than the timer expects.
+- `log_writer_idle`: the log writer has finished.
+- `role_changed`: the role, term or leader has changed.
 """
 
 from __future__ import annotations
@@ -44,7 +48,7 @@ logger = logging.getLogger("raftlog.consensus")
 
 T = TypeVar("T")
 
-NO_LEADER_ELECTION_TIMEOUTS: Final = 8  # without a leader for so many election timeouts, callers get an answer
+NO_LEADER_ELECTION_TIMEOUTS: Final = 8  # waiting proposals fail after this many election timeouts without a leader
 UNREAD_PAUSE: Final = 0.005  # seconds that look_ahead() waits if the socket has nothing unread
 
 
@@ -63,23 +67,23 @@ class ConsensusState(LogWriter):
         wall_clock: Callable[[], int] = clock.wall_microseconds,
     ) -> None:
         super().__init__(raft, log_store, monitor)
-        self.stopping = False  # stop() sets it for good. Threads also read it without the monitor.
-        # Why this node serves no reads and no proposals and does not lead, or "". stop_serving() sets it, never back to "".
+        self.stopping = False  # set permanently by stop(), and also read without the monitor
+        # Why this node neither serves reads and proposals nor leads, or "". Set permanently by stop_serving().
         self.not_serving = ""
         self._not_serving_error: type[NotProposed] = NodeDiverged
-        # Messages that were dropped because no correct server sends them. Changes: step().
+        # The number of messages dropped as protocol violations. Changes: step().
         self.violations = 0
         # When the last message of each peer arrived (rule: one disk writer). Changes: arrived(), without the monitor.
         self.arrivals: dict[str, float] = {}
-        # The same for the messages that only a leader sends. A deposed leader still asks for votes and answers reads,
-        # and that must not keep its followers from an election.
+        # The same, for messages that only a leader sends. A deposed leader still requests votes and answers reads,
+        # which must not prevent its former followers from starting an election.
         self.leader_arrivals: dict[str, float] = {}
-        # Peer -> the function that reads the messages that its connection's thread is too busy to read. Changes:
-        # RaftServer.watch_unread(), without the monitor.
+        # Peer -> a function that reads pending messages while the connection's thread is busy.
+        # Changes: RaftServer.watch_unread(), without the monitor.
         self.unread: dict[str, Callable[[], Sequence[PeerMessage]]] = {}
         # Every other member. Changes: RaftServer, inside the monitor.
         self.peers: Mapping[str, ports.Sender] = {}
-        # Peer -> the function that sends an answer over its newest inbound connection. Changes: handle_requests().
+        # Peer -> a function that replies over its newest inbound connection. Changes: handle_requests().
         self.reply_routes: dict[str, Callable[[PeerMessage], None]] = {}
         self.log_sync_work = monitor.condition()
         self.apply_work = monitor.condition()
@@ -95,28 +99,28 @@ class ConsensusState(LogWriter):
         self.write_locks = WriteLocks(raft, self.proposals.write_locks)
         self._hard_state_store = hard_state_store
         self._on_event = on_event
-        # The newest finite Ready.deadline. By then a delayed commit index or delayed entries must go to a peer.
-        # The step-down timer looks then, and ignores a time in the past. Changes: _hand_out_work().
+        # The newest finite Ready.deadline, by which a delayed commit index or delayed entries must be sent. The
+        # step-down timer wakes then, and ignores a time in the past. Changes: _hand_out_work().
         self.commit_notice_at = -inf
 
     def arrived(self, message: PeerMessage, at: float) -> None:
-        """A message has arrived, and counts from now on (rule: one disk writer). Monitor: not needed."""
+        """Record when a message arrived (rule: one disk writer). Monitor: not needed."""
         self.arrivals[message.sender] = at
         if isinstance(message, Heartbeat):
             self.leader_arrivals[message.sender] = at
 
     def look_ahead(self, peer: str) -> None:
-        """Count the messages of `peer` that lie unread in its socket (rule: one disk writer). Monitor: not needed."""
+        """Record the arrival of unread messages in `peer`'s socket (rule: one disk writer). Monitor: not needed."""
         messages = self.unread[peer]()
         for message in messages:
             self.arrived(message, self.monitor.monotonic())
         if not messages:
-            clock.sleep(UNREAD_PAUSE)  # the connection's thread may have just read them, and is about to count them
+            clock.sleep(UNREAD_PAUSE)  # the connection's thread may have just read them and be about to record them
 
-    # Messages of peers
+    # Messages from peers
 
     def handle_requests(self, peer: str, messages: Sequence[PeerMessage], reply: Callable[[PeerMessage], None]) -> None:
-        """Carry out a peer's RPCs, in order. On a follower the log is written and synced inside.
+        """Handle a peer's RPCs in order. A follower writes and syncs its log inside the monitor.
 
         Monitor: takes it. Raises StorageFailed.
         """
@@ -139,7 +143,7 @@ class ConsensusState(LogWriter):
         run(deferred)
 
     def handle_answers(self, peer: str, messages: Sequence[PeerMessage]) -> None:
-        """Give a peer's answers to the core. Monitor: takes it."""
+        """Pass a peer's responses to the core. Monitor: takes it."""
         deferred: DeferredCalls = []
         with self.monitor:
             now = self._wait_for_writer(messages)
@@ -162,7 +166,7 @@ class ConsensusState(LogWriter):
         return now
 
     def step(self, message: RaftMessage, now: float) -> None:
-        """Give a message to the core. Drop and log one that no correct server sends. Monitor: held."""
+        """Pass a message to the core, dropping and logging it if it violates the protocol. Monitor: held."""
         try:
             self.raft.step(message, now)
         except (ProtocolViolation, InvalidEntry) as error:
@@ -170,15 +174,15 @@ class ConsensusState(LogWriter):
             node, term, peer = self.raft.node_id, self.raft.current_term, message.sender
             fields = log_fields("message_dropped", node=node, term=term, peer=peer, reason=str(error))
             text = (
-                f"a {type(message).__name__} of {peer} is dropped: {error}. "
-                "Check that no node runs on a copied or older folder. Otherwise this is a bug in raftlog: report it"
+                f"dropped {type(message).__name__} from {peer}: {error}. Check that no node is running on a copied or "
+                "outdated data directory. Otherwise, please report this as a bug in raftlog"
             )
             self.monitor.outside(lambda: logger.error("%s", text, extra=fields))
 
     # Callers
 
     def propose(self, proposals: list[ports.Proposal]) -> None:
-        """Place proposals, each with a deadline instead of a timeout. Monitor: takes it."""
+        """Submit proposals, each with a deadline instead of a timeout. Monitor: takes it."""
         deferred: DeferredCalls = []
         with self.monitor:
             now = self.monitor.monotonic()
@@ -205,7 +209,7 @@ class ConsensusState(LogWriter):
     def call_locked(self, action: Callable[[Raft, float], T]) -> T:
         """Call `action(raft, now)` inside the monitor, and return what it returns. Monitor: takes it.
 
-        For what happens rarely: a change of the members, of the leader, of a write lock, a snapshot.
+        This is for infrequent operations: membership and leadership changes, write locks and snapshots.
         """
         with self.monitor:
             now = self.monitor.monotonic()
@@ -218,16 +222,16 @@ class ConsensusState(LogWriter):
     # After every entry into the monitor
 
     def save_hard_state(self) -> None:
-        """Make a changed term or vote durable, before any message of that term leaves. Monitor: held."""
+        """Make a changed term or vote durable before any message of that term is sent. Monitor: held."""
         hard_state = self.raft.unsaved_hard_state
         if hard_state is not None:
             self._hard_state_store.save(hard_state)
             self.raft.hard_state_saved(hard_state)
 
     def settle(self, now: float, wake: Container[str] = ()) -> DeferredCalls:
-        """Carry out the core's answer. Returns the calls to make outside the monitor, with run(). Monitor: held.
+        """Process the core's output, and return the calls to run() outside the monitor. Monitor: held.
 
-        `wake`: more peers that may be due a message.
+        `wake` lists additional peers for which a message may be due.
         """
         raft, proposals = self.raft, self.proposals
         while (ready := raft.take_ready(self.monitor.monotonic())).hard_state is not None:
@@ -249,15 +253,15 @@ class ConsensusState(LogWriter):
         proposals.refused.clear()
         if ready.reads:
             answers += self.reads.confirmed(ready.reads, now)
-        if raft.role is Role.FOLLOWER:  # it asks only its leader for something
+        if raft.role is Role.FOLLOWER:  # a follower sends requests only to its leader
             wake = (raft.leader_id,) if proposals.to_forward or self.write_locks.to_send else ()
         deferred = self._hand_out_work(ready, wake, now) + answers
-        if raft.log.last_index > last_index:  # proposals that had waited were appended just now, which is a new input
+        if raft.log.last_index > last_index:  # waiting proposals were just appended, which is new input
             deferred += self.settle(now)
         return deferred
 
     def _hand_out_work(self, ready: Ready, wake: Container[str], now: float) -> DeferredCalls:
-        """Notify each thread that has work now. Returns this thread's part, which is to send. Monitor: held."""
+        """Notify each thread that has work, and return the sends for this thread to do. Monitor: held."""
         raft = self.raft
         own: DeferredCalls = []
         for peer, sender in self.peers.items():
@@ -277,7 +281,7 @@ class ConsensusState(LogWriter):
         return own
 
     def applies_at(self) -> float:
-        """When the state-machine thread has something to do. inf: there is nothing to apply. Monitor: held."""
+        """When the state machine thread has something to do. inf: there is nothing to apply. Monitor: held."""
         raft = self.raft
         count = min(raft.commit_index, raft.log.stable_index) - raft.last_applied
         if count <= 0:
@@ -286,7 +290,7 @@ class ConsensusState(LogWriter):
         return self.apply_pace.due_at(count, is_awaited=is_awaited)
 
     def _move_write_locks(self, now: float) -> DeferredCalls:
-        """Append the entries that no lock holds back any more, and grant the lock to the next one. Monitor: held."""
+        """Append the entries that are no longer held back, and grant the lock to the next waiter. Monitor: held."""
         responses, deferred = self.proposals.move_write_locks(now)
         deferred += self._route(*responses)
         holder = self.proposals.write_locks.grant(self.raft.log.last_index, now)
@@ -302,7 +306,7 @@ class ConsensusState(LogWriter):
     # The timer threads
 
     def next_deadline(self) -> float:
-        """When tick() has something to do, beside elections. Monitor: held."""
+        """When tick() next has work other than an election. Monitor: held."""
         raft = self.raft
         return min(
             raft.quorum_deadline,
@@ -322,10 +326,10 @@ class ConsensusState(LogWriter):
         ended = self.proposals.expire(now) + self.reads.expire(now)
         return self.settle(now, wake=self.peers) + ended
 
-    # The state-machine thread
+    # The state machine thread
 
     def applied(self, index: int, outcomes: list[ports.Outcome]) -> None:
-        """Entries up to `index` (inclusive) are in the database: answer their callers. Monitor: takes it."""
+        """Notify the callers of the entries up to `index`, which have been applied. Monitor: takes it."""
         with self.monitor:
             now = self.apply_pace.ended_at = self.monitor.monotonic()
             self.raft.applied_to(index)
@@ -338,13 +342,13 @@ class ConsensusState(LogWriter):
                     deferred += self.settle(now)
         run(deferred)
 
-    # Withdrawing and stopping
+    # Stopping
 
     def stop_serving(self, reason: str, error: type[NotProposed] = NodeDiverged) -> None:
         """Refuse reads and proposals from now on, and do not stand for election. Monitor: takes it.
 
-        For a node whose database differs from the others', or stands still. A waiting proposal ends with `error`, or
-        with an unknown outcome if a log may have it.
+        This is for a node whose database has diverged or is stuck. A waiting proposal fails with `error`, or with an
+        unknown outcome if it may be in a log.
         """
         with self.monitor:
             now = self.monitor.monotonic()
@@ -354,7 +358,7 @@ class ConsensusState(LogWriter):
         run(deferred)
 
     def note_damage(self, damage: str) -> None:
-        """This node's log has changed on the disk: another voter should lead. Monitor: takes it."""
+        """Record that this node's log is corrupt on disk, so that another voter leads. Monitor: takes it."""
 
         def note(raft: Raft, now: float) -> None:
             self.damaged = f"its log is damaged: {damage}"
@@ -364,7 +368,7 @@ class ConsensusState(LogWriter):
         self.call_locked(note)
 
     def stop(self, text: str) -> None:
-        """Have every thread end, and answer every caller. Monitor: takes it."""
+        """Tell every thread to exit, and fail every waiting call. Monitor: takes it."""
         with self.monitor:
             self.stopping = True
             deferred = self._end_callers(NodeUnavailable, text)
@@ -378,7 +382,7 @@ class ConsensusState(LogWriter):
         """Monitor: held."""
         return self.proposals.end_all(error, text) + self.reads.end_all(text) + self.write_locks.end_all()
 
-    # Inside
+    # Internals
 
     def _log_time(self, now: float) -> int:
         """The time that new entries carry (consensus/clocks.py). Monitor: held."""
@@ -386,6 +390,6 @@ class ConsensusState(LogWriter):
         return self.raft.next_log_time(now)
 
     def _route(self, *answers: PeerMessage | None) -> DeferredCalls:
-        """The calls that send answers to peers, each over the peer's newest connection. Monitor: held."""
+        """Return the calls that send these responses, each over its recipient's newest connection. Monitor: held."""
         routes = self.reply_routes
         return [(routes[each.recipient], each) for each in answers if each is not None and each.recipient in routes]

@@ -1,4 +1,4 @@
-"""Calls that a thread collects inside the monitor, and makes outside: callbacks and sends."""
+"""Callbacks and sends that a thread collects inside the monitor and runs after leaving it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ DeferredCalls = list[Call]
 
 
 class _Ending(threading.local):
-    """The functions that the innermost run() of this thread calls at its end. None: no run() is under way."""
+    """The functions to call at the end of this thread's innermost run(), or None outside run()."""
 
     flushes: list[Callable[[], None]] | None = None
 
@@ -35,7 +35,7 @@ def run(deferred: Sequence[Call]) -> None:
 
 
 def at_the_end(flush: Callable[[], None]) -> None:
-    """Call `flush` at the end of this thread's run(), so that its answers leave together. Without a run(): now."""
+    """Call `flush` at the end of this thread's run(), so that responses are sent together, or now outside run()."""
     if _ending.flushes is None:
         flush()
     else:

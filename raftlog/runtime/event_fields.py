@@ -1,4 +1,4 @@
-"""The fields that Python's logging gets with each of Raft's events (log_fields.py)."""
+"""The structured logging fields for Raft events (see log_fields.py)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Final
 from raftlog.consensus.events import Event
 from raftlog.log_fields import PREFIX, log_fields
 
-# Attribute of an event -> field of the record. If several go to one field, the first counts.
+# Event attribute -> log record field. If several attributes map to one field, the first wins.
 FIELD_OF: Final = {
     "term": "term",
     "leader_id": "peer",
@@ -36,7 +36,7 @@ def name_of(event: type[Event]) -> str:
 
 
 def event_fields(node_id: str, event: Event) -> dict[str, object]:
-    """For `extra=`. The record lacks the fields that are empty in the event. Any thread."""
+    """Return the `extra=` argument for logging an event, omitting empty fields. Thread-safe."""
     found: dict[str, Any] = log_fields(name_of(type(event)), node=node_id)
     for attribute in event.__struct_fields__:
         name, value = FIELD_OF.get(attribute), getattr(event, attribute)

@@ -1,8 +1,8 @@
 """Keeps the state of a process consistent across a fork.
 
-Before a fork, the process loads its node, then pauses its transactions, its node and its database. A transaction needs
-the node to commit, and a node that stops uses the database. Python itself would call the handlers in an order that
-depends on when each module was loaded. After the fork, each module resets the state that the child has inherited.
+Before a fork, the process loads its node and then pauses its transactions, its node and its database. The order matters
+because a transaction needs the node to commit, and a stopping node uses the database. Python's own handlers would run
+in an order that depends on imports. After the fork, each module resets the state that the child inherited.
 
 uWSGI forks in C and by default runs none of Python's fork hooks. A child therefore compares its process id before it
 uses the database or the node, and uWSGI's master stops its threads after each use instead of before the fork.
@@ -24,7 +24,7 @@ DATABASE: Final = 3
 
 
 class Pause(NamedTuple):
-    """The thread that forks calls `begin` before it, and `end` after it, in the parent."""
+    """The forking thread calls `begin` before the fork, and `end` after it in the parent."""
 
     begin: Callable[[], None]
     end: Callable[[], None]
@@ -32,7 +32,7 @@ class Pause(NamedTuple):
 
 # Order -> pause, where LOADING comes first. A module adds its own when it is imported.
 pauses: Final[dict[int, Pause]] = {}
-# Each function says whether the thread that forks is in a transaction that writes. Then nothing can be paused.
+# Each function returns whether the forking thread is in a write transaction, in which case nothing can be paused.
 in_write_transaction: Final[list[Callable[[], bool]]] = []
 
 

@@ -1,8 +1,8 @@
-"""The commands that every voter can apply. A leader proposes no other ones.
+"""Track which commands every voter can apply, so that the leader proposes no others.
 
-So hosts can be upgraded one by one, and none of them stops at a command that it does not know. Each node says in its
-hello which commands (name, version) its code has. That counts until the member's next hello, even if this node restarts
-meanwhile. A voter without a hello is taken to have the leader's own code: it gets no entries before its first hello.
+This allows rolling upgrades without a host stopping at a command that it does not know. Each node lists its commands
+(name and version) in its hello message. The list is valid until that member's next hello, even across a restart of this
+node. A voter that has not sent a hello is assumed to run the leader's code, since it receives no entries until then.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ logger = logging.getLogger("raftlog.runtime")
 # name -> versions
 Commands = Mapping[str, Sequence[int]]
 
-_SHOWN: Final = 10  # commands that the status names for one member
+_SHOWN: Final = 10  # the maximum number of commands that the status lists per member
 
-# A node names this beside its commands if its code heeds the idempotency keys of commands.
+# A node lists this among its commands if it supports idempotency keys for commands.
 IDEMPOTENCY_KEYS: Final = ("raftlog.idempotency_keys", 1)
 
 
@@ -40,13 +40,13 @@ class _Body(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 _decoder = msgspec.msgpack.Decoder(_Body)
 
 
-class Abilities:
-    """The commands that each node has named in its last hello. The monitor protects all fields.
+class KnownCommands:
+    """The commands that each node listed in its last hello. The monitor protects all fields.
 
     Args:
-        own: the commands of this node's code.
-        remembered: the commands of other nodes, as `remember` got them before the last restart.
-        remember: gets the commands of all other nodes after each change. It runs in the monitor, so it must not block.
+        own: This node's commands.
+        remembered: The other nodes' commands, as passed to `remember` before the last restart.
+        remember: Called with the other nodes' commands after each change. It runs in the monitor and must not block.
     """
 
     def __init__(
@@ -63,30 +63,30 @@ class Abilities:
         # Member -> (name, version) of its commands. Changes: hear(). A member without a hello is missing.
         self._known = {node_id: _pairs(commands) for node_id, commands in remembered.items()}
         self._known[raft.node_id] = _pairs(own)
-        # (name, version) -> why it is not proposed. "": it is. This caches answers for `_configuration`.
-        # _reason() fills it. hear() empties it, and so does refusal() when the members have changed.
+        # (name, version) -> why it cannot be proposed, or "" if it can. This cache is valid for `_configuration`.
+        # _reason() fills it. hear() clears it, as does refusal() after a membership change.
         self._reasons: dict[tuple[str, int], str] = {}
         self._configuration = raft.configuration
 
     def hear(self, node_id: str, commands: Commands) -> None:
-        """A member's hello names its commands. Monitor: takes it."""
+        """Record the commands listed in a member's hello. Monitor: takes it."""
         pairs = _pairs(commands)
         with self._monitor:
             if self._known.get(node_id) == pairs or node_id == self._raft.node_id:
                 return
             self._known[node_id] = pairs
             self._reasons = {}
-            # A node that is no member counts too: it may become one, and its later hellos bring no change.
+            # Include non-members, because they may join later without sending a different hello.
             self._remember({each: _as_data(known) for each, known in self._known.items() if each != self._raft.node_id})
 
     def refusal(self, payload: bytes) -> str:
-        """Why a leader must not append `payload`. "": it may. Monitor: held."""
+        """Return why a leader must not append `payload`, or "" if it may. Monitor: held."""
         if payload[0] != COMMAND:
             return ""
         try:
             body = _decoder.decode(memoryview(payload)[HEADER_BYTES:])
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            return f"the entry holds no command that can be decoded: {error}. Run the same raftlog on all hosts"
+            return f"the entry's command cannot be decoded: {error}. Run the same version of raftlog on all hosts"
         if self._configuration is not self._raft.configuration:
             self._configuration = self._raft.configuration
             self._reasons = {}
@@ -111,8 +111,8 @@ class Abilities:
         else:
             what = f"the command {command[0]!r} version {command[1]} is"
         return (
-            f"{what} not known to {' and '.join(lacking)}; install the "
-            "code that has it there and restart the node, or remove a host that is gone for good"
+            f"{what} not known to {' and '.join(lacking)}; deploy the "
+            "code that defines it there and restart the node, or remove the host if it is permanently gone"
         )
 
     def _has(self, node_id: str, command: tuple[str, int]) -> bool:

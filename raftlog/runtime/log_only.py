@@ -1,9 +1,10 @@
-"""A state machine without a database: benchmarks measure the log alone with it, and tests use it.
+"""A state machine without a database, for tests and for benchmarks that measure the log alone.
 
-It answers every client entry with APPLIED and the result None, and a repeat with the index of the first copy. It knows
-no sessions, and remembers a limited number of keys. Nothing is durable, so it gets the whole log again after a restart.
+Every client entry gets the status APPLIED and the result None, and a duplicate gets the index of its first copy. There
+are no sessions, and only a limited number of keys is remembered. Nothing is durable, so a restart replays the whole
+log.
 
-The loops are plain and work on slices of bytes, because the benchmarks of the log spend much of their time here.
+The loops work directly on byte slices because the log benchmarks spend much of their time here.
 """
 
 from __future__ import annotations
@@ -15,26 +16,26 @@ import msgspec
 from raftlog.consensus.entries import KEY, OPEN_SESSION, EntryBatch
 from raftlog.runtime.ports import APPLIED, Outcome
 
-# Keys in each of two generations, which take some 25 MB together. A node has at most so many waiting proposals.
+# Keys in each of two generations, about 25 MB in total. A node has at most this many waiting proposals.
 REMEMBERED_KEYS: Final = 65_536
 NONE_RESULT: Final = msgspec.msgpack.encode(None)
 
 
 class LogOnlyStateMachine:
-    """Implements ports.StateMachine in memory. Only the state-machine thread changes its fields."""
+    """Implements ports.StateMachine in memory. Only the state machine thread changes its fields."""
 
     max_entries = 1 << 20  # an entry takes less than a microsecond
     gathers = True
 
     def __init__(self) -> None:
-        # Index of the last entry applied. Changes: apply(), in the state-machine thread.
+        # Index of the last entry applied. Changes: apply(), in the state machine thread.
         self.last_applied = 0
         # key -> index of its first copy. There are two generations, so that the oldest keys are dropped all at once.
         self._recent: dict[bytes, int] = {}
         self._older: dict[bytes, int] = {}
 
     def apply(self, batch: EntryBatch) -> list[Outcome]:
-        """Answer the client entries of `batch`. Raises ValueError if it does not start at last_applied + 1."""
+        """Return the outcomes of the client entries. Raises ValueError unless `batch` starts at last_applied + 1."""
         if batch.first_index != self.last_applied + 1:
             raise ValueError(
                 f"a batch begins at entry {batch.first_index}, not at {self.last_applied + 1}: a bug in raftlog"

@@ -1,8 +1,8 @@
-"""The log-sync thread: it writes the leader's log.
+"""The log-sync thread, which writes the leader's log.
 
-It waits for entries that are not synced. Then it writes and syncs all of them at once (group commit), outside the
-monitor, while the peer threads send the same entries. `log_writer_busy` keeps other threads from writing meanwhile.
-After that it tells the core which entries are durable, and the core may commit them.
+It writes and syncs all unsynced entries at once (group commit), outside the monitor, while the same entries are being
+sent to the peers. `log_writer_busy` keeps other threads from writing in the meantime. It then tells the core which
+entries are durable, so that they can be committed.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from math import inf
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.deferred import run
 
-DISK_FULL_RETRY = 0.25  # seconds until entries that found no room are written again
+DISK_FULL_RETRY = 0.25  # seconds before retrying a write to a full disk
 
 
 def log_sync_main(state: ConsensusState, set_status: Callable[[str], None]) -> None:
@@ -43,5 +43,5 @@ def log_sync_main(state: ConsensusState, set_status: Callable[[str], None]) -> N
             with state.monitor:
                 if state.stopping:
                     return
-                set_status("waiting for room on the disk")
+                set_status("waiting for disk space")
                 state.log_sync_work.wait_until(state.monitor.monotonic() + DISK_FULL_RETRY)

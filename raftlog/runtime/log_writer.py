@@ -1,11 +1,11 @@
-"""LogWriter: the part of ConsensusState that writes the log, and knows the state of the disk.
+"""The part of ConsensusState that writes the log and tracks the health of the disk.
 
-Rules about this file:
-- Storage has one writer at a time (rule: one disk writer). On a follower that is a service thread, inside the monitor.
-  On a leader it is the log-sync thread outside the monitor, which has set `log_writer_busy`.
-- Entries that found the disk full are written before all later ones.
-- A disk stalls when a write takes longer than an election timeout. Heartbeats go out meanwhile, so the followers do not
-  notice. The leader therefore hands over.
+Invariants:
+- Storage has one writer at a time (rule: one disk writer). On a follower, it is a service thread inside the monitor. On
+  a leader, it is the log-sync thread, which sets `log_writer_busy` and writes outside the monitor.
+- Entries that could not be written to a full disk are written before all later ones.
+- A disk is stalled when a write takes longer than an election timeout. Followers cannot notice this because heartbeats
+  continue, so the leader transfers leadership itself.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class LogWriter:
         self.raft = raft
         self.log_store = log_store
         self.monitor = monitor
-        # The error of a full disk, or "" (write()). `unwritten` is the work that found no room (written()).
+        # The disk-full error or "" (set by write()), and the work that failed because of it (set by written()).
         # Invariant: `unwritten` is written before anything that Raft.take_unstable() returns later.
         self.disk_full = ""
         self.unwritten: UnstableEntries | None = None
@@ -44,10 +44,10 @@ class LogWriter:
         # True while a thread waits to compact the log (snapshots.py). The log-sync thread lets it go first.
         self.log_writer_wanted = False
         self.log_writer_idle = monitor.condition()
-        # A failed write or compaction sets it for good. The log-sync thread then ends, and storage takes no writes.
+        # Set permanently by a failed write or compaction. The log-sync thread then exits and storage rejects writes.
         self.log_is_lost = False
-        # When the present write outside the monitor began, or inf. watch_disk() puts words into `disk_stalled` if that
-        # write takes too long. end_log_write() clears both.
+        # When the current write outside the monitor began, or inf. If it takes too long, watch_disk() describes the
+        # problem in `disk_stalled`. end_log_write() clears both.
         self.log_write_began_at = inf
         self.disk_stalled = ""
         # The scrubber's newest finding, or "" (note_damage()). A damaged node leads only if no other one can.
@@ -58,8 +58,8 @@ class LogWriter:
     def must_wait(self, messages: Iterable[PeerMessage]) -> bool:
         """Whether these messages must wait until the log's writer has finished. Monitor: held.
 
-        An AppendEntries may truncate or append (rule: one disk writer). A message of a newer term changes the term,
-        which is synced inside the monitor. If the disk stalls, that would block every thread.
+        AppendEntries may truncate or append (rule: one disk writer). A message with a newer term causes a sync inside
+        the monitor, which would block every thread if the disk is stalled.
         """
         if not self.log_writer_busy:
             return False
@@ -73,7 +73,7 @@ class LogWriter:
         return work or self.raft.take_unstable()
 
     def begin_log_write(self, now: float) -> UnstableEntries | None:
-        """Work for a thread outside the monitor. The log has no other writer until end_log_write(). Monitor: held."""
+        """Take work to write outside the monitor, and reserve the log until end_log_write(). Monitor: held."""
         work = self.take_log_work()
         if work is not None:
             self.log_writer_busy = True
@@ -81,33 +81,33 @@ class LogWriter:
         return work
 
     def end_log_write(self, work: UnstableEntries | None, succeeded: bool) -> None:
-        """The write of begin_log_write() is over, or a compaction (None). Other threads may write. Monitor: held."""
+        """Release the log after begin_log_write(), or after a compaction if `work` is None. Monitor: held."""
         self.log_writer_busy = False
         self.log_write_began_at = inf
         if self.disk_stalled:
             fields = log_fields("disk_answers", node=self.raft.node_id)
-            self.monitor.outside(lambda: logger.error("the disk answers again", extra=fields))
+            self.monitor.outside(lambda: logger.error("the disk is responding again", extra=fields))
             self.disk_stalled = ""
         self.log_writer_idle.notify()
         self.written(work, succeeded)
 
     @property
     def stall_deadline(self) -> float:
-        """When the write that is under way counts as stalled. inf: there is none, or it does already. Monitor: held."""
+        """When the current write counts as stalled, or inf if there is none or it already does. Monitor: held."""
         return inf if self.disk_stalled else self.log_write_began_at + self._election_timeout
 
     def watch_disk(self, now: float) -> None:
-        """Note a disk that stalls, so that a leader hands over. Monitor: held."""
+        """Detect a stalled disk, so that a leader transfers leadership. Monitor: held."""
         if now < self.stall_deadline:
             return
-        self.disk_stalled = f"the disk does not answer: a write has taken over {self._election_timeout:g} s"
-        text = f"{self.disk_stalled}. Check this host's disk; the node goes on when it answers"
+        self.disk_stalled = f"the disk is not responding: a write has taken over {self._election_timeout:g} s"
+        text = f"{self.disk_stalled}. Check this host's disk; the node resumes when the write completes"
         fields = log_fields("disk_stalled", node=self.raft.node_id, reason=self.disk_stalled)
         self.monitor.outside(lambda: logger.error("%s", text, extra=fields))
         self.raft.set_ineligible(self.disk_stalled, now)
 
     def write(self, work: UnstableEntries) -> bool:
-        """Reset or truncate, append and sync. False: the disk is full. Raises StorageFailed.
+        """Reset or truncate, then append and sync. Returns False if the disk is full. Raises StorageFailed.
 
         Monitor: held on a follower. Not held by a thread that has set log_writer_busy.
         """
@@ -122,7 +122,7 @@ class LogWriter:
                 self.log_store.sync()
         except DiskFull as error:
             if not self.disk_full:
-                text = f"the disk is full; this node takes no entries until there is room: {error}"
+                text = f"the disk is full; this node accepts no entries until space is freed: {error}"
                 fields = log_fields("disk_full", node=self.raft.node_id, reason=str(error))
                 self.monitor.outside(lambda: logger.error("%s", text, extra=fields))
             self.disk_full = str(error)
@@ -131,7 +131,7 @@ class LogWriter:
             self.log_is_lost = True
             raise
         if self.disk_full:
-            text = "there is room on the disk again; this node takes entries"
+            text = "disk space is available again; this node accepts entries"
             fields = log_fields("disk_has_room", node=self.raft.node_id)
             self.monitor.outside(lambda: logger.warning("%s", text, extra=fields))
         self.disk_full = ""

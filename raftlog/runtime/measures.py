@@ -1,9 +1,9 @@
-"""Histograms of the seconds that each stage of a proposal takes. They are filled by batches, not by single entries.
+"""Latency histograms for each stage of a proposal, recorded per batch instead of per entry.
 
-Each time the log grows, Marks remembers the time and the new last index. When the committed or applied index reaches
-that mark, the stage has ended for all entries up to it.
+Each time the log grows, a StageTimer records the time and the new last index. When the commit index or applied index
+reaches that index, the stage has ended for all entries up to it.
 
-The monitor protects the fields of Marks.
+The monitor protects the fields of StageTimer.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from typing import Any, Final
 from raftlog.consensus.raft import Ready
 
 BUCKETS: Final = (*(round(m * 10.0**e, 6) for e in range(-5, 1) for m in (1, 2, 5)), 10.0)  # 10 µs … 10 s
-MAX_RECENT_VERSIONS: Final = 65_536  # a leader that commits nothing for long forgets the oldest ones
+MAX_PENDING_BATCHES: Final = 65_536  # a leader that cannot commit for a long time forgets the oldest
 
 
 class Histogram:
-    """Counts by bucket. One thread at a time writes it. A reader may see slightly old counts."""
+    """Counts per bucket. One thread writes at a time, and readers may see slightly stale counts."""
 
     def __init__(self) -> None:
         self.counts = [0] * (len(BUCKETS) + 1)
@@ -34,31 +34,31 @@ class Histogram:
         return {"counts": list(self.counts), "count": sum(self.counts), "total": self.total}
 
 
-class Versions:
+class StageTimer:
     """The times at which indices entered a stage, until they leave it."""
 
     def __init__(self) -> None:
         self.histogram = Histogram()
-        self._versions: deque[tuple[int, float]] = deque(maxlen=MAX_RECENT_VERSIONS)  # (last index, time), oldest first
+        self._pending: deque[tuple[int, float]] = deque(maxlen=MAX_PENDING_BATCHES)  # (last index, time), oldest first
         self._counted_to = 0  # entries up to this index are counted
 
     def reached(self, after: int, index: int, now: float) -> None:
         """The stage begins for the entries after `after` up to `index` (inclusive)."""
-        if not self._versions:
+        if not self._pending:
             self._counted_to = max(self._counted_to, after)
-        self._versions.append((index, now))
+        self._pending.append((index, now))
 
     def passed(self, index: int, now: float) -> None:
         """The stage is over for entries up to `index` (inclusive)."""
-        versions = self._versions
-        while versions and versions[0][0] <= index:
-            last, began = versions.popleft()
+        pending = self._pending
+        while pending and pending[0][0] <= index:
+            last, began = pending.popleft()
             self.histogram.observe(now - began, max(last - self._counted_to, 1))
             self._counted_to = max(self._counted_to, last)
 
     def forget(self) -> None:
-        """Other entries may take the marked indices: this server no longer leads."""
-        self._versions.clear()
+        """Discard the pending times after losing leadership, because other entries may take those indices."""
+        self._pending.clear()
         self._counted_to = 0
 
 
@@ -69,9 +69,9 @@ class Measures:
         # A write of the log, with its sync.
         self.sync = Histogram()
         # From the append on this leader until the commit.
-        self.commit = Versions()
+        self.commit = StageTimer()
         # From the commit, as this node knows it, until it is in its own database.
-        self.apply = Versions()
+        self.apply = StageTimer()
         # From a caller's proposal to its outcome, on the caller's node.
         self.total = Histogram()
         # From a linearizable read to its confirmation by the leader. Changes: Reads.

@@ -1,7 +1,7 @@
-"""The monitor: a lock that knows which thread holds it, and its conditions (LogCabin's monitor).
+"""A monitor in the style of LogCabin: a lock that tracks its owner, and condition variables.
 
-It is not re-entrant. A notified thread wakes when the notifying thread leaves the monitor. If it woke earlier, it would
-have to wait for the lock, which costs two more context switches. One command wakes half a dozen threads.
+The lock is not reentrant. A notified thread wakes only when the notifier leaves the monitor. Waking it earlier would
+make it wait for the lock, at the cost of two more context switches, and each command wakes about six threads.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ class Monitor:
     def __init__(self, monotonic: Callable[[], float] = clock.monotonic) -> None:
         self.monotonic = monotonic
         self._lock = threading.Lock()
-        self._owner = 0  # ident of the thread inside. 0: there is none
-        # The calls for __exit__() to make. Those that wake a notified thread come first, then those of outside().
+        self._owner = 0  # the ident of the thread inside, or 0
+        # The calls that __exit__() makes: first the wakeups of notified threads, then those added by outside().
         self._on_leaving: list[Callable[[], object]] = []
 
     def __enter__(self) -> Monitor:
@@ -29,7 +29,7 @@ class Monitor:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        # Taken before the lock is released: the next thread in the monitor uses the list.
+        # Take the list before releasing the lock, because the next thread in the monitor uses it.
         calls, self._on_leaving = self._on_leaving, []
         self._owner = 0
         self._lock.release()
@@ -37,7 +37,7 @@ class Monitor:
             call()
 
     def outside(self, call: Callable[[], object]) -> None:
-        """Make the call once this thread is not inside. It is for log lines: a project's handler may block."""
+        """Defer the call until this thread leaves the monitor. Used for logging, because a handler may block."""
         if self._owner == threading.get_ident():
             self._on_leaving.append(call)
         else:
@@ -57,17 +57,17 @@ class MonitorCondition:
 
     def __init__(self, monitor: Monitor) -> None:
         self._monitor = monitor
-        # The release() of a lock for each waiting thread. The thread holds that lock, and blocks by taking it again.
+        # The release() method of one lock per waiting thread. The thread holds that lock and blocks by reacquiring it.
         self._waiting: list[Callable[[], object]] = []
-        # The deadline of the newest wait. Changes: wait_until(). Use it only where a single thread ever waits: that
-        # thread needs no notify() for work that is due later. The value is stale while the thread is awake. That does
-        # no harm, since the thread looks for work before it waits again.
+        # The deadline of the newest wait. Changes: wait_until(). Use it only for conditions with a single waiter, which
+        # then needs no notify() for work that is due later. The value is stale while the thread is awake, which is
+        # harmless because the thread checks for work before it waits again.
         self.deadline = -inf
 
     def wait_until(self, deadline: float) -> None:
-        """Leave the monitor until a notify() or until `deadline` (monotonic seconds, or inf). Then enter it again.
+        """Leave the monitor until notify() or `deadline` (monotonic seconds, or inf), then reenter it.
 
-        A deadline in the past returns at once. Else check everything again: other threads were inside meanwhile.
+        A past deadline returns immediately. Otherwise, recheck all state, because other threads may have changed it.
         """
         monitor = self._monitor
         monitor.assert_held()

@@ -1,8 +1,8 @@
-"""The connection to one other server. It has one thread, which connects and reads the answers.
+"""The outgoing connection to one peer, with a thread that connects and reads responses.
 
-Any thread sends: one that leaves the monitor sends what the core then has for the peer. Waking another thread would
-cost more than the frame. One thread at a time sends, and looks again afterwards. It never waits for the peer. If the
-socket does not take everything at once, or if entries must be read from disk, a thread of its own goes on.
+Messages are sent by whichever thread is leaving the monitor, because waking another thread would cost more than sending
+the frame. One thread sends at a time, and checks for more afterwards. Sending moves to a new thread only if it would
+block, because the socket buffer is full or entries must be read from disk.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class Peer:
         # Changes: _connect(), _lose(). Any thread may read both.
         self.connected = False
         self.last_error = ""  # why the last attempt or connection ended. "": connected, or not tried yet
-        # The reasons that the log has already given for the failing attempts: each of several addresses has its own.
+        # The connection errors that have already been logged. Each of the peer's addresses may have its own.
         self._logged: set[str] = set()
         self._state = state
         self._channel = channel
@@ -54,7 +54,7 @@ class Peer:
         # When the next attempt to connect is due. Changes: _back_off(); retry_now().
         self._retry_at = 0.0
         self._retry = state.monitor.condition()
-        # The messages that one thread is sending, and the entries that it must then read from disk. None: nobody sends.
+        # The messages being sent and the entries to read from disk afterwards, or None if no thread is sending.
         # Changes: take() inside the monitor, _take_more() outside. Invariant: no other thread sends meanwhile.
         self._due: tuple[list[PeerMessage], FetchEntries | None] | None = None
         # Whether the core may have more messages than those that were taken last. take() sets it, _collect() clears it.
@@ -63,9 +63,9 @@ class Peer:
     # Any thread: sending
 
     def take(self, now: float) -> DeferredCalls:
-        """The call that sends everything that is due to this peer. Make it outside the monitor. Monitor: held."""
-        # First this field is set, then the other one is read. The thread that sends does the opposite in _take_more().
-        # So one of the two threads always sees that there is more.
+        """Return the call that sends everything due to this peer, to run outside the monitor. Monitor: held."""
+        # This sets `_has_more` and then reads `_due`, while _take_more() clears `_due` and then reads `_has_more`. At
+        # least one of the two threads therefore sees that there is more to send.
         self._has_more = True
         if self._due is not None or not self.connected:
             return []
@@ -97,7 +97,7 @@ class Peer:
         return messages, None
 
     def _take_more(self) -> bool:
-        """This thread has sent what it took. Returns whether it must send again. Monitor: takes it if there is more."""
+        """Finish a send, and return whether this thread must send again. Monitor: takes it if there is more."""
         self._due = None
         if not self._has_more:
             return False
@@ -105,7 +105,7 @@ class Peer:
             return bool(self.take(self._state.monitor.monotonic()))
 
     def _send(self) -> None:
-        """Send what the socket takes at once. Leave the rest to a thread that may wait. Monitor: takes it."""
+        """Send what the socket accepts without blocking, and leave the rest to a new thread. Monitor: takes it."""
         while self._due is not None:
             messages, fetch = self._due
             try:
@@ -139,13 +139,13 @@ class Peer:
         try:
             batch = state.log_store.read(fetch.first_index, fetch.last_index, fetch.max_bytes)
         except (LogCompacted, LogTruncated):
-            return []  # the core knows already, and gives this peer something else
+            return []  # the core already knows, and will send this peer something else
         with state.monitor:
             message = state.raft.fetched(fetch, batch, state.monitor.monotonic())
         return [message] if message is not None else []
 
     def _urgent(self) -> list[PeerMessage]:
-        """Heartbeats and votes, which go between two chunks of a large message. Monitor: takes it."""
+        """Return heartbeats and votes, which are sent between the chunks of a large message. Monitor: takes it."""
         state = self._state
         with state.monitor:
             message = state.raft.next_message(self.peer, state.monitor.monotonic(), urgent=True)
@@ -159,8 +159,8 @@ class Peer:
     # The connection's thread
 
     def main(self, set_status: SetStatus) -> None:
-        """Keep a connection and read answers, until the node stops or the peer is no member. Monitor: takes it."""
-        while self._goes_on():
+        """Stay connected and read responses until the node stops or the peer is removed. Monitor: takes it."""
+        while self._should_run():
             set_status("connecting")
             began_at = self._state.monitor.monotonic()
             if self._connect():
@@ -170,11 +170,11 @@ class Peer:
             self._back_off(set_status)
         self._channel.close()
 
-    def _goes_on(self) -> bool:
+    def _should_run(self) -> bool:
         return not self._state.stopping and self._state.peers.get(self.peer) is self
 
     def _connect(self) -> bool:
-        """Whether there is a connection now."""
+        """Try to connect, and return whether that succeeded."""
         state = self._state
         try:
             self._channel.connect()
@@ -207,9 +207,9 @@ class Peer:
         return True
 
     def _receive(self, set_status: SetStatus) -> str:
-        """Hand the answers on, until the connection ends. Returns why it did. Monitor: takes it."""
+        """Dispatch responses until the connection ends, and return the reason. Monitor: takes it."""
         set_status("waiting for answers")
-        while self._goes_on():
+        while self._should_run():
             try:
                 messages = self._channel.receive()
             except (OSError, TransportError) as error:
@@ -218,7 +218,7 @@ class Peer:
                 set_status("handling answers")
                 self._state.handle_answers(self.peer, messages)
                 set_status("waiting for answers")
-        return "this node needs it no more"
+        return "this node no longer needs it"
 
     def _lose(self, reason: str) -> None:
         state = self._state
@@ -240,31 +240,31 @@ class Peer:
         run(deferred)
 
     def _back_off(self, set_status: SetStatus) -> None:
-        """Wait until the next attempt, longer each time. Only retry_now() and an end of the thread end it early."""
+        """Back off before the next attempt. Only retry_now() or stopping the thread ends the wait early."""
         state = self._state
         set_status("waiting to connect again")
         with state.monitor:
             self._retry_at = state.monitor.monotonic() + self._backoff.next()
-            while self._goes_on() and state.monitor.monotonic() < self._retry_at:
+            while self._should_run() and state.monitor.monotonic() < self._retry_at:
                 self._retry.wait_until(self._retry_at)
 
     # Other threads
 
     def close(self) -> None:
-        """The node stops, or the peer is no member any more: have the threads end. Monitor: takes it."""
+        """End the threads because the node is stopping or the peer was removed. Monitor: takes it."""
         self._channel.close()
         with self._state.monitor:
             self._retry.notify()
 
     def retry_now(self) -> None:
-        """The peer has connected to this node, so it can be reached again: end the pause. Monitor: takes it."""
+        """End the backoff, because an inbound connection shows that the peer is reachable. Monitor: takes it."""
         with self._state.monitor:
             self._backoff.reset()
             self._retry_at = 0.0
             self._retry.notify()
 
     def look_again(self) -> None:
-        """Connect anew, at once: another process may answer there by now. Monitor: takes it."""
+        """Reconnect immediately, because another process may now be at the peer's address. Monitor: takes it."""
         if self.connected:
             self._channel.close()
         self.retry_now()

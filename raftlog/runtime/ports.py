@@ -1,7 +1,7 @@
-"""The interfaces around a node: the wire to each peer, the state machine, and the callers.
+"""The interfaces between a node and its peers, its state machine and its callers.
 
-`transport` implements PeerChannel. `state_machine` implements StateMachine, and `snapshots` MaintenanceHooks. `client` calls
-a Proposer. `node` puts them together.
+`transport` implements PeerChannel, `state_machine` implements StateMachine, and `snapshots` implements
+MaintenanceHooks. `client` calls a Proposer, and `node` wires everything together.
 """
 
 from __future__ import annotations
@@ -16,31 +16,31 @@ from raftlog.consensus.messages import Message, RaftMessage
 from raftlog.exceptions import DatabaseReplaced
 from raftlog.runtime.deferred import DeferredCalls
 
-# Messages between nodes that are not Raft's own: proposals on their way to the leader
+# Peer messages that are not part of Raft: forwarding proposals to the leader
 
 
 class ForwardProposals(Message, frozen=True, tag="fp"):
-    """A node sends proposals to the peer that it takes for the leader. `term` is the sender's."""
+    """Proposals sent to the presumed leader. `term` is the sender's."""
 
     request_id: int
     payloads: list[bytes]
 
 
 class ForwardResponse(Message, frozen=True, tag="fpr"):
-    """`first_index` 0: nothing was appended, and `reason` says why ("not_leader", "overloaded", "unsupported", …)."""
+    """If `first_index` is 0, nothing was appended, and `reason` says why ("not_leader", "overloaded", …)."""
 
     request_id: int
     first_index: int
     leader_id: str
     reason: str
-    # The keys of the payloads that a refusal is about. Empty: all payloads of the request.
+    # The keys of the rejected payloads. If empty, a rejection applies to the whole request.
     keys: list[bytes] = []  # msgspec copies it
-    # The words for the callers, where the reason is "unsupported" or "leader_busy".
+    # The error message for the callers, if the reason is "unsupported" or "leader_busy".
     text: str = ""
 
 
-# The cluster's write lock (write_lock.py). `key` names the transaction that asks: the session and the sequence under
-# which it will propose.
+# The cluster's write lock (write_lock.py). `key` identifies the requesting transaction by the session and sequence
+# number that it will propose with.
 
 
 class WriteLockRequest(Message, frozen=True, tag="tq"):
@@ -72,7 +72,7 @@ PeerMessage = RaftMessage | ForwardProposals | ForwardResponse | WriteLockReques
 # Outcomes of proposals
 
 APPLIED: Final = 0  # result: the command's encoded return value
-FAILED: Final = 1  # result: msgpack (type name, text). The command raised, on every node alike
+FAILED: Final = 1  # result: msgpack (type name, text). The command raised the same exception on every node
 REFUSED: Final = 2  # the session is unknown or has expired: not applied now
 NOT_PROPOSED: Final = 3  # not applied, now or later. result: msgpack (class name of an exception, text)
 UNKNOWN: Final = 4  # no answer in time: it may be applied, now or later
@@ -88,7 +88,7 @@ class Outcome(msgspec.Struct, array_like=True, frozen=True):
 
 
 def not_proposed(key: bytes, error: type[Exception], text: str) -> Outcome:
-    """The outcome "nothing was done, and nothing will be". The caller raises `error`."""
+    """Return an outcome for a proposal that was not and never will be applied. The caller raises `error`."""
     return Outcome(key, NOT_PROPOSED, 0, msgspec.msgpack.encode((error.__name__, text)))
 
 
@@ -99,11 +99,11 @@ Proposal = tuple[list[bytes], float, Done]
 
 
 class StateMachine(Protocol):
-    """The state-machine thread calls it, outside the monitor. Any thread may call stop() and read `last_applied`."""
+    """Called by the state machine thread, outside the monitor. Any thread may call stop() and read `last_applied`."""
 
-    # The most entries that apply() gets at once.
+    # The maximum number of entries per apply() call.
     max_entries: int
-    # Whether a batch costs several times what one more entry in it costs, so that it pays to wait for more entries.
+    # Whether a batch costs so much more than an additional entry that waiting for more entries pays off.
     gathers: bool
 
     @property
@@ -124,32 +124,32 @@ class StateMachine(Protocol):
 
 
 class MaintenanceHooks(Protocol):
-    """Keeps a state machine and its database together. The state-machine thread calls it, outside the monitor."""
+    """Keeps a state machine in sync with its database. Called by the state machine thread, outside the monitor."""
 
     def notice_other_writers(self) -> None:
         """Called between batches. Raises DatabaseReplaced if the database is not the one that apply() wrote."""
         return
 
     def recover(self, error: DatabaseReplaced) -> int:
-        """Open the database that is there now. Returns the index of the last entry that is applied in it.
+        """Reopen the replaced database, and return the index of the last entry applied to it.
 
         Raises ApplyStopped, IdentityMismatch.
         """
         raise error
 
     def caught_up(self) -> None:
-        """All known committed entries are applied, for the first time since the start or since recover()."""
+        """Called when all known committed entries are applied, for the first time since startup or recover()."""
         return
 
     @property
     def has_snapshot(self) -> bool:
-        """Whether a snapshot waits to be installed. Its entries are durable here, or come before this node's log."""
+        """Whether a snapshot is ready to install. Its entries are durable here or precede this node's log."""
 
     def install(self, keys: list[bytes]) -> tuple[int, list[Outcome]]:
-        """Replace the database's contents by the snapshot's.
+        """Replace the database's contents with the snapshot's.
 
-        Returns the index that the database has reached, and the known outcomes of the proposals `keys`. (0, []): the
-        snapshot could not be installed, and the thread that has pulled it knows.
+        Returns the database's new index and the known outcomes of the proposals in `keys`, or (0, []) if the
+        installation failed, in which case the thread that pulled the snapshot has been informed.
         """
         return 0, []
 
@@ -173,31 +173,30 @@ class PeerChannel(Protocol):
         """
 
     def send(self, messages: Sequence[PeerMessage], urgent: Callable[[], Sequence[PeerMessage]]) -> None:
-        """Send the messages in order, and block until the socket has taken them.
+        """Send the messages in order, blocking until the socket has accepted them.
 
-        A message larger than a chunk (256 KiB) travels in chunks. Between two chunks, the messages that `urgent()`
-        returns go first (heartbeats, answers). Raises TransportError or OSError when the connection is lost. Earlier
-        messages may have arrived.
+        A message larger than 256 KiB is sent in chunks, and the messages that `urgent()` returns (heartbeats and
+        responses) are sent between chunks. Raises TransportError or OSError if the connection is lost, in which case
+        earlier messages may have arrived.
         """
 
     def start_sending(
         self, messages: Sequence[PeerMessage], urgent: Callable[[], Sequence[PeerMessage]]
     ) -> Callable[[], None] | None:
-        """As send(), but never block. None: the socket has taken everything.
+        """Like send(), but never blocks. Returns None if the socket accepted everything.
 
-        Else it returns a function that sends the rest, as send() does. That function must be called before anything
-        else is sent.
+        Otherwise, returns a blocking function that sends the rest, which must be called before anything else is sent.
         """
 
     def close(self) -> None:
-        """Close the connection. A blocked call then raises. Any thread, any number of times."""
+        """Close the connection, making any blocked call raise. Thread-safe and idempotent."""
 
 
 class Sender(Protocol):
-    """Sends to one peer what the core has for it (peer.py)."""
+    """Sends the core's messages to one peer (peer.py)."""
 
     def take(self, now: float) -> DeferredCalls:
-        """The call that sends everything that is due now. Make it outside the monitor. Monitor: held."""
+        """Return the call that sends everything that is due, to run outside the monitor. Monitor: held."""
 
     def next_deadline(self) -> float:
         """When take() has something without further input. Monitor: held."""
@@ -208,24 +207,24 @@ ChannelFactory = Callable[[str], PeerChannel]
 
 
 class Proposer(Protocol):
-    """The way of a caller to the log: the node in this process, or a client of the host's node.
+    """A caller's access to the log: either the node in this process or a client of the host's node.
 
-    A proposer that may first have to connect has a method `may_block()`, which says whether a call would block now.
+    A proposer that may need to connect first also has a `may_block()` method, which says whether a call would block.
     """
 
     def propose(self, payloads: list[bytes], timeout: float, done: Done) -> None:
         """Propose payloads through this host's node. Does not wait for their outcomes.
 
-        The node forwards them to the leader, and repeats that when the leader changes. Repeats are safe, because each
-        entry carries its session and sequence. `done` is called one or more times, from any thread, until each payload
-        has had exactly one outcome. Raises NodeUnavailable if the node cannot be reached: nothing was sent.
+        The node forwards them to the leader, and again whenever the leader changes. This is safe because each entry
+        carries its session and sequence number. `done` is called one or more times, from any thread, until each payload
+        has had exactly one outcome. Raises NodeUnavailable, having sent nothing, if the node cannot be reached.
         """
 
     def is_being_applied(self, key: bytes, timeout: float) -> bool:
-        """Whether the proposal `key` is committed and this host's node is working its way to it. Blocks.
+        """Return whether the proposal `key` is committed and this host's node is progressing towards it. Blocks.
 
-        True: the proposal stays open beyond its time limit, and its caller may ask again within a second. False also
-        if the node gives no answer within `timeout` seconds.
+        If so, the proposal stays open beyond its timeout, and the caller may ask again within a second. Also returns
+        False if the node does not respond within `timeout` seconds.
         """
 
     def read(self, timeout: float, done: Callable[[int, str], None]) -> None:
@@ -237,13 +236,13 @@ class Proposer(Protocol):
         """
 
     def take_write_lock(self, key: bytes, *, is_schema_lock: bool, timeout: float) -> bool:
-        """Wait for the cluster's write lock, and until this host's node has applied everything that came before it.
+        """Wait until the cluster's write lock is granted and this host has applied all earlier entries.
 
-        False: not granted in time. Raises NodeUnavailable.
+        Returns False on timeout. Raises NodeUnavailable.
         """
 
     def renew_write_lock(self, key: bytes, *, is_schema_lock: bool) -> None:
-        """The write lock is needed for longer. Does not wait."""
+        """Extend the write lock. Does not wait."""
 
     def release_write_lock(self, key: bytes) -> None:
-        """The write lock is no longer needed. Does not wait."""
+        """Release the write lock. Does not wait."""

@@ -1,14 +1,14 @@
-"""The callers that wait for their proposals, and the way of a proposal to the leader.
+"""Track pending proposals and route them to the leader.
 
-This node *places* a proposal with the leader: it appends it if it leads, or forwards it to the peer that does. It
-places the proposal again whenever the leader or the term changes, the connection is lost, or the leader refuses.
-Repeats are safe, because each entry carries its session and sequence (rule: applied once).
+This node *places* a proposal by appending it, if it is the leader, or by forwarding it to the leader. It places the
+proposal again whenever the leader or term changes, the connection is lost, or the leader rejects it. This is safe
+because each entry carries its session and sequence number (rule: applied once).
 
-A proposal ends when *this* node has applied it, so that the caller can read its own write here. Or it ends at its
-deadline: as "unknown" if one of the placements may have put it into a log, else as "not proposed". The deadline
-does not end a proposal that is committed and only waits to be applied here, because a migration can take hours.
+A proposal completes when *this* node has applied it, so that the caller can read its own write. Otherwise it fails at
+its deadline: as "unknown" if any placement may have put it in a log, or else as "not proposed". The deadline does not
+apply to a committed proposal that is only waiting to be applied here, because a migration can take hours.
 
-Monitor: held, in every method. The methods return the calls to make outside, and call nothing themselves.
+Monitor: held, in every method. Methods return the calls to run outside the monitor instead of making them.
 """
 
 from __future__ import annotations
@@ -25,20 +25,20 @@ from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
 from raftlog.exceptions import CommandNotSupported, LeaderBusy, NoLeader, NotLeader, NotProposed, Overloaded
 from raftlog.runtime.deferred import DeferredCalls
-from raftlog.runtime.known_commands import Abilities
+from raftlog.runtime.known_commands import KnownCommands
 from raftlog.runtime.measures import Histogram
 from raftlog.runtime.ports import UNKNOWN, Done, ForwardProposals, ForwardResponse, Outcome, Proposal, not_proposed
 from raftlog.runtime.write_lock_queue import WriteLockQueue
 
-MAX_FORWARD_BYTES: Final = 1 << 20  # payload bytes in one ForwardProposals. A larger payload goes alone
+MAX_FORWARD_BYTES: Final = 1 << 20  # payload bytes in one ForwardProposals. A larger payload is sent on its own
 RETRY_INTERVAL: Final = 0.05  # seconds until a refused proposal is placed again with the same leader
 COMMITTED_EXTENSION: Final = 1.0  # seconds by which the deadline of a committed proposal moves each time
 DEADLINES_PER_SECOND: Final = 20  # deadlines are rounded up, so that many callers share one
 
-# Reason in a leader's answer -> words for the caller, who raises Overloaded.
+# The reason in a leader's response -> the message of the caller's Overloaded error.
 _REFUSALS: Final = {
-    "overloaded": "the leader has too much to do; try again later",
-    "schema_lock": "a schema change has held the cluster's write lock for too long; try again when it is over",
+    "overloaded": "the leader is overloaded; try again later",
+    "schema_lock": "a schema change has held the cluster's write lock for too long; try again when it has finished",
 }
 
 
@@ -50,10 +50,10 @@ class Waiter:
     deadline: float
     done: Done
     came_at: float
-    # The leader that got it last, and the term. None: no leader has it.
+    # The leader and term with which it was last placed, or None if no leader has it.
     placed_with: tuple[str, int] | None = None
-    # Placements that may have put it into a log. Each placement adds one. A refusal takes it back.
-    doubts: int = 0
+    # The number of placements that may have put it in a log. Each placement adds one, and a rejection subtracts one.
+    placements: int = 0
     # (index, term) at which a leader has appended it; (0, 0): unknown. It stays once that entry is committed.
     position: tuple[int, int] = (0, 0)
 
@@ -79,14 +79,14 @@ class Proposals:
         self._next_request_id = 1
         # Deadline -> how many waiters have it. Invariant: no count is 0.
         self._waiting_until: dict[float, int] = {}
-        # When the wait for a leader began; expire() begins it anew. None: there is a leader, or no wait has begun.
+        # When the wait for a leader began (restarted by expire()), or None if there is a leader or no wait has begun.
         self._leaderless_since: float | None = None
-        # The words of the present leader's last LeaderBusy, for callers whose time ends. "": there are none.
+        # The message of the current leader's last LeaderBusy, for callers that time out, or "".
         self._leader_busy = ""
         # The cluster's write lock, if this server leads. It keeps some proposals from being appended.
         self.write_locks = WriteLockQueue()
         # The commands that the voters can apply. node/node.py sets it once. None: no command is checked.
-        self.abilities: Abilities | None = None
+        self.abilities: KnownCommands | None = None
         # Calls for proposals that were refused while they were placed. ConsensusState.settle() empties it.
         self.refused: DeferredCalls = []
         # Whether committed proposals outlive their deadlines. node/node.py sets it once, if there is a database.
@@ -98,9 +98,9 @@ class Proposals:
     # From callers
 
     def submit(self, proposals: Iterable[Proposal], now: float) -> DeferredCalls:
-        """Take proposals of callers, each with a deadline instead of a timeout, and place all of them together.
+        """Accept proposals, each with a deadline instead of a timeout, and place them together.
 
-        Returns the calls for those refused now. Every other payload gets one outcome later.
+        Returns the calls for those that are rejected immediately. Every other payload gets one outcome later.
         """
         refused: DeferredCalls = []
         fresh: list[bytes] = []
@@ -108,7 +108,7 @@ class Proposals:
             room = max(self._max_waiting - len(self.waiters), 0)
             if len(payloads) > room:
                 waiting = len(self.waiters)
-                text = f"{waiting} proposals wait on this node, the limit is {self._max_waiting}: try again later"
+                text = f"{waiting} proposals are queued on this node; the limit is {self._max_waiting}: try again later"
                 refused.append((done, [not_proposed(payload[KEY], Overloaded, text) for payload in payloads[room:]]))
                 payloads = payloads[:room]
             fresh += self._add(payloads, deadline, done, now)
@@ -116,7 +116,7 @@ class Proposals:
         return refused
 
     def _add(self, payloads: list[bytes], deadline: float, done: Done, now: float) -> list[bytes]:
-        """Let one caller wait. Returns the keys of the payloads that nobody has waited for yet."""
+        """Register one caller's payloads, and return the keys of those that were not already pending."""
         deadline = ceil(deadline * DEADLINES_PER_SECOND) / DEADLINES_PER_SECOND
         fresh: list[bytes] = []
         for payload in payloads:
@@ -134,12 +134,12 @@ class Proposals:
     def propose_forwarded(self, message: ForwardProposals, now: float) -> ForwardResponse | None:
         """Append another node's proposals, if this server leads.
 
-        None: the write lock holds some of them back, and move_write_locks() gives the answer later.
+        Returns None if the write lock holds some of them back, in which case move_write_locks() responds later.
         """
         if unsupported := self._unsupported(message.payloads):
             text = next(iter(unsupported.values()))
             return self._forward_response(message.sender, message.request_id, 0, "unsupported", unsupported, text)
-        passing, held_back = self._divide(message.payloads)
+        passing, held_back = self._partition(message.payloads)
         if held_back and not self.write_locks.has_room(held_back):
             return self._forward_response(message.sender, message.request_id, 0, "overloaded")
         response = self._append_forwarded(message.sender, message.request_id, passing, now)
@@ -149,13 +149,13 @@ class Proposals:
         return None
 
     def _unsupported(self, payloads: list[bytes]) -> dict[bytes, str]:
-        """If this server leads: key -> why, for each payload that some voter could not apply."""
+        """On the leader, map the key of each payload that some voter could not apply to the reason."""
         abilities = self.abilities
         if abilities is None or self._raft.role is not Role.LEADER:
             return {}
         return {payload[KEY]: reason for payload in payloads if (reason := abilities.refusal(payload))}
 
-    def _divide(self, payloads: list[bytes]) -> tuple[list[bytes], list[bytes]]:
+    def _partition(self, payloads: list[bytes]) -> tuple[list[bytes], list[bytes]]:
         """Returns the payloads that may be appended now, and those that the write lock holds back."""
         write_locks = self.write_locks
         if write_locks.holder is None or self._raft.role is not Role.LEADER:
@@ -166,7 +166,7 @@ class Proposals:
     def _append_forwarded(self, peer: str, request_id: int, payloads: list[bytes], now: float) -> ForwardResponse:
         raft = self._raft
         first_index, reason, text = 0, "", ""
-        if self._unsupported(payloads):  # a voter was added while they were held back. Refused when they come again
+        if self._unsupported(payloads):  # a voter was added while they were held back, so reject them on the retry
             return self._forward_response(peer, request_id, 0, "overloaded")
         try:
             if payloads:
@@ -190,9 +190,9 @@ class Proposals:
         )
 
     def move_write_locks(self, now: float) -> tuple[list[ForwardResponse], DeferredCalls]:
-        """Append the payloads that no write lock holds back any more. Refuse those that a fence blocks for too long.
+        """Append the payloads that are no longer held back, and reject those blocked too long by a schema lock.
 
-        Returns the answers to peers, and the calls for callers of this node.
+        Returns the responses to peers and the calls for local callers.
         """
         responses: list[ForwardResponse] = []
         answered: DeferredCalls = []
@@ -229,7 +229,7 @@ class Proposals:
         return list(answered.items())
 
     def is_committed(self, key: bytes) -> bool:
-        """Whether this proposal is committed, and only waits for the state-machine thread to apply it."""
+        """Whether this proposal is committed, and only waits for the state machine thread to apply it."""
         raft, waiter = self._raft, self.waiters.get(key)
         if waiter is None or raft.lacks_database:
             return False
@@ -254,7 +254,7 @@ class Proposals:
     # From changes of leadership and the wire
 
     def leadership_changed(self, now: float) -> None:
-        """Place again every proposal that is not placed with the present leader in the present term."""
+        """Place every proposal again, unless it is already placed with the current leader in the current term."""
         raft = self._raft
         self._leader_busy = ""
         self.write_locks.forget()
@@ -281,7 +281,7 @@ class Proposals:
                 size += len(waiter.payload)
                 if payloads and size > MAX_FORWARD_BYTES:
                     break
-                waiter.doubts += 1
+                waiter.placements += 1
                 keys.append(key)
                 payloads.append(waiter.payload)
             taken += 1
@@ -294,7 +294,7 @@ class Proposals:
         return ForwardProposals(raft.current_term, raft.node_id, peer, request_id, payloads)
 
     def forward_answered(self, response: ForwardResponse, now: float) -> DeferredCalls:
-        """The leader says that it has appended forwarded proposals, or why not."""
+        """Handle the leader's response to forwarded proposals."""
         _, keys = self._forwarded.pop(response.request_id, ("", []))
         if response.first_index:
             # Those that a write lock did not hold back were appended earlier, so first_index is an upper bound.
@@ -308,20 +308,20 @@ class Proposals:
             untouched = [key for key in keys if key not in response.keys]
             keys = [key for key in keys if key in response.keys]
         refused = self._unplace(keys, were_refused=True)
-        ended = [key for key in refused if not self.waiters[key].doubts]
+        ended = [key for key in refused if not self.waiters[key].placements]
         if response.reason == "unsupported":  # the leader has not appended the others either: place them again now
             answered = self._end(ended, CommandNotSupported, response.text)
             self._place(self._unplace(untouched, were_refused=True), now)
             return answered
-        if response.reason == "leader_busy":  # the callers go on waiting
+        if response.reason == "leader_busy":  # the callers keep waiting
             self._leader_busy = response.text
-        if words := _REFUSALS.get(response.reason):
-            return self._end(ended, Overloaded, words)
+        if text := _REFUSALS.get(response.reason):
+            return self._end(ended, Overloaded, text)
         self._park(refused, now)
         return []
 
     def peer_lost(self, peer: str, now: float) -> None:
-        """The connection to `peer` has ended: place again the proposals that were forwarded over it."""
+        """Place the proposals that were forwarded over the lost connection to `peer` again."""
         lost = [request_id for request_id, (to, _) in self._forwarded.items() if to == peer]
         for request_id in lost:
             self._park(self._unplace(self._forwarded.pop(request_id)[1]), now)
@@ -337,7 +337,7 @@ class Proposals:
         return deadline
 
     def expire(self, now: float) -> DeferredCalls:
-        """Place refused proposals again. End those whose deadline has passed, or all if there is no leader for long."""
+        """Retry rejected proposals. Fail the expired ones, or all of them after a long time without a leader."""
         if now >= self.retry_at:
             self.retry_at = inf
             unplaced, self._unplaced = self._unplaced, []
@@ -357,16 +357,16 @@ class Proposals:
         if self._raft.leader_id == "":
             voters = sorted(self._raft.configuration.voters)
             text = (
-                f"no leader: no majority of {voters} can be reached from {self._raft.node_id}; `manage.py raft status` "
-                "says what to do"
+                f"no leader: no majority of {voters} can be reached from {self._raft.node_id}; run "
+                "`manage.py raft status` for advice"
             )
         return self._end(ended, NoLeader, text)
 
     def end_all(self, error: type[NotProposed], text: str) -> DeferredCalls:
-        """The node stops or withdraws: answer every caller."""
+        """Fail every pending proposal, because the node is shutting down or has stopped serving."""
         return self._end(list(self.waiters), error, text)
 
-    # Inside
+    # Internals
 
     def _end(self, keys: list[bytes], error: type[NotProposed], text: str) -> DeferredCalls:
         outcomes: list[Outcome] = []
@@ -374,18 +374,18 @@ class Proposals:
             waiter = self.waiters.get(key)
             if waiter is None:
                 continue
-            if waiter.doubts:
+            if waiter.placements:
                 outcomes.append(Outcome(key, UNKNOWN, 0, msgspec.msgpack.encode(("OutcomeUnknown", text))))
             else:
                 outcomes.append(not_proposed(key, error, text))
         return self.resolve(outcomes)
 
     def _unplace(self, keys: list[bytes], *, were_refused: bool = False) -> list[bytes]:
-        """No leader is known to have these. Returns those whose callers still wait."""
+        """Mark these proposals as not placed, and return those that are still pending."""
         keys = [key for key in keys if key in self.waiters]
         for key in keys:
             self.waiters[key].placed_with = None
-            self.waiters[key].doubts -= were_refused
+            self.waiters[key].placements -= were_refused
         return keys
 
     def _park(self, keys: list[bytes], now: float) -> None:
@@ -401,7 +401,7 @@ class Proposals:
             return
         if unsupported := self._unsupported([self.waiters[key].payload for key in keys]):
             for key, reason in unsupported.items():
-                if not self.waiters[key].doubts:
+                if not self.waiters[key].placements:
                     self.refused += self._end([key], CommandNotSupported, reason)
             keys = [key for key in keys if key not in unsupported]
         if raft.role is Role.LEADER:
@@ -418,8 +418,8 @@ class Proposals:
             self.waiters[key].placed_with = raft.leader_id, raft.current_term
 
     def _append_own(self, keys: list[bytes], now: float) -> bool:
-        """Append the proposals, except for those that the write lock holds back. False: nothing was taken just now."""
-        passing, held_back = self._divide([self.waiters[key].payload for key in keys])
+        """Append the proposals, except those that the write lock holds back. Returns False if none was accepted."""
+        passing, held_back = self._partition([self.waiters[key].payload for key in keys])
         if passing:
             try:
                 first_index = self._raft.propose(passing, self._log_time(now), now).index
@@ -430,7 +430,7 @@ class Proposals:
             self._note_appended([payload[KEY] for payload in passing], first_index, self._raft.current_term)
             self.write_locks.appended(passing)
         for payload in passing:
-            self.waiters[payload[KEY]].doubts += 1
+            self.waiters[payload[KEY]].placements += 1
         if held_back:  # the limit for waiting callers covers these too
             self.write_locks.hold(held_back, "", 0, now)
         return True

@@ -1,9 +1,9 @@
-"""The callers that wait for an index that is safe to read at (ReadIndex; dissertation §6.4).
+"""Track linearizable reads that are waiting for a safe index (ReadIndex; dissertation §6.4).
 
-A read ends when this node has applied the index that the leader has confirmed, or at its deadline. Until then a refused
-read is asked for again: the leader was lost, or could not confirm its leadership.
+A read completes when this node has applied the index that the leader confirmed, or fails at its deadline. Until then,
+it is retried if the leader was lost or could not confirm its leadership.
 
-Monitor: held, in every method. The methods return the calls to make outside, and call nothing themselves.
+Monitor: held, in every method. Methods return the calls to run outside the monitor instead of making them.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from raftlog.runtime.measures import Histogram
 # The client adds the remedy to the reason (client/read_rounds.py).
 ReadDone = Callable[[int, str], None]
 
-RETRY_INTERVAL = 0.02  # seconds until a refused read is asked for again
+RETRY_INTERVAL = 0.02  # seconds before a refused read is retried
 
 
 class _Read(NamedTuple):
@@ -40,7 +40,7 @@ class Reads:
         self._next_id = 1
         # Request id -> a read that the leader has not answered yet.
         self._asked: dict[int, _Read] = {}
-        # Refused reads, which expire() asks for again at `retry_at`. inf: there are none.
+        # Refused reads, which expire() retries at `retry_at` (inf if there are none).
         self._retry: list[_Read] = []
         self.retry_at = inf
         # Confirmed reads, as a heap: (index to be applied, request id, read). Each read is in one of the three places.
@@ -56,7 +56,7 @@ class Reads:
         self._raft.request_read(request_id, now)
 
     def confirmed(self, reads: Iterable[tuple[int, int]], now: float) -> DeferredCalls:
-        """Take Ready.reads: answer each read, or let it wait for its index or for another try."""
+        """Process Ready.reads: complete each read, or queue it for its index or for a retry."""
         ready: DeferredCalls = []
         for request_id, read_index in reads:
             read = self._asked.pop(request_id, None)
@@ -74,7 +74,7 @@ class Reads:
         return ready
 
     def applied(self) -> DeferredCalls:
-        """More entries are applied: answer the reads that waited for them."""
+        """Complete the reads whose index has now been applied."""
         ready: DeferredCalls = []
         while self.waiting_for_apply and self.waiting_for_apply[0][0] <= self._raft.last_applied:
             ready.append((heapq.heappop(self.waiting_for_apply)[2].done, self._raft.last_applied, ""))
@@ -86,7 +86,7 @@ class Reads:
         return min([self.retry_at, *[read.deadline for read in reads]])
 
     def expire(self, now: float) -> DeferredCalls:
-        """Ask again for the refused reads. End those whose deadline has passed."""
+        """Retry the refused reads, and fail those whose deadline has passed."""
         ended: DeferredCalls = []
         for request_id in [i for i, read in self._asked.items() if read.deadline <= now]:
             ended.append((self._asked.pop(request_id).done, 0, "no leader confirmed its leadership in time"))
@@ -109,7 +109,7 @@ class Reads:
         return ended
 
     def end_all(self, reason: str) -> DeferredCalls:
-        """The node stops or withdraws: answer every caller."""
+        """Fail every pending read, because the node is shutting down or has stopped serving."""
         waiting = [read for _, _, read in self.waiting_for_apply]
         done = [read.done for read in [*self._asked.values(), *self._retry, *waiting]]
         self._asked.clear()

@@ -1,6 +1,6 @@
-"""The scrubber: it reads the whole log folder from time to time, slowly, and checks every checksum.
+"""The scrubber, which periodically reads the whole data directory at a limited rate and verifies every checksum.
 
-So the node finds damage before it needs the entries. It reads the log up to the last synced entry, without the monitor.
+This lets the node find damage before it needs the entries. It reads up to the last synced entry, without the monitor.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from raftlog.runtime.component import Component
 from raftlog.storage import Storage
 from raftlog.storage.verify import Finding, check_directory, still_found, total_bytes
 
-FIRST_DELAY: Final = 60.0  # seconds after the start, when the disk is busy
-PASS_INTERVAL: Final = 3600.0  # seconds between the beginnings of two passes, at least
-LOOK_AGAIN: Final = (0.2, 1.0)  # seconds before it reads a small file again that may just have been written
-MIN_WAIT: Final = 0.02  # seconds. Shorter waits are joined
+FIRST_DELAY: Final = 60.0  # seconds before the first pass, because the disk is busy at startup
+PASS_INTERVAL: Final = 3600.0  # minimum seconds between the starts of two passes
+RECHECK_DELAYS: Final = (0.2, 1.0)  # seconds before rereading a small file that may have been read during a write
+MIN_WAIT: Final = 0.02  # seconds. Shorter waits are combined
 
 
 class Scrubber(Component):
-    """One thread reads one folder. It calls `on_finding` once for each finding."""
+    """Scrubs one directory in its own thread, and calls `on_finding` once for each finding."""
 
     def __init__(
         self,
@@ -44,7 +44,7 @@ class Scrubber(Component):
         self._pass_interval = pass_interval
         self._read_bytes = self._total_bytes = 0  # of the present pass, or between passes of the last one
         self._unwaited = 0.0  # seconds to wait for the pieces that were read since the last wait
-        # When the last whole pass ended, and what it found. None: there was none yet.
+        # The end time and results of the last complete pass, or None before the first.
         self._last_pass: dict[str, Any] | None = None
         self.add_thread("scrub", self._main)
 
@@ -103,7 +103,7 @@ class Scrubber(Component):
 
     def _is_real(self, finding: Finding) -> bool:
         storage = self._storage
-        for wait in LOOK_AGAIN if finding.is_in_use else ():
+        for wait in RECHECK_DELAYS if finding.is_in_use else ():
             self.stopping.wait(wait)
             if not still_found(storage.filesystem, storage.directory, [finding], storage.log.durable_end):
                 return False

@@ -1,7 +1,7 @@
 """RaftServer: the monitor and all threads of one node, started and stopped together.
 
-It knows neither Django nor sockets: the wire comes as a ChannelFactory, the database as a StateMachine. The consumers
-of the transport hand inbound messages to it. For callers in this process it is a ports.Proposer.
+It depends on neither Django nor sockets: the network is a ChannelFactory and the database is a StateMachine. The
+transport's consumers pass inbound messages to it, and callers in this process use it as a ports.Proposer.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ class RaftServer:
         self.is_applying: Callable[[], bool] = lambda: False
         self._election_timeout = raft.settings.election_timeout
         self._max_payload_bytes = max_payload_bytes
-        # For the thread `callers`: functions to call in this order (None: it ends), and proposals. Any thread adds.
+        # The `callers` thread's queue of functions (None ends the thread) and of proposals. Any thread may add to them.
         self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._proposals: deque[ports.Proposal] = deque()
         # Every other member -> its connection. Changes: _add_peer(), _follow_members(), inside the monitor.
@@ -111,7 +111,7 @@ class RaftServer:
     def add_thread(
         self, name: str, main: Callable[[SetStatus], None], wake: Callable[[], None] | None = None
     ) -> NodeThread:
-        """Make a thread, and keep it for stop() and the status. Forget those that have ended. Monitor: not needed."""
+        """Create and register a thread, and forget those that have ended. Monitor: not needed."""
         thread = NodeThread(f"raftlog-{self.state.raft.node_id}-{name}", main, self.died, wake)
         with self._threads_lock:
             self.threads[:] = [known for known in self.threads if known.doing != "ended"] + [thread]
@@ -126,9 +126,9 @@ class RaftServer:
     # Peers come and go with the configuration
 
     def _add_peer(self, peer: str) -> None:
-        made = Peer(self.state, peer, self._channel_factory(peer), self._jitter, self.start_thread)
-        self.peers[peer] = made
-        thread = self.add_thread(f"peer-{peer}", made.main)
+        connection = Peer(self.state, peer, self._channel_factory(peer), self._jitter, self.start_thread)
+        self.peers[peer] = connection
+        thread = self.add_thread(f"peer-{peer}", connection.main)
         if self._is_started:
             thread.start()
 
@@ -147,17 +147,17 @@ class RaftServer:
             left.close()
 
     def _on_event(self, event: Event) -> None:
-        """The thread that has just left the monitor calls this."""
+        """Handle an event. Called by the thread that has just left the monitor."""
         level, node_id = logging.WARNING if event.is_warning else logging.INFO, self.state.raft.node_id
         logger.log(level, "%s %s", node_id, event, extra=event_fields(node_id, event))
         if isinstance(event, ConfigurationChanged | MemberLeft) and self._is_started:
             self._follow_members()
         self._tell_event(event)
 
-    # Ends
+    # Stopping
 
     def stop(self, timeout: float) -> list[str]:
-        """Hand leadership over, answer the waiting callers, and end all threads within `timeout` seconds.
+        """Transfer leadership, fail the waiting calls, and end all threads within `timeout` seconds.
 
         Returns the names of the threads that did not end in time. Monitor: must not be held.
         """
@@ -176,7 +176,7 @@ class RaftServer:
         return [t.name for t in list(self.threads) if not t.join(deadline - self.state.monitor.monotonic())]
 
     def _hand_over(self, deadline: float) -> None:
-        """Transfer leadership to the best voter that answers, and wait until this node does not lead."""
+        """Transfer leadership to the best responsive voter, and wait until this node is no longer the leader."""
         state = self.state
 
         def transfer(raft: Raft, now: float) -> str:
@@ -192,7 +192,7 @@ class RaftServer:
                     state.role_changed.wait_until(deadline)
 
     def best_successor(self) -> str:
-        """The connected voter that should lead next. "": there is none. Monitor: takes it."""
+        """Return the connected voter that should lead next, or "" if there is none. Monitor: takes it."""
         with self.state.monitor:
             return self._best_successor()
 
@@ -202,7 +202,7 @@ class RaftServer:
         return self.state.raft.best_successor(self.state.monitor.monotonic(), connected)
 
     def stop_serving(self, reason: str, error: type[NotProposed] = NodeDiverged) -> None:
-        """Serve no reads and no proposals any more, and do not lead: hand leadership over, or else resign.
+        """Stop serving reads and proposals, and transfer leadership or else resign.
 
         Monitor: must not be held. Blocks for up to two election timeouts.
         """
@@ -211,7 +211,7 @@ class RaftServer:
         self.state.call_locked(lambda raft, now: raft.resign(now, reason))
 
     def died(self, name: str, error: BaseException) -> None:
-        """A thread of this node has ended by an exception: the process must end. Any thread."""
+        """Record that a thread died with an exception, so the process must exit. Thread-safe."""
         if not self.failed.is_set():
             self.failed_by = error
             self.failure = f"thread {name} died: {type(error).__name__}: {error}"
@@ -222,7 +222,7 @@ class RaftServer:
         self.state.call_locked(lambda raft, now: raft.note_address(node_id, address))
 
     def read_entry(self, index: int) -> bytes | None:
-        """Payload of an entry of this node's log. None: the log does not hold it (any more). Monitor: takes it."""
+        """Return the payload of an entry, or None if it is not in this node's log. Monitor: takes it."""
         state = self.state
         with state.monitor:
             if not state.raft.log.first_index <= index <= state.raft.log.stable_index:
@@ -237,13 +237,13 @@ class RaftServer:
     # Messages and connections of peers, from the transport
 
     def arrived(self, message: PeerMessage) -> None:
-        """Count the message from now on, although no thread serves it yet (rule: one disk writer)."""
+        """Record the message's arrival before a thread handles it (rule: one disk writer)."""
         self.state.arrived(message, self.state.monitor.monotonic())
 
     def serve(
         self, peer_id: str, messages: Sequence[PeerMessage], arrived_at: float, reply: Callable[[PeerMessage], None]
     ) -> bool:
-        """Carry out the authenticated requests of a peer, in order. False: the peer is no member.
+        """Handle a peer's authenticated requests in order. Returns False if the peer is not a member.
 
         `arrived_at` is the time of runtime.clock.monotonic(). Any thread may call `reply`, any number of times. Raises
         StorageFailed, which ends the node. Monitor: takes it.
@@ -257,20 +257,20 @@ class RaftServer:
         return True
 
     def watch_unread(self, peer_id: str, read_ahead: Callable[[], Sequence[PeerMessage]]) -> None:
-        """`read_ahead` returns the peer's messages that its connection's thread is too busy to read, without blocking.
+        """Register `read_ahead`, which returns the peer's unread messages without blocking while its thread is busy.
 
         A newer connection of the same peer replaces it.
         """
         self.state.unread[peer_id] = read_ahead
 
     def start_thread(self, name: str, main: Callable[[SetStatus], None], wake: Callable[[], None]) -> None:
-        """Run `main` in a thread of the node. When the node stops, it calls `wake`, which has `main` return."""
+        """Run `main` in a new thread. When the node stops, it calls `wake`, which must make `main` return."""
         self.add_thread(name, main, wake).start()
         if self.state.stopping:  # stop() may have called the other functions already
             wake()
 
     def knows(self, node_id: str) -> bool:
-        """Whether this node takes messages of `node_id` (Raft.knows). Monitor: takes it."""
+        """Whether this node accepts messages from `node_id` (see Raft.knows). Monitor: takes it."""
         if node_id in self.peers:
             return True
         with self.state.monitor:
@@ -287,9 +287,9 @@ class RaftServer:
             peer.look_again()
 
     def peer_disconnected(self, peer_id: str) -> None:
-        """The inbound connection of this peer has ended. Monitor: takes it.
+        """Handle the end of this peer's inbound connection. Monitor: takes it.
 
-        If the peer led, a pre-vote begins soon, which does no harm.
+        If the peer was the leader, this soon triggers a pre-vote, which is harmless.
         """
 
         def lose(raft: Raft, now: float) -> None:
@@ -302,7 +302,7 @@ class RaftServer:
 
     def _refuse_if_stopping(self) -> None:
         if self.state.stopping:
-            raise NodeUnavailable("the node is stopping. Try again once it runs, or on another host")
+            raise NodeUnavailable("the node is stopping. Try again after it has restarted, or on another host")
 
     def propose(self, payloads: list[bytes], timeout: float, done: ports.Done) -> None:
         self._refuse_if_stopping()
@@ -310,7 +310,7 @@ class RaftServer:
         self._calls.put(self._propose_waiting)
 
     def _propose_waiting(self) -> None:
-        """Propose everything that waits. The calls that were made for the later ones find nothing left."""
+        """Propose everything in the queue, leaving nothing for the calls that later proposals scheduled."""
         if proposals := [self._proposals.popleft() for _ in range(len(self._proposals))]:
             self.state.propose(proposals)
 
@@ -323,16 +323,16 @@ class RaftServer:
             set_status("waiting for calls")
 
     def propose_here(self, proposals: list[ports.Proposal]) -> None:
-        """As propose() for each, but the calling thread does the work: it may block, and may call `done` itself.
+        """Like propose(), but in the calling thread, which may block and may call `done` itself.
 
         Monitor: takes it.
         """
         self.state.propose(self._valid(proposals))
 
     def _valid(self, proposals: list[ports.Proposal]) -> list[ports.Proposal]:
-        """The proposals, each with a deadline instead of a timeout, and without payloads that no node could apply.
+        """Convert each timeout to a deadline, and reject the payloads that no node could apply.
 
-        The callers of those get an answer.
+        The callers of rejected payloads are notified.
         """
         now = self.state.monitor.monotonic()
         good: list[ports.Proposal] = []
@@ -341,7 +341,7 @@ class RaftServer:
             refused = []
             for payload in payloads:
                 if len(payload) < HEADER_BYTES or payload[0] not in CLIENT_KINDS:
-                    text = "the payload has no header of a client: this is a bug in raftlog"
+                    text = "the payload has no client header: this is a bug in raftlog"
                     refused.append(ports.not_proposed(payload[KEY], InvalidEntry, text))
                 elif len(payload) > self._max_payload_bytes:
                     text = (
@@ -369,7 +369,7 @@ class RaftServer:
         self._calls.put(lambda: self.state.read(deadline, done))
 
     def ask_write_lock(self, key: bytes, is_schema_lock: bool, timeout: float, done: WriteLockDone) -> None:
-        """As take_write_lock(), but do not wait. `done` gets whether the lock was granted."""
+        """Like take_write_lock(), but without waiting. `done` is called with whether the lock was granted."""
         self._refuse_if_stopping()
         deadline = self.state.monitor.monotonic() + timeout
         take = partial(self.state.write_locks.take, key, is_schema_lock, deadline, done)

@@ -1,7 +1,7 @@
 """Snapshots and compaction inside the monitor, for the threads of raftlog/snapshots/.
 
-The log has one writer at a time (rule: one disk writer). Compacting the log counts as writing it. The log-sync thread
-replaces the log by a snapshot's base, like any other write.
+The log has one writer at a time (rule: one disk writer), and compaction counts as writing. Resetting the log to a
+snapshot's base is done by the log-sync thread, like any other write.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from raftlog.runtime.deferred import run
 
 logger = logging.getLogger("raftlog.snapshots")
 
-LOOK: Final = 0.1  # seconds between two looks whether the log-sync thread has replaced the log
+POLL_INTERVAL: Final = 0.1  # seconds between checks whether the log-sync thread has reset the log
 
 
 def describe(state: ConsensusState, index: int, term: int) -> LogBase:
@@ -27,33 +27,33 @@ def describe(state: ConsensusState, index: int, term: int) -> LogBase:
         base = state.raft.base_at(index)
     if base.term != term:
         raise ValueError(
-            f"the database says term {term} of entry {index}, the log {base.term}. "
+            f"entry {index} has term {term} in the database but term {base.term} in the log. "
             "Stop this node, and run `manage.py raft repair --database`"
         )
     return base
 
 
 def wanted(state: ConsensusState) -> SnapshotWanted | None:
-    """The snapshot that this node needs from another. None: it needs none. Monitor: takes it."""
+    """Return the snapshot that this node needs from a peer, or None. Monitor: takes it."""
     with state.monitor:
         return state.raft.wanted_snapshot
 
 
 def report(state: ConsensusState, transfer: Transfer) -> None:
-    """Note how much of the snapshot is pulled. Answers to the leader carry that. Monitor: takes it."""
+    """Record the progress of a snapshot transfer, for responses to the leader. Monitor: takes it."""
     with state.monitor:
         state.raft.transfer = transfer
 
 
 def restore(state: ConsensusState, base: LogBase) -> bool:
-    """A snapshot that ends with `base` is durable here. Wait until the log on disk begins after it.
+    """Restore a durable snapshot that ends with `base`, and wait until the log on disk continues from it.
 
-    False: the node stops. Raises ValueError if the snapshot is of no use (any more). Monitor: takes it.
+    Returns False if the node is stopping. Raises ValueError if the snapshot is unusable. Monitor: takes it.
     """
     state.call_locked(lambda raft, now: raft.restore_snapshot(base, now))
     with state.monitor:
         while state.raft.log.stable_index < base.index and not state.stopping:
-            state.log_writer_idle.wait_until(state.monitor.monotonic() + LOOK)
+            state.log_writer_idle.wait_until(state.monitor.monotonic() + POLL_INTERVAL)
         return not state.stopping
 
 
@@ -83,7 +83,7 @@ def compact(state: ConsensusState, index: int) -> int:
         state.log_store.compact_to(base)
     except DiskFull as error:
         logger.warning(
-            "the log could not be compacted, which is tried again: %s",
+            "the log could not be compacted; will retry: %s",
             error,
             extra=log_fields("compaction_failed", node=state.raft.node_id, reason=str(error)),
         )

@@ -1,4 +1,4 @@
-"""A thread of a node: it has a name, says what it does, and tells the node when it dies."""
+"""A named thread that reports its status and notifies the node if it dies."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from raftlog.runtime import clock
 
 logger = logging.getLogger("raftlog.runtime")
 
-# A thread calls it with words for what it does from now on. They begin with one of WAITING while it waits.
+# Called by a thread to describe what it is doing. While it is idle, the text starts with one of WAITING.
 SetStatus = Callable[[str], None]
 WAITING: Final = ("wait", "not started", "ended", "died")
 OnDeath = Callable[[str, BaseException], None]
-# Starts a thread of the node: (its name, its body, a function that has it return when the node stops).
+# Starts a thread, given its name, its body, and a function that makes the body return when the node stops.
 StartThread = Callable[[str, Callable[[SetStatus], None], Callable[[], None]], None]
 
 
@@ -30,7 +30,7 @@ class NodeThread:
         self, name: str, main: Callable[[SetStatus], None], on_death: OnDeath, wake: Callable[[], None] | None = None
     ) -> None:
         self.name = name
-        self.wake = wake  # has `main` return when the node stops
+        self.wake = wake  # makes `main` return when the node stops
         # Changes: set_status(), for these four fields. Any thread may read them without a lock.
         self.doing = "not started"
         self.since = 0.0  # monotonic seconds. 0: not started
@@ -73,7 +73,7 @@ class NodeThread:
             try:
                 self.set_status(f"died: {error}")
                 logger.critical(
-                    "thread %s died: %s. Mend that, and start the node again",
+                    "thread %s died: %s. Fix the cause and restart the node",
                     self.name,
                     error,
                     exc_info=True,

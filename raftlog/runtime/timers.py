@@ -1,6 +1,6 @@
-"""The two timer threads. One begins elections. The other does all else that is due by the clock.
+"""The two timer threads: one starts elections, and the other handles all other deadlines.
 
-That is a heartbeat, a leader's step-down without a majority, or an answer to a caller who has waited for too long.
+Those are heartbeats, a leader stepping down without a quorum, and calls that time out.
 """
 
 from __future__ import annotations
@@ -12,18 +12,18 @@ from typing import Final
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.deferred import DeferredCalls, run
 
-FRESH: Final = 0.05  # seconds for which a look at the leader's unread messages counts
-SHORTEST_WAIT: Final = 0.001  # seconds for which the thread leaves the monitor to others, whatever is due
-# Seconds after which the thread looks again. So nobody needs to notify it for a deadline that is further away.
+FRESH: Final = 0.05  # seconds for which a check of the leader's unread messages remains valid
+SHORTEST_WAIT: Final = 0.001  # seconds for which the thread yields the monitor, even if more is due
+# The thread wakes at least this often, so it needs no notification for deadlines that are further away.
 LONGEST_WAIT: Final = 0.05
 
 
 def election_timer_main(state: ConsensusState, set_status: Callable[[str], None]) -> None:
     """Start a (pre-)election whenever the election deadline passes. Monitor: takes it.
 
-    This thread syncs the changed term and vote before any message of that term leaves (rule: one disk writer). The
-    leader's messages may lie unread, because the thread that reads them waits for the disk. So this thread first looks
-    for them, outside the monitor.
+    This thread syncs the new term and vote before any message of that term is sent (rule: one disk writer). Messages
+    from the leader may be unread because the thread that reads them is waiting for the disk, so this thread first
+    checks for them, outside the monitor.
     """
     looked_at = ticked_at = -inf
     while True:
@@ -39,7 +39,7 @@ def election_timer_main(state: ConsensusState, set_status: Callable[[str], None]
                 set_status("waiting for the election deadline")
                 state.election_timer_work.wait_until(due_at)
                 continue
-            # Entering the monitor may have taken as long as a sync, so an older look does not count.
+            # Entering the monitor may have taken as long as a sync, so an earlier check may be stale.
             if state.raft.leader_id in state.unread and now - looked_at > FRESH:
                 look_at = state.raft.leader_id
             else:
@@ -61,11 +61,11 @@ def step_down_timer_main(state: ConsensusState, set_status: Callable[[str], None
                 return
             now = state.monitor.monotonic()
             due_at = max(state.next_deadline(), ticked_at + SHORTEST_WAIT)
-            if now >= state.raft.election_deadline:  # the other thread must look for messages before it ticks
+            if now >= state.raft.election_deadline:  # the election timer must check for messages before a tick
                 due_at = max(due_at, now + SHORTEST_WAIT)
             if now < due_at:
                 set_status("waiting for the next deadline")
-                # Under load this thread looks by itself for what is held back, so that no commit need wake it.
+                # Under load, this thread wakes by itself for delayed messages, so that commits need not wake it.
                 look_at = state.commit_notice_at if state.commit_notice_at > now else inf
                 state.step_down_timer_work.wait_until(min(due_at, look_at, now + LONGEST_WAIT))
                 continue
@@ -76,10 +76,7 @@ def step_down_timer_main(state: ConsensusState, set_status: Callable[[str], None
 
 
 def count_arrivals(state: ConsensusState) -> None:
-    """Count the leader's newest message from its arrival, even if no thread has handled it yet. Monitor: held.
-
-    (rule: one disk writer)
-    """
+    """Count the leader's newest message from its arrival, even if unhandled (rule: one disk writer). Monitor: held."""
     leader_id = state.raft.leader_id
     arrived_at = state.leader_arrivals.get(leader_id)
     if arrived_at is not None:

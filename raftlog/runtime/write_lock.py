@@ -1,9 +1,9 @@
-"""The cluster's write lock, for the callers of this node. write_lock_queue.py has the leader's side.
+"""The requesting side of the cluster's write lock. The leader's side is in write_lock_queue.py.
 
-A request goes to the leader, and is repeated until it is answered. So a lost message or a change of leader needs no
-special care. The request ends once the lock is granted *and* this node has applied everything that the leader's log
-held at that time. So the caller begins from the newest state. Or the request ends at its deadline. Without a
-leader it ends earlier, unless it asks for the exclusive lock.
+A request is resent to the leader until it is answered, so lost messages and leader changes need no special handling. It
+succeeds once the lock is granted *and* this node has applied everything that was in the leader's log at that time, so
+that the caller starts from the newest state. Otherwise it fails at its deadline, or earlier if there is no leader,
+unless it is for the schema lock.
 
 Monitor: held, in every method.
 """
@@ -29,7 +29,7 @@ WriteLockDone = Callable[[bool], None]
 
 @dataclass(slots=True)
 class _Asked:
-    """One request without an answer."""
+    """A pending request."""
 
     is_schema_lock: bool
     deadline: float
@@ -85,7 +85,7 @@ class WriteLocks:
     # From the leader, and from peers
 
     def receive(self, message: WriteLockRequest | WriteLockReleased, now: float) -> WriteLockGranted | None:
-        """Another node sends this to the leader. Returns the answer if the sender has the lock already."""
+        """Handle a peer's message on the leader. Returns the grant if the sender already holds the lock."""
         if self._raft.role is not Role.LEADER:
             return None
         if isinstance(message, WriteLockReleased):
@@ -101,9 +101,9 @@ class WriteLocks:
         return WriteLockGranted(raft.current_term, raft.node_id, holder.node_id, holder.key, holder.index)
 
     def granted(self, key: bytes, index: int) -> None:
-        """A caller of this node has the write lock. Answer it once everything up to `index` is applied here."""
+        """Record a grant to a local caller, which is notified once this node has applied `index`."""
         asked = self.asked.get(key)
-        # Without a request, this repeats a grant, or the caller has given up and its release is on its way.
+        # If there is no request, this is a duplicate grant, or the caller gave up and its release is in flight.
         if asked is not None:
             asked.index = index
 
@@ -116,16 +116,16 @@ class WriteLocks:
         return messages
 
     def leadership_changed(self, now: float) -> None:
-        """Ask the new leader. Each caller that still waits is asked for anew, whatever the old one has granted."""
+        """Send every pending request to the new leader, regardless of what the old one granted."""
         self.to_send.clear()
         for key, asked in self.asked.items():
             asked.index = 0
             self._ask(key, asked, now)
 
-    # Ends
+    # Completion
 
     def take_ready(self, now: float) -> DeferredCalls:
-        """Answer the callers that have the lock, or whose deadline has passed. Ask again for the others."""
+        """Notify the callers that hold the lock or have timed out, and resend the other requests."""
         ready: DeferredCalls = []
         for key, asked in list(self.asked.items()):
             if asked.index and asked.index <= self._raft.last_applied:
@@ -146,7 +146,7 @@ class WriteLocks:
         return min((min(asked.deadline, asked.repeat_at) for asked in self.asked.values()), default=inf)
 
     def end_all(self) -> DeferredCalls:
-        """The node stops or withdraws: answer every caller."""
+        """Fail every pending request, because the node is shutting down or has stopped serving."""
         ended: DeferredCalls = [(asked.done, False) for asked in self.asked.values()]
         self.asked.clear()
         return ended

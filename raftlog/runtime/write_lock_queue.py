@@ -1,16 +1,17 @@
-"""The cluster's write lock, as the leader keeps it (rule: cluster's write lock).
+"""The leader's side of the cluster's write lock (rule: cluster's write lock).
 
-Between the state that the holder has seen and the holder's own entry, no other data entry enters the log. The leader
-holds the others back. It serves requests in their order, and holds back a limited number of entries for a limited time.
-The lock ends with the holder's entry, a release, the loss of the holder's connection, its lease, or the leadership.
+The leader holds back other data entries, so that none enters the log between the state that the holder has seen and the
+holder's own entry. It serves requests in order, and holds back a limited number of entries for a limited time. The lock
+ends when the holder's entry is appended, it is released, the holder disconnects, its lease expires or leadership
+changes.
 
-The lock is a hint. Every entry is certified all the same, so a mistake here costs a conflict and never a wrong result.
+The lock is advisory. Every entry is still certified, so a mistake here can cause a conflict but never a wrong result.
 
-A *fence* is the write lock of a schema change. It holds back commands too, and covers everything that its session
-proposes. It ends by a release or its lease, not with an entry. The leader refuses the entries that a fence holds back
-for too long. An ordinary write lock ends before it holds back others for so long.
+A *schema lock* is the write lock of a schema change. It also holds back commands, and covers everything that its
+session proposes, so it ends with a release or with its lease instead of with an entry. The leader rejects entries that
+a schema lock holds back for too long, whereas an ordinary write lock ends before that happens.
 
-Time is an argument. Monitor: held, in every method.
+The current time is passed as an argument. Monitor: held, in every method.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ LEASE: Final = 3.0  # seconds that a write lock lasts without a renewal
 REPEATED_WITHIN: Final = 3.0  # seconds after which a request is forgotten unless it is repeated
 # Seconds that an ordinary write lock may hold back an entry. If other requests wait, it lasts at most twice that.
 HOLD_LIMIT: Final = 5.0
-SCHEMA_LOCK_HOLD_LIMIT: Final = 8.0  # the same for a fence; below a proposal's time limit, so that its caller hears why
+SCHEMA_LOCK_HOLD_LIMIT: Final = 8.0  # the same for a schema lock; below the proposal timeout, so callers learn why
 MAX_WAITING: Final = 4_096  # requests that wait
 SERVED: Final = 64  # keys that are remembered after they had the lock
 MAX_HELD: Final = 4_096  # payloads held back
@@ -47,7 +48,7 @@ class Holder(NamedTuple):
 
 
 class Waiting(NamedTuple):
-    """A request that waits for the write lock. `asked_at`: when it came last."""
+    """A request that is waiting for the write lock. `asked_at` is when it was last received."""
 
     node_id: str
     is_schema_lock: bool
@@ -85,7 +86,7 @@ class WriteLockQueue:
     # Requests
 
     def ask(self, key: bytes, node_id: str, *, is_schema_lock: bool, is_renewal: bool, now: float) -> bool:
-        """Take a request, its repetition, or a renewal. True: `key` has the write lock, and needs the answer again."""
+        """Handle a new or repeated request or a renewal. Returns True if the grant to `key` must be resent."""
         holder = self.holder
         if holder is not None and holder.key == key:
             self.holder = holder._replace(lease_until=now + LEASE)
@@ -108,13 +109,13 @@ class WriteLockQueue:
             self.holder = None
 
     def node_lost(self, node_id: str) -> None:
-        """The connection from this node has ended, and its write locks with it."""
+        """Drop the lock and the requests of a node that has disconnected."""
         if self.holder is not None and self.holder.node_id == node_id:
             self.holder = None
         self.waiting = {key: waiting for key, waiting in self.waiting.items() if waiting.node_id != node_id}
 
     def forget(self) -> None:
-        """The leadership has changed. Nodes repeat their requests, and place again the entries that were held back."""
+        """Reset after a leadership change. Nodes resend their requests and the entries that were held back."""
         self.holder = None
         self.waiting.clear()
         self.held_back.clear()
@@ -149,13 +150,13 @@ class WriteLockQueue:
         self._count(payloads, 1)
 
     def appended(self, payloads: Iterable[bytes]) -> None:
-        """These are in the log now. An ordinary write lock ends with its holder's entry."""
+        """Record that these payloads are in the log. An ordinary write lock ends with its holder's entry."""
         holder = self.holder
         if holder is not None and not holder.is_schema_lock and any(payload[KEY] == holder.key for payload in payloads):
             self.release(holder.key)
 
     def next_held_back(self) -> HeldBack | None:
-        """The payloads to append next. Call taken() after that. None: there are none, or the write lock goes on."""
+        """Return the payloads to append next, or None if there are none or the lock is held. Then call taken()."""
         return self.held_back[0] if self.held_back and self.holder is None else None
 
     def taken(self) -> None:
@@ -183,7 +184,7 @@ class WriteLockQueue:
         return min(deadlines, default=inf)
 
     def expire(self, now: float) -> list[HeldBack]:
-        """End the locks and requests whose time is over. Returns the payloads that a fence blocks for too long."""
+        """End expired locks and requests, and return the payloads that a schema lock has blocked for too long."""
         lost = [key for key, waiting in self.waiting.items() if waiting.asked_at + REPEATED_WITHIN <= now]
         for key in lost:
             del self.waiting[key]

@@ -82,7 +82,7 @@ DIVERGED = "this node's database has diverged since entry 5: "
         ({"cluster_id": "", "incarnation": "new"}, "emptied", ["b$ replace c ws://h:3"]),
         ({"cluster_id": "bad"}, "other_cluster", [f"c$ {STOP}", "c$ recover --rejoin", "c$ run", "b$ add c ws://h:3"]),
         ({"problems": ["the disk is full: no room"]}, "disk_full", []),
-        ({"problems": ["the disk does not answer: a write has taken over 1 s"]}, "disk_stalled", []),
+        ({"problems": ["the disk is not responding: a write has taken over 1 s"]}, "disk_stalled", []),
         ({"problems": ["its log is damaged: x"]}, "log_damaged", [f"c$ {STOP}", "c$ repair --execute", "c$ run"]),
         ({"problems": ["repairing: does not vote or count until …"]}, "repairing", []),
         (

@@ -122,7 +122,7 @@ def fill_the_disk(cluster, tmpfs, load):
         "leadership is handed over, and a says why",
     )
     assert found["a"]["ineligible"] == "its disk is full"
-    assert "the disk is full; this node takes no entries" in cluster["a"].log_file.read_text()
+    assert "the disk is full; this node accepts no entries" in cluster["a"].log_file.read_text()
     status, members = follow("disk-full", cluster)
     assert "the disk is full" in status
     may_lead = {words[0]: words[4] for words in map(str.split, members.splitlines()[2:])}
@@ -146,7 +146,7 @@ def let_the_disk_hang(cluster, load):
     print(
         f"\nanother leads {took:.2f} s after the disk hung, {took - ELECTION_TIMEOUT:.2f} s after the stall threshold"
     )
-    cluster.wait_for(lambda found: "the disk does not answer" in problems(found, "a"), TIMEOUT, "a says why")
+    cluster.wait_for(lambda found: "the disk is not responding" in problems(found, "a"), TIMEOUT, "a says why")
     load.now_comes("disk answers")
     fault(cluster, "a", {})
     wait_until_healthy(cluster, "a")

@@ -5,7 +5,7 @@ import pytest
 
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.entries import COMMAND, KEY, TRANSACTION, client_payload
-from raftlog.runtime.known_commands import IDEMPOTENCY_KEYS, Abilities
+from raftlog.runtime.known_commands import IDEMPOTENCY_KEYS, KnownCommands
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.ports import NOT_PROPOSED, ForwardProposals, ForwardResponse
 from raftlog.runtime.proposals import Proposals
@@ -33,7 +33,7 @@ def remembered():
 
 @pytest.fixture
 def abilities(raft, remembered):
-    return Abilities(raft, Monitor(), NEW, {}, remembered.append)
+    return KnownCommands(raft, Monitor(), NEW, {}, remembered.append)
 
 
 @pytest.fixture
@@ -77,7 +77,7 @@ def test_a_new_command_is_appended_once_the_last_voter_was_upgraded(proposals, a
 
 
 def test_a_members_last_hello_counts_after_a_restart_of_this_node(raft):
-    abilities = Abilities(raft, Monitor(), NEW, {"c": OLD})
+    abilities = KnownCommands(raft, Monitor(), NEW, {"c": OLD})
     assert "not known to c" in abilities.refusal(payload(1, version=2))
     assert abilities.refusal(payload(1)) == ""
 
@@ -109,7 +109,7 @@ def test_a_command_that_only_an_app_process_has_is_refused(abilities):
 
 def test_transactions_are_accepted_and_broken_commands_are_refused(abilities):
     assert abilities.refusal(client_payload(TRANSACTION, SESSION, 1, 0, b"anything")) == ""
-    assert "can be decoded" in abilities.refusal(client_payload(COMMAND, SESSION, 1, 0, b"\x01"))
+    assert "cannot be decoded" in abilities.refusal(client_payload(COMMAND, SESSION, 1, 0, b"\x01"))
 
 
 def test_a_leader_refuses_forwarded_commands_by_key_and_appends_none_of_them(proposals, abilities, raft):
@@ -141,7 +141,7 @@ def test_status_names_the_commands_that_a_member_lacks(abilities):
 
 def test_a_command_with_an_idempotency_key_is_appended_only_where_every_voter_heeds_keys(raft):
     heeds = {IDEMPOTENCY_KEYS[0]: [IDEMPOTENCY_KEYS[1]]}
-    abilities = Abilities(raft, Monitor(), NEW | heeds, {})
+    abilities = KnownCommands(raft, Monitor(), NEW | heeds, {})
     keyed = client_payload(
         COMMAND, SESSION, 1, 0, msgspec.msgpack.encode(["shop.buy", 1, {"item": 3}, ["", "key", b"d" * 16]])
     )
@@ -151,7 +151,7 @@ def test_a_command_with_an_idempotency_key_is_appended_only_where_every_voter_he
     hear(abilities, c=NEW | heeds)
     assert abilities.refusal(keyed) == ""
     unknown = client_payload(COMMAND, SESSION, 3, 0, msgspec.msgpack.encode(["shop.buy", 1, {}, None, "more"]))
-    assert "no command that can be decoded" in abilities.refusal(unknown)
+    assert "command cannot be decoded" in abilities.refusal(unknown)
 
 
 def test_a_hello_from_before_a_node_became_a_member_is_remembered(abilities, remembered):

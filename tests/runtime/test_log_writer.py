@@ -131,7 +131,7 @@ def test_a_leader_whose_disk_stalls_hands_over_and_goes_on_as_a_follower(cluster
     new_leader = cluster.leader(among=others)
     took = clock.monotonic() - began - ELECTION_TIMEOUT
     print(f"stalled disk: a new leader {took * 1000:.0f} ms after the stall threshold")
-    assert "the disk does not answer" in problems(cluster, leader), "the monitor is free, though the disk hangs"
+    assert "the disk is not responding" in problems(cluster, leader), "the monitor is free, though the disk hangs"
     assert {o.status for o in cluster.propose(new_leader, cluster.payloads(5), timeout=30.0)} == {APPLIED}
     cluster.log_stores[leader].answers.set()
     last = cluster.raft(new_leader).last_applied
@@ -213,7 +213,7 @@ def test_a_disk_counts_as_stalled_after_an_election_timeout(leader):
         assert not leader.raft.ineligible
         leader.raft.leadership.quorum_acked_at = 1.0
         leader.tick(1.0)
-        assert leader.disk_stalled == leader.raft.ineligible == "the disk does not answer: a write has taken over 1 s"
+        assert leader.disk_stalled == leader.raft.ineligible == "the disk is not responding: a write has taken over 1 s"
         assert leader.stall_deadline == float("inf")
         assert leader.next_deadline() == pytest.approx(1.1), "the leader tries again soon to hand over"
 
@@ -222,8 +222,8 @@ def test_a_stalled_disk_is_logged_outside_the_monitor(leader, caplog):
     """The project's handler may write to that very disk, or send a mail."""
     with leader.monitor:
         leader.watch_disk(1.0)
-        assert "does not answer" not in caplog.text
-    assert "does not answer" in caplog.text
+        assert "is not responding" not in caplog.text
+    assert "is not responding" in caplog.text
 
 
 def test_messages_of_a_newer_term_wait_while_the_disk_stalls(leader):
@@ -266,7 +266,7 @@ def test_a_disk_that_stalls_in_a_compaction_is_noticed_and_forgiven(leader):
 
     leader.log_store = Mock(compactable_to=lambda index: index, compact_to=stall, base=LogBase())
     assert snapshots.compact(leader, 1) == 1
-    assert seen == ["the disk does not answer: a write has taken over 1 s"]
+    assert seen == ["the disk is not responding: a write has taken over 1 s"]
     assert (leader.disk_stalled, raft.ineligible, leader.stall_deadline) == ("", "", float("inf"))
 
 
