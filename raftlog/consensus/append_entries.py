@@ -1,9 +1,10 @@
 """Log replication: a leader sends AppendEntries (paper §5.3), and a follower stores the entries.
 
-Rules about this file:
-- A heartbeat's prev_log_index is the peer's match_index, so it succeeds whatever is in flight.
-- Only durable entries count: a follower acknowledges no entry before its disk has it.
-- The runtime logs a ProtocolViolation with the remedy. After LeaderBusy it proposes again by itself.
+Invariants:
+- A heartbeat's prev_log_index is the peer's match_index, so it succeeds regardless of what is in flight.
+- Only durable entries count: a follower acknowledges an entry only once it is on disk.
+
+The runtime logs a ProtocolViolation with a remedy, and automatically retries a proposal after LeaderBusy.
 """
 
 from __future__ import annotations
@@ -25,20 +26,20 @@ from raftlog.consensus.server_state import ServerState
 from raftlog.consensus.timing import may_lead
 from raftlog.exceptions import InvalidEntry, LeaderBusy, Overloaded, ProtocolViolation
 
-# So many entries, or so many bytes in flight, are worth a message of their own.
+# Above this many pending entries or bytes in flight, entries are sent without waiting for more.
 FEW_ENTRIES, FEW_BYTES = 128, 32 * 1024
 
-# The leader: what it sends
+# The leader: requests
 
 
 def propose(state: ServerState, payloads: Sequence[bytes], log_time: int, now: float) -> EntryId:
     """§5.3: "The leader appends the command to its log as a new entry". Returns the id of the first entry.
 
     Args:
-        log_time: microseconds since the epoch. It is raised to that of the last entry if it is below.
+        log_time: Microseconds since the epoch. It is raised to the last entry's log time if it is lower.
 
     Raises:
-        NotLeader, Overloaded (LeaderBusy if it is for a moment only), InvalidEntry.
+        NotLeader, Overloaded (LeaderBusy if the condition is brief), InvalidEntry.
     """
     state.latest_now = now
     leadership = state.must_lead()
@@ -53,12 +54,12 @@ def propose(state: ServerState, payloads: Sequence[bytes], log_time: int, now: f
             f"leadership is being transferred to {leadership.transfer_to}", leadership.transfer_deadline - now
         )
     if state.ineligible and not state.ineligible_takes_entries:
-        raise LeaderBusy(f"{state.node_id} leads, but takes nothing: {state.ineligible}")
+        raise LeaderBusy(f"{state.node_id} is the leader but accepts no proposals: {state.ineligible}")
     size = sum(map(len, payloads))
     limit = state.settings.max_uncommitted_bytes
     if leadership.uncommitted_bytes and leadership.uncommitted_bytes + size > limit:
         raise Overloaded(
-            f"{leadership.uncommitted_bytes} bytes wait to be committed and {size} were to be added; "
+            f"{leadership.uncommitted_bytes} bytes are waiting to be committed and {size} more were proposed; "
             f"max_uncommitted_bytes is {limit}: try again later"
         )
     return EntryId(state.append_own(payloads, log_time), state.current_term)
@@ -89,16 +90,16 @@ def next_append_entries(
             return _build(state, peer, progress, batch, now)
         last_index = min(last_index, state.log.window_first - 1)
         return FetchEntries(peer, state.current_term, first_index, last_index, max_bytes)
-    # match_index may be below the base while the entries up to there are in flight. The log has no older term to name.
+    # match_index may be below the base while the entries up to it are in flight, but the log knows no earlier terms.
     prev_log_index = max(progress.match_index, state.log.base.index)
     return _build(state, peer, progress, EntryBatch(prev_log_index + 1, [], []), now)
 
 
 def entries_due_at(state: ServerState, progress: Progress, last_index: int) -> float:
-    """When a follower is due its entries up to `last_index`. inf: it has them all, or has no room.
+    """When the entries up to `last_index` are due to a follower, or inf if it has them all or its window is full.
 
-    A message and its sync cost far more than one more entry in them. So a few entries wait for others, for at most
-    batch_delay: while the follower is busy with a small message, or while a majority commits without that follower.
+    A message and its sync cost far more than an additional entry. A small batch therefore waits up to batch_delay for
+    more entries, if the follower is busy with a small message or a majority is committing without it.
     """
     if progress.next_index > last_index or not _has_room(state, progress):
         return inf
@@ -126,7 +127,7 @@ def heartbeat_deadline(state: ServerState, peer: str) -> float:
 
 
 def entries_fetched(state: ServerState, request: FetchEntries, batch: EntryBatch, now: float) -> AppendEntries | None:
-    """The message with entries that next_message() asked for, read from disk; None if others are due by now."""
+    """Build the message for entries that were read from disk, or return None if they are no longer due."""
     progress = state.progress.get(request.peer)
     if progress is None or request.term != state.current_term or state.unsaved_hard_state is not None:
         return None
@@ -138,7 +139,7 @@ def entries_fetched(state: ServerState, request: FetchEntries, batch: EntryBatch
 
 
 def _build(state: ServerState, peer: str, progress: Progress, entries: EntryBatch, now: float) -> AppendEntries:
-    """Make the message, and count it as sent."""
+    """Build the message and count it as sent."""
     heartbeats.join_round(state, progress, now)
     prev_log_index, last_index, round_ = entries.first_index - 1, entries.last_index, progress.sent_round
     if entries.payloads:
@@ -162,7 +163,7 @@ def _build(state: ServerState, peer: str, progress: Progress, entries: EntryBatc
     )
 
 
-# The leader: what comes back
+# The leader: responses
 
 
 def on_append_entries_response(state: ServerState, message: AppendEntriesResponse, now: float) -> None:
@@ -231,7 +232,7 @@ def _store(state: ServerState, entries: EntryBatch, message: AppendEntries, now:
                 )
             state.events.append(LogTruncated(state.current_term, conflict_index, log.last_index))
             log.truncate_from(conflict_index)
-            # No acknowledgement waits for a removed entry: all are of this term, whose one leader sends one log.
+            # No pending acknowledgement covers a removed entry: all are from this term, whose leader has a single log.
         entries = entries.slice(log.last_index + 1, entries.last_index)
     # 4. "Append any new entries not already in the log"
     if entries.payloads:
@@ -241,7 +242,7 @@ def _store(state: ServerState, entries: EntryBatch, message: AppendEntries, now:
 
 
 def _acknowledge(state: ServerState, message: AppendEntries, match_index: int) -> None:
-    """Acknowledge the entries that the disk has now, and all of them once the disk has the rest."""
+    """Acknowledge the entries that are already durable, and the rest once they are."""
     stable_match = min(match_index, state.log.stable_index)
     ack = _response(state, message, success=True, match_index=stable_match, vote_hold=promised_hold(state))
     state.acks.append((stable_match, ack))
@@ -287,7 +288,7 @@ def _response(
 
 
 def take_durable_acknowledgements(state: ServerState) -> list[AppendEntriesResponse]:
-    """Acknowledgements of entries that are durable here by now, merged into one that answers the newest round."""
+    """Take the acknowledgements whose entries are now durable, merged into one that answers the newest round."""
     acks, state.acks = state.acks, []
     newest = latest = None  # those with the highest match_index, and with the highest round
     for index, ack in acks:

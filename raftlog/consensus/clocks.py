@@ -1,16 +1,16 @@
-"""The majority's time, which the time of the log follows, and the servers whose clocks are wrong (rule: log time).
+"""Estimate the majority's time, which log time follows, and detect wrong clocks (rule: log time).
 
-Any host's wall clock may be wrong, by seconds or by years, the leader's too. So the log goes by *the majority's time*:
-the latest time that each of some majority of the voters has reached. One wrong clock, or a minority of them, does not
-move it. log_time.py steers the time of the log towards it.
+Any host's wall clock, including the leader's, may be wrong by seconds or by years. The log therefore uses *the
+majority's time*: the latest time that the clocks of a majority of the voters have reached. A minority of wrong clocks
+cannot move it. log_time.py steers log time towards it.
 
-Votes and answers to heartbeats say what the sender's wall clock shows. So a leader knows the clocks of a majority from
-its election on. It remembers each clock as a distance from its own monotonic clock. So it can compute later what a
-clock shows, even while that server is down. Its heartbeats carry the majority's time, for the next leader.
+Votes and heartbeat responses carry the sender's wall clock, so a leader knows the clocks of a majority from the moment
+it is elected. It stores each clock as an offset from its own monotonic clock, which lets it compute that clock's time
+later, even while the server is down. Its heartbeats carry the majority's time for the next leader.
 
-A server whose clock is far from the median of the voters' clocks is named. If it leads, it hands over to a server with
-a right clock (priority.py). If two clocks disagree, nobody knows which one is right: both are named, and the leader
-goes on. Clocks decide nothing else: no vote, no entry, no commit.
+A server whose clock is far from the median of the voters' clocks is reported. If it is the leader, it transfers
+leadership to a server with a correct clock (priority.py). If there are only two clocks and they disagree, neither can
+be trusted, so both are reported and the leader stays. Clocks have no other effect on votes, entries or commits.
 
 All times are microseconds, except `now`.
 """
@@ -24,19 +24,19 @@ from raftlog.consensus.quorum import majority_value
 from raftlog.consensus.server_state import PeerClock, ServerState
 
 SECOND: Final = 1_000_000
-# A clock that is further from the median counts as wrong. The network sets clocks a thousand times better.
+# A clock that is further than this from the median is considered wrong. NTP is a thousand times more accurate.
 MAX_CLOCK_ERROR: Final = 5 * SECOND
 
 _UNITS: Final = ((365.25 * 86_400, "years"), (86_400, "days"), (3_600, "hours"), (60, "minutes"))
 
 
 def set_wall_clock(state: ServerState, wall: int, now: float) -> None:
-    """The host's wall clock shows `wall`, in microseconds since the epoch. It may go back."""
+    """Record the host's wall clock, in microseconds since the epoch. It may go backwards."""
     state.wall_offset = wall - round(now * SECOND)
 
 
 def own_clock(state: ServerState) -> int:
-    """The time of this server's wall clock, for a message that is being made; 0 if the host has not said."""
+    """This server's wall clock time for an outgoing message, or 0 if the host has not set it."""
     return time_at(state.wall_offset, state.latest_now)
 
 
@@ -46,7 +46,7 @@ def time_at(offset: int, now: float) -> int:
 
 
 def hear_majority_time(state: ServerState, time: int, now: float) -> None:
-    """A leader says what it knows of the majority's time; 0 if it does not know."""
+    """Record a leader's estimate of the majority's time, where 0 means unknown."""
     if time:
         state.majority_offset = time - round(now * SECOND)
 
@@ -55,10 +55,10 @@ def hear_majority_time(state: ServerState, time: int, now: float) -> None:
 
 
 def learn_clock(clocks: dict[str, PeerClock], peer: str, clock: int, asked_at: float, now: float) -> None:
-    """`peer` answered a message that was made at `asked_at`. In between, its wall clock showed `clock`.
+    """Record that `peer`'s wall clock showed `clock` at some time between `asked_at` and `now`.
 
-    That bounds the clock's distance from both sides. Several answers narrow it down. If they contradict each other, the
-    clock was set or has drifted, and the newest answer counts.
+    This bounds the clock's offset on both sides, and further responses narrow the bounds. If they contradict each
+    other, the clock has been set or has drifted, and the newest response wins.
     """
     if not clock:
         return
@@ -78,13 +78,13 @@ def majority_time(state: ServerState, now: float) -> int:
 
 
 def judge_clocks(state: ServerState, now: float) -> None:
-    """A clock gave news: find the clocks that are far from the median of the voters' clocks."""
+    """After a new clock reading, find the clocks that are far from the median of the voters' clocks."""
     leadership = state.as_leader
     clocks = leadership.clocks | {state.node_id: PeerClock(state.wall_offset, state.wall_offset)}
     voters = state.configuration.all_voters
     middles = sorted(clocks[voter].middle for voter in voters if voter in clocks)
-    # Servers that are up soon say what their clocks show. Until then two clocks may seem to disagree, though only one
-    # is wrong.
+    # Running servers report their clocks soon. Until then, two clocks may disagree without a third to show which one is
+    # wrong.
     is_early = now < leadership.began_at + state.settings.election_timeout
     if not middles or (is_early and len(middles) < len(voters)):
         return
@@ -100,13 +100,13 @@ def judge_clocks(state: ServerState, now: float) -> None:
     }
     for node_id in sorted(wrong ^ leadership.wrong_clocks):
         leadership.next_check_at = now  # another server may have to lead
-        words = error_in_words(leadership.clock_errors.get(node_id, 0)) if node_id in wrong else ""
-        state.events.append(ClockJudged(state.current_term, node_id, words))
+        reason = error_in_words(leadership.clock_errors.get(node_id, 0)) if node_id in wrong else ""
+        state.events.append(ClockJudged(state.current_term, node_id, reason))
     leadership.wrong_clocks = wrong
 
 
 def error_in_words(error: int) -> str:
-    """The words for a clock that is wrong by `error`."""
+    """Describe a clock that is wrong by `error`."""
     side = "ahead of" if error > 0 else "behind"
     return f"{duration_in_words(abs(error) / SECOND)} {side} the median of the voters' clocks"
 

@@ -10,7 +10,7 @@ from raftlog.exceptions import ProtocolViolation
 
 
 def acknowledge_match(state: ServerState, progress: Progress, match_index: int, now: float) -> bool:
-    """A follower has the log up to `match_index`, durably. Returns whether that is news.
+    """Record that a follower has stored the log up to `match_index`. Returns whether that is new information.
 
     Raises ProtocolViolation, which the runtime logs with the remedy.
     """

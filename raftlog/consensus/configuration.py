@@ -20,9 +20,9 @@ _MEMBER_LISTS: Final = ("voters", "outgoing", "learners", "goal_voters", "goal_m
 
 
 class Server(msgspec.Struct, array_like=True, frozen=True):
-    """One member. `incarnation` names the log folder that it began with: 16 bytes in hex, or "" before bootstrap.
+    """One member. `incarnation` identifies its data directory: 16 bytes in hex, or "" before bootstrap.
 
-    Of the voters that could lead, the one of the highest `priority` should (priority.py).
+    Among the eligible voters, the one with the highest `priority` should lead (priority.py).
     """
 
     address: str
@@ -34,18 +34,18 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
     """Members of the cluster, by node id.
 
     Guarantees, tested by check():
-    1. `voters`, `outgoing` and `learners` are sorted and without repeats, and each is a key of `servers`.
-    2. No learner is a voter (incoming or outgoing); every server has one of the three parts.
+    1. `voters`, `outgoing` and `learners` are sorted, have no duplicates, and contain only keys of `servers`.
+    2. Every server is either a learner or a voter (incoming or outgoing), but not both.
     3. `outgoing` is empty except while the configuration is joint (Cold,new).
     4. `goal_voters` and `goal_members` are the voters and all servers at the end of a change that is under way. Both
        are empty except during a change, and set whenever the configuration is joint.
-    5. `newcomers` are those of `goal_voters` that were no members before the change. They leave if it is given up.
+    5. `newcomers` are the `goal_voters` that were not members before the change. They leave if it is abandoned.
 
-    `recovered_from` is set only in the first configuration of a cluster that goes on with another cluster's log. It is
-    the id of that other cluster (`raft recover`, `raft restore`).
+    `recovered_from` is set only in the first configuration of a cluster that took over another cluster's log, and is
+    the ID of that other cluster (`raft recover`, `raft restore`).
     """
 
-    cluster_id: str = ""  # 32 hex digits, drawn when the cluster is formed; "" before
+    cluster_id: str = ""  # 32 random hex digits, or "" until the cluster is formed
     servers: dict[str, Server] = {}
     voters: tuple[str, ...] = ()
     outgoing: tuple[str, ...] = ()
@@ -78,7 +78,7 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
         return self.with_members({**self.servers, node_id: server}, voters)
 
     def without(self, node_id: str) -> Configuration:
-        """A copy without `node_id`. Raises KeyError if it is no member."""
+        """A copy without `node_id`. Raises KeyError if it is not a member."""
         servers = dict(self.servers)
         del servers[node_id]
         return self.with_members(servers, set(self.voters) - {node_id})
@@ -102,14 +102,14 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
             raise _invalid(f"{sorted(overlap)} are both learners and voters")
         if idle := set(self.servers) - self.all_voters - set(self.learners):
             raise _invalid(f"{sorted(idle)} are neither voters nor learners")
-        if unauthenticated := set(self.goal_voters) - set(self.goal_members):
-            raise _invalid(f"{sorted(unauthenticated)} are to vote, but not to be members")
+        if non_members := set(self.goal_voters) - set(self.goal_members):
+            raise _invalid(f"{sorted(non_members)} are goal voters but not goal members")
         if others := set(self.newcomers) - set(self.goal_voters):
-            raise _invalid(f"{sorted(others)} came for the change, but are not to vote")
+            raise _invalid(f"{sorted(others)} are newcomers but not goal voters")
         if bool(self.goal_members) != bool(self.goal_voters) or (self.is_joint and self.voters != self.goal_voters):
             raise _invalid(
                 f"the voters are {self.voters!r} and the goal is {self.goal_voters!r} among {self.goal_members!r}: "
-                "a joint configuration is on its way to its voters"
+                "the voters of a joint configuration must be its goal"
             )
 
 
@@ -123,9 +123,9 @@ def encode_configuration(configuration: Configuration) -> bytes:
 
 
 def decode_configuration(payload: bytes) -> Configuration:
-    """Raises InvalidEntry if the payload is no valid configuration."""
+    """Raises InvalidEntry if the payload is not a valid configuration."""
     if payload[:1] != bytes([CONFIGURATION]):
-        raise _invalid(f"kind {payload[:1].hex()} is no configuration")
+        raise _invalid(f"kind {payload[:1].hex()} is not a configuration")
     try:
         configuration = msgspec.msgpack.decode(payload[1:], type=Configuration)
     except msgspec.DecodeError as error:
@@ -142,7 +142,7 @@ def configuration_as_data(configuration: Configuration) -> dict[str, Any]:
 
 
 def configuration_from_data(data: Mapping[str, Any]) -> Configuration:
-    """The inverse of configuration_as_data(). Raises InvalidEntry if `data` is no valid configuration."""
+    """The inverse of configuration_as_data(). Raises InvalidEntry if `data` is not a valid configuration."""
     try:
         servers = {node_id: Server(**server) for node_id, server in data["servers"].items()}
         lists = {name: tuple(map(str, data[name])) for name in _MEMBER_LISTS}

@@ -1,20 +1,21 @@
 """Entries of the replicated log, each encoded as bytes (paper §5.3; rule: applied once).
 
-An entry is a *payload* at an index, with a term and a *log time*. The payload is bytes, which its proposer encodes
-once. The leader that receives it adds term and log time. Entries travel from proposer to disk, wire and peers as an
-`EntryBatch`: a list of payloads, and a few *runs* with term and log time. There is no object for each entry, which
-keeps the commit path fast (`benchmarks/`, pipelined).
+An entry is a *payload* at an index, with a term and a *log time*. The proposer encodes the payload once, and the leader
+adds the term and log time. Entries are stored and sent as an `EntryBatch`: a list of payloads plus a few *runs* that
+give their terms and log times. There is no object per entry, which keeps the commit path fast (see the pipelined
+benchmark).
 
-A payload begins with one byte of kind. For all kinds that clients propose, a header of 32 bytes follows:
+The first byte of a payload is its kind. For the kinds that clients propose, a 32-byte header follows:
 
     session             16 bytes
     sequence            8 bytes, big-endian
-    acknowledged_below  8 bytes, big-endian: the client has the answers to all lower sequences of this session
+    acknowledged_below  8 bytes, big-endian: the client has the results of all lower sequences of this session
 
-Then comes the body, whose meaning only the state machine knows. `payload[KEY]` is the pair (session, sequence). By it
-the state machine recognizes a repeat, and a waiting caller its answer.
+The rest is the body, which only the state machine interprets. `payload[KEY]` is the pair (session, sequence), which the
+state machine uses to detect duplicates and a waiting caller uses to find its result.
 
-InvalidEntry names no remedy: only its catcher knows whether the bytes came from a peer or a disk.
+InvalidEntry suggests no remedy, because only the code that catches it knows whether the bytes came from a peer or a
+disk.
 """
 
 from __future__ import annotations
@@ -32,9 +33,9 @@ OPEN_SESSION: Final = 2
 COMMAND: Final = 3
 TRANSACTION: Final = 4
 SCHEMA: Final = 5
-# A block of automatic keys. It changes no row, and no write lock holds it back.
+# A range of auto-increment primary keys. It changes no rows, and no write lock holds it back.
 RESERVE: Final = 6
-# The one entry whose log time may be before that of the entry before it (log_time.py).
+# The only kind of entry whose log time may be earlier than its predecessor's (log_time.py).
 TIME_SET_BACK: Final = 7
 
 KINDS: Final = frozenset({NO_OP, CONFIGURATION, OPEN_SESSION, COMMAND, TRANSACTION, SCHEMA, RESERVE, TIME_SET_BACK})
@@ -62,7 +63,7 @@ class ClientHeader(NamedTuple):
 def client_payload(kind: int, session: bytes, sequence: int, acknowledged_below: int, body: bytes) -> bytes:
     """Encode a proposal of a client. `session` is 16 bytes; sequences count from 1 (0 opens the session)."""
     if kind not in CLIENT_KINDS or len(session) != 16:
-        raise InvalidEntry(f"kind {kind} with a session of {len(session)} bytes is no client entry: a bug in raftlog")
+        raise InvalidEntry(f"kind {kind} with a {len(session)}-byte session is not a client entry: a bug in raftlog")
     return _HEADER.pack(kind, session, sequence, acknowledged_below) + body
 
 
@@ -74,7 +75,7 @@ def client_header(payload: bytes) -> ClientHeader:
 
 
 def proposal_key(session: bytes, sequence: int) -> bytes:
-    """The 24 bytes that stand at `payload[KEY]`."""
+    """The 24 bytes at `payload[KEY]`."""
     return session + sequence.to_bytes(8, "big")
 
 
@@ -86,7 +87,7 @@ class EntryId(NamedTuple):
 
 
 class Run(NamedTuple):
-    """`count` neighbouring entries of one `term` and one `log_time` (microseconds since the epoch)."""
+    """`count` consecutive entries with the same `term` and `log_time` (microseconds since the epoch)."""
 
     count: int  # type: ignore[assignment]  # hides tuple.count
     term: int
@@ -94,12 +95,12 @@ class Run(NamedTuple):
 
 
 class EntryBatch(msgspec.Struct, array_like=True, frozen=True):
-    """Neighbouring entries, `first_index` to `last_index`, both inclusive.
+    """Consecutive entries from `first_index` to `last_index`, inclusive.
 
     Guarantees, tested by check():
     1. first_index >= 1; an empty batch has last_index == first_index - 1.
     2. The counts of the runs are positive and add up to len(payloads).
-    3. Terms are >= 1 and never go back. Log times never go back, except at an entry of the kind TIME_SET_BACK.
+    3. Terms are >= 1 and never decrease. Log times never decrease, except at a TIME_SET_BACK entry.
     4. Every payload has at least one byte, and that byte is a known kind.
     """
 
@@ -154,7 +155,7 @@ class EntryBatch(msgspec.Struct, array_like=True, frozen=True):
         return EntryBatch(self.first_index + start, runs, self.payloads[start:stop] if stop > start else [])
 
     def check(self) -> None:
-        """Raise InvalidEntry, naming the guarantee that does not hold. Gateways (disk, wire, tests) call it."""
+        """Raise InvalidEntry, naming the violated guarantee. Called at the boundaries: disk, network and tests."""
         if self.first_index < 1:
             raise InvalidEntry(f"first_index {self.first_index} is below 1")
         total, term, log_time = 0, 1, 0

@@ -91,18 +91,16 @@ class LogTruncated(Event, frozen=True):
 
 
 class RecoveryBegan(Event, frozen=True):
-    """The leader learned that the disk of `node_id` has lost what it had promised (recovery.py)."""
+    """The leader learned that the disk of `node_id` has lost acknowledged data (recovery.py)."""
 
-    TEXT = (
-        "{e.node_id} has lost some of what it had promised: it neither votes nor counts until it has entry {e.barrier}"
-    )
+    TEXT = "{e.node_id} has lost acknowledged data: it neither votes nor counts until it has entry {e.barrier}"
     WARNS = True
     node_id: str = ""
     barrier: int = 0
 
 
 class RecoveryEnded(Event, frozen=True):
-    """This server has the barrier of its leader, and so everything that its disk had lost."""
+    """This server has its leader's barrier entry, and therefore everything that its disk had lost."""
 
     TEXT = "has everything up to entry {e.barrier}, committed and durable: its log is repaired"
     barrier: int = 0
@@ -118,7 +116,7 @@ class ConfigurationChanged(Event, frozen=True):
 
 
 class IncarnationMismatch(Event, frozen=True):
-    """The log folder of a peer is not the one that the configuration records (rule: first election)."""
+    """A peer's data directory is not the one that the configuration records (rule: first election)."""
 
     WARNS = True
     peer: str = ""
@@ -128,7 +126,7 @@ class IncarnationMismatch(Event, frozen=True):
     def __str__(self) -> str:
         return (
             f"{self.peer} has incarnation {self.found or 'none'}, the configuration records {self.expected or 'none'}: "
-            "its log folder was emptied or exchanged, so its votes and acknowledgements do not count. "
+            "its data directory was emptied or replaced, so its votes and acknowledgements do not count. "
             f"Run `manage.py raft replace {self.peer} ADDRESS`"
         )
 
@@ -142,8 +140,8 @@ class TransferStarted(Event, frozen=True):
 
 
 class TransferAbandoned(Event, frozen=True):
-    TOO_LATE: ClassVar[str] = "did not take leadership over within an election timeout"
-    REFUSED: ClassVar[str] = "says that it should not lead just now"
+    TOO_LATE: ClassVar[str] = "did not take over leadership within an election timeout"
+    REFUSED: ClassVar[str] = "reports that it is ineligible to lead"
 
     TEXT = "{e.to} {e.why}; still leads in term {e.term}"
     WARNS = True
@@ -168,14 +166,14 @@ class ClockJudged(Event, frozen=True):
 
 
 class ChangeAbandoned(Event, frozen=True):
-    """The leader gave up a change of the members, by which `servers` were to become voters."""
+    """The leader abandoned a membership change in which `servers` were to become voters."""
 
     WARNS = True
     servers: tuple[str, ...] = ()
     reason: str = ""
 
     def __str__(self) -> str:
-        return f"gives up to make voters of {', '.join(self.servers)} in term {self.term}: {self.reason}"
+        return f"abandons the promotion of {', '.join(self.servers)} in term {self.term}: {self.reason}"
 
 
 class MemberMoved(Event, frozen=True):
@@ -189,7 +187,7 @@ class MemberMoved(Event, frozen=True):
 class MemberLeft(Event, frozen=True):
     """A leader has nothing more to send to a server that was removed."""
 
-    TEXT = "lets {e.peer} go, which was removed"
+    TEXT = "stops replicating to {e.peer}, which was removed"
     peer: str = ""
 
 
@@ -223,11 +221,11 @@ class SnapshotNeeded(Event, frozen=True):
 
 
 class SnapshotRestored(Event, frozen=True):
-    """A snapshot is on the disk of this server. With `kept_log` the log goes on after it, else the log begins anew."""
+    """A snapshot is on this server's disk. With `kept_log` the log continues after it; otherwise it is reset."""
 
     index: int = 0
     kept_log: bool = True
 
     def __str__(self) -> str:
-        how = "goes on" if self.kept_log else "begins anew"
+        how = "continues" if self.kept_log else "restarts"
         return f"restores the snapshot at index {self.index}; its log {how} there"

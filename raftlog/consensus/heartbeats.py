@@ -1,7 +1,7 @@
 """The rules that AppendEntries and InstallSnapshot share, because both serve as heartbeats (paper §5.2).
 
-A leader sends either of them to each follower, and both belong to a round (rounds.py). Every answer says how the
-follower is, whether it is a success or a refusal.
+A leader sends one or the other to each follower, and both belong to a round (rounds.py). Every response, whether a
+success or a refusal, reports the follower's state.
 
 The runtime logs a ProtocolViolation with the remedy, and drops the message.
 """
@@ -36,9 +36,9 @@ def is_heartbeat_due(state: ServerState, progress: Progress, now: float) -> bool
 def commit_notice_deadline(state: ServerState, progress: Progress) -> float:
     """When to send a newer commit_index to a follower that has every entry; inf if it knows the newest.
 
-    It is due at once if callers on the follower wait for it. Else it waits for commit_delay, since new entries may
-    carry it along. The delay counts from the commit, not from the last message. The commit answers callers, who often
-    propose again at once.
+    It is due immediately if callers on the follower are waiting for it. Otherwise it waits for commit_delay, because
+    new entries may carry it along. The delay starts at the commit instead of at the last message, because the callers
+    that a commit releases often propose again immediately.
     """
     news = min(state.commit_index, progress.match_index)
     if progress.next_index <= state.log.last_index or progress.sent_commit >= news:
@@ -49,7 +49,7 @@ def commit_notice_deadline(state: ServerState, progress: Progress) -> float:
 
 
 def join_round(state: ServerState, progress: Progress, now: float) -> None:
-    """The leader is making a message of the newest round. If it is time, a new round begins with it."""
+    """Assign an outgoing message to the newest round, first starting a new round if one is due."""
     leadership = state.as_leader
     if now >= leadership.round_began_at + state.settings.heartbeat_interval:
         begin_round(state, now)
@@ -63,7 +63,7 @@ def member(state: ServerState, peer: str) -> Server:
 
 
 def progress_of_answer(state: ServerState, message: HeartbeatResponse, now: float) -> Progress | None:
-    """Take what every answer says: its term, the round it answers, the follower's state. None: it does not count."""
+    """Process a response's term, round and follower state. Returns None if the response must be ignored."""
     if not has_recorded_incarnation(state, message.sender, message.incarnation):
         return None
     if message.term > state.current_term:
@@ -79,7 +79,7 @@ def progress_of_answer(state: ServerState, message: HeartbeatResponse, now: floa
         clocks.learn_clock(state.as_leader.clocks, message.sender, message.clock, asked_at, now)
         clocks.judge_clocks(state, now)
     if message.may_lead != progress.may_lead or now - progress.acked_at >= state.settings.election_timeout:
-        progress.may_lead, progress.ready_since = message.may_lead, now  # the calm begins anew (priority.py)
+        progress.may_lead, progress.ready_since = message.may_lead, now  # restarts the stabilization period
     if not message.may_lead and state.as_leader.transfer_to == message.sender:
         timeout_now.give_up_transfer(state, now, refused=True)
     if isinstance(message, AppendEntriesResponse) and message.vote_hold > 0:
@@ -95,7 +95,7 @@ def progress_of_answer(state: ServerState, message: HeartbeatResponse, now: floa
 
 
 def is_for_another_incarnation(state: ServerState, message: Heartbeat) -> bool:
-    """Whether the message is meant for a log folder that is gone. The answer says so (rule: first election)."""
+    """Whether the message is meant for an earlier data directory, as the response will say (rule: first election)."""
     if message.recipient_incarnation in ("", state.incarnation):
         return False
     if state.node_id not in state.mismatches:
@@ -107,7 +107,7 @@ def is_for_another_incarnation(state: ServerState, message: Heartbeat) -> bool:
 
 
 def follow(state: ServerState, message: Heartbeat, now: float) -> None:
-    """A message of this term's leader came, or of a newer term's."""
+    """Handle a message from the leader of this term or a newer one."""
     if message.term == state.current_term and state.leader_id not in ("", message.sender):
         raise ProtocolViolation(
             f"{message.sender} sends {type(message).__name__} as the leader of term {message.term}, but "
@@ -125,8 +125,8 @@ def follow(state: ServerState, message: Heartbeat, now: float) -> None:
 
 
 def answered_round(state: ServerState, message: Heartbeat) -> int:
-    """The round for the answer; 0 if the message is of an older term.
+    """The round to report in the response, or 0 if the message is from an older term.
 
-    The sender may lead again by now, and has counted its rounds anew.
+    The sender may have been reelected since then, which restarts its round numbers.
     """
     return message.round if message.term == state.current_term else 0

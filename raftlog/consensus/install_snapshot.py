@@ -1,14 +1,14 @@
 """Snapshots (paper §7): a leader offers the database in place of compacted entries, and a follower restores it.
 
 In §7 the leader sends its snapshot in chunks. Here it only offers one, and the follower pulls a snapshot from any
-server that has the offered index. So the follower sets the rate, goes on after a lost connection or a change of leader,
-and Raft's messages stay small.
+server that has the offered index. This lets the follower set the rate and resume after a lost connection or a leader
+change, and keeps Raft's messages small.
 
-Rules about this file:
-- An offer is a heartbeat: it carries term and round, and its answer counts for check-quorum and reads.
-- While a follower makes progress with pulling and then catching up, the leader keeps its log from the offered index on
-  (compaction_floor). So the log goes on from the snapshot that the follower gets, and no second one is needed.
-- A server whose database is behind the base of its own log needs a snapshot too, with or without an offer.
+Invariants:
+- An offer is a heartbeat: it carries the term and round, and its response counts for check-quorum and reads.
+- While a follower is making progress with pulling and then catching up, the leader keeps its log from the offered index
+  on (compaction_floor). The log therefore continues from the follower's snapshot, and no second one is needed.
+- A server whose database is behind the base of its own log also needs a snapshot, with or without an offer.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from raftlog.consensus.server_state import ServerState
 from raftlog.consensus.state import Role
 from raftlog.consensus.timing import may_lead, recheck_candidature
 
-DATABASE_AHEAD = "The database is newer than the log: put back the database and the DATA_DIR that belong together"
+DATABASE_AHEAD = "The database is newer than the log: restore a database and a DATA_DIR that belong together"
 
 # The leader
 
@@ -35,8 +35,8 @@ def next_offer(state: ServerState, peer: str, progress: Progress, now: float) ->
     """The offer that is due to `peer`: one at once, then as often as heartbeats."""
     is_new = progress.state is not ProgressState.SNAPSHOT or progress.snapshot_index < state.log.base.index
     if is_new:
-        # This is the first offer, or the leader has not kept its log for the last one. Then no snapshot that the peer
-        # is pulling will do any more.
+        # Either this is the first offer, or the log was compacted past the last one, which makes any snapshot that the
+        # peer is pulling useless.
         next_index = progress.next_index
         progress.become_snapshot(state.last_applied, now)
         state.events.append(
@@ -61,7 +61,7 @@ def next_offer(state: ServerState, peer: str, progress: Progress, now: float) ->
 
 
 def on_install_snapshot_response(state: ServerState, message: InstallSnapshotResponse, now: float) -> None:
-    """A follower says how far it is. Once its log has the base, entries bring it up to date again."""
+    """Record a follower's progress. Once its log has the base, replication resumes."""
     progress = heartbeats.progress_of_answer(state, message, now)
     if progress is None:
         return
@@ -91,9 +91,9 @@ def base_at(state: ServerState, index: int) -> LogBase:
 def compaction_floor(state: ServerState, now: float) -> int:
     """The highest index up to which this server's log may be compacted now. The host may keep more, never less.
 
-    It is at most the index that the database has applied. A follower may be pulling a snapshot, or catching up after
-    it. While that follower gets on, the leader keeps the entries that it needs next. The caller must also stay within
-    log.stable_index: a reset to log.base may still wait for the log's writer.
+    It is at most the applied index. While a follower is making progress with pulling a snapshot or catching up after
+    it, the leader keeps the entries that it will need. The caller must also stay within log.stable_index, because a
+    reset to log.base may still be waiting for the log writer.
     """
     floor = state.last_applied
     for progress in state.progress.values():
@@ -106,7 +106,7 @@ def compaction_floor(state: ServerState, now: float) -> int:
 
 
 def receive_install_snapshot(state: ServerState, message: InstallSnapshot, now: float) -> None:
-    """An offer of a leader. It changes no entry: this server only learns which snapshot it needs."""
+    """Handle a leader's offer. This changes no entries, and only records which snapshot is needed."""
     if heartbeats.is_for_another_incarnation(state, message) or message.term < state.current_term:
         _answer(state, message, 0)
         return
@@ -155,18 +155,18 @@ def snapshot_wanted(state: ServerState) -> SnapshotWanted | None:
 
 
 def restore_snapshot(state: ServerState, base: LogBase, now: float) -> bool:
-    """A snapshot whose last entry is `base` is whole, verified and durable on this server's disk.
+    """Restore a snapshot that ends with `base` and is complete, verified and durable on this server's disk.
 
     §7: "If existing log entry has same index and term as snapshot's last included entry, retain log entries following
     it and reply. Discard the entire log" otherwise. Then the caller must, in this order:
-    - wait until log.stable_index >= base.index: then the disk has the log that goes on after the snapshot;
+    - wait until log.stable_index >= base.index, so that the log on disk continues after the snapshot;
     - install the snapshot, which replaces the database;
     - call applied_to(base.index), or machine_is_at(last_applied) if the snapshot could not be installed.
 
-    In between it applies no entry (lacks_database). After a crash in between the server wants the same snapshot again.
+    No entries are applied in the meantime (lacks_database). After a crash, the server needs the same snapshot again.
 
-    Returns whether the log was kept. Raises ValueError if the snapshot is of no use. Then this server leads, or is
-    beyond the snapshot, or its committed entry at that index has another term.
+    Returns whether the log was kept. Raises ValueError if the snapshot is unusable because this server is the leader,
+    is already past the snapshot, or has committed an entry with a different term at that index.
     """
     state.latest_now = now
     _refuse_useless(state, base)
@@ -189,7 +189,7 @@ def restore_snapshot(state: ServerState, base: LogBase, now: float) -> bool:
 
 
 def _refuse_useless(state: ServerState, base: LogBase) -> None:
-    """Raises ValueError with a reason only: snapshots/pull.py catches it, and gives this snapshot up."""
+    """Raise ValueError without a remedy, because snapshots/pull.py catches it and discards the snapshot."""
     log = state.log
     if state.role is Role.LEADER:
         raise ValueError(f"{state.node_id} leads term {state.current_term}: a leader's log is never replaced")
@@ -201,7 +201,7 @@ def _refuse_useless(state: ServerState, base: LogBase) -> None:
         raise ValueError(
             f"a snapshot says term {base.term} of entry {base.index}, which is committed here "
             f"(commit_index={state.commit_index}) with term {log.term_at(base.index)}: it is another cluster's. "
-            "Check that no node runs on a copied folder"
+            "Check that no node is running on a copied data directory"
         )
 
 
@@ -210,12 +210,12 @@ def need_snapshot(state: ServerState, index: int) -> None:
     state.last_applied = min(state.last_applied, index - 1)
     state.installing_index = index
     if state.role is not Role.FOLLOWER:
-        roles.become_follower(state, state.current_term, "", state.latest_now, "its database is not as those of others")
+        roles.become_follower(state, state.current_term, "", state.latest_now, "its database differs from the others")
     recheck_candidature(state, state.latest_now)
 
 
 def machine_is_at(state: ServerState, index: int) -> None:
-    """The database has the entries up to `index`, and no more.
+    """Record that the database has applied exactly the entries up to `index`.
 
     The database was deleted or replaced by a copy, or a snapshot could not be installed. If the log still has the
     entries after `index`, they are applied again. If not, this server needs a snapshot, and a leader resigns. Raises

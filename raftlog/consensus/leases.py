@@ -1,18 +1,18 @@
-"""Read leases (dissertation §6.4.1): for a while a leader knows, without asking, that nobody else leads.
+"""Read leases (dissertation §6.4.1), during which a leader knows without asking that no other server leads.
 
-Each answer of a follower carries a promise, `vote_hold`. For that many seconds after the leader's message arrived, the
-follower lets only the leader be elected. `vote_hold` is an election timeout, or 0 on a server without leases. So
-settings may differ: a server that promises nothing does not count. While the promise holds:
+Each follower response carries a promise, `vote_hold`: for that many seconds after the leader's message arrived, the
+follower helps elect no other server. It is one election timeout, or 0 on a server without leases. Settings may
+therefore differ between servers, since one that promises nothing is not counted. While the promise holds:
 
-- The server votes for nobody, not for itself either, even if it loses its connection to the leader.
-- An election that the leader itself asked for (TimeoutNow) is the exception. The leader ends its lease first, for the
-  rest of the term, since that message may arrive at any time.
-- A server that restarts keeps a promise that it may have given before (may_have_promised), as if it had given it at its
-  start.
+- The server votes for nobody, including itself, even if it loses its connection to the leader.
+- The exception is an election that the leader requested (TimeoutNow). The leader first ends its lease for the rest of
+  the term, because that message may arrive at any time.
+- A server that restarts and may have made a promise (may_have_promised) acts as if it had made it at startup.
 
-The leader's lease counts from when the answered round *began*. It is shorter than the promise, since two clocks measure
-it. Their speeds must not differ by more than CLOCK_DRIFT, and they must go on while the machine sleeps. The lease lasts
-as long as the promises of a majority, by the newest configuration in the leader's log.
+The leader's lease starts when the acknowledged round *began*. It is shorter than the promise because the two are
+measured by different clocks, whose rates must differ by no more than CLOCK_DRIFT and which must keep running while a
+host is suspended. The lease lasts as long as the promises of a majority of the newest configuration in the leader's
+log.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from raftlog.consensus.quorum import majority_value
 from raftlog.consensus.server_state import ServerState
 from raftlog.consensus.state import Role
 
-# By how much the speeds of two clocks may differ. The worst quartz is a thousand times better.
+# The maximum difference between the rates of two clocks. Even a poor quartz oscillator is a thousand times better.
 CLOCK_DRIFT: Final = 0.1
 
 # The follower
@@ -43,15 +43,15 @@ def hold_votes(state: ServerState, at: float) -> None:
 
 
 def may_have_promised(state: ServerState) -> bool:
-    """Whether this server, when it starts, may have given a promise to another server before.
+    """Whether this server may have made a promise to another server before it restarted.
 
-    It has not if its log has never known another voter, and its last vote was for itself: then nobody else can have
-    led. The log alone does not prove it. The disk may have lost an entry that added a voter, after that voter had it.
-    But to lead, that voter needed a vote of this server, which no crash takes back.
+    It cannot have if its log has never had another voter and its last vote was for itself, because then no other server
+    can have led. The log alone does not prove this, since the disk may have lost an entry that added a voter after that
+    voter received it. But to lead, that voter needed this server's vote, which survives any crash.
 
-    This server may be the only voter that is left. A former leader may not know that yet, and may count on a promise.
-    The log still has the configuration with that leader, so the answer is yes. Compaction removes it only after the
-    newer configuration was applied here. By then that leader, or a newer leader, knows that configuration.
+    If this server is the only remaining voter, a former leader may not know that yet and may rely on a promise. The log
+    then still has the configuration with that leader, so the answer is yes. Compaction removes it only after the newer
+    configuration was applied here, by which time that leader or a newer one knows that configuration.
     """
     configurations = state.log.configurations
     is_alone = configurations and all(each.all_voters == {state.node_id} for _, each in configurations)
@@ -73,7 +73,7 @@ def count_promise(state: ServerState, progress: Progress, round_: int, seconds: 
 
 
 def end_lease(state: ServerState) -> None:
-    """TimeoutNow is about to be sent. From here on another server may be elected at any time."""
+    """End the lease before sending TimeoutNow, after which another server may be elected at any time."""
     state.as_leader.lease_is_over = True
 
 

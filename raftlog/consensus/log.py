@@ -1,11 +1,11 @@
-"""The log as the rules see it (paper §5.3): terms of all entries, payloads of a window of recent ones.
+"""The in-memory view of the log (paper §5.3): the terms of all entries, and the payloads of a window of recent ones.
 
-Rules about this file:
-- There is no object for each entry. Payloads are one list; terms and log times are runs. Python slices both fast, which
-  keeps the commit path fast (benchmarks/, pipelined).
+Invariants:
+- There is no object per entry. Payloads are one list, and terms and log times are runs. Both are cheap to slice, which
+  keeps the commit path fast (see the pipelined benchmark).
 - The window ends at last_index, and always holds every entry that is not stable. Older entries are read from disk.
-- Indices are 1-based; ranges are inclusive.
-- Before the first entry stands the *base* (log_base.py): the entries up to it are committed, and gone.
+- Indices are 1-based, and ranges are inclusive.
+- The first entry is preceded by the *base* (log_base.py). The entries up to it are committed and compacted.
 
 A ValueError or IndexError that no caller catches is a bug in raftlog.
 """
@@ -30,7 +30,7 @@ _PIECE: Final = 2048  # entries whose sizes are added up at once
 # The most runs in the window. Each takes some 250 bytes, so that small entries with many log times would take several
 # times the memory of their payloads.
 MAX_WINDOW_RUNS: Final = 65_536
-_KEPT_OF_WINDOW: Final = 0.75  # evicting goes down to this part of the window, so that it is rare
+_KEPT_OF_WINDOW: Final = 0.75  # eviction shrinks the window to this fraction, so that it happens rarely
 
 
 class UnstableEntries(msgspec.Struct, frozen=True):
@@ -87,7 +87,7 @@ class RaftLog:
         max_window_bytes: int = 32 * 1024 * 1024,
     ) -> None:
         last_index = max(last_index, base.index)
-        # The last entry that the log does not hold any more. Changes: compact_to(), reset_to(). Invariant: its index
+        # The last compacted entry. Changes: compact_to(), reset_to(). Invariant: its index
         # never decreases, and the entry is committed.
         self.base = base
         # Invariant: base.index <= last_index.
@@ -102,7 +102,7 @@ class RaftLog:
         self.generation = 0
         # The disk may still hold entries from here on that were truncated in memory; 0: it does not.
         self.truncate_pending = 0
-        # The disk is to begin again at this base; None: it need not.
+        # The base to which the log on disk must be reset, or None.
         self.reset_pending: LogBase | None = None
         # The configurations of the base and of the entries held. Invariant: ascending by index; the last one is in
         # force (§6); at most the first has an index up to the base's.
@@ -125,7 +125,7 @@ class RaftLog:
         self._newest: tuple[EntryBatch, int] | None = None
         self._log_time_before_window = max(last_log_time, base.log_time)
 
-    # Its entries
+    # Contents
 
     @property
     def first_index(self) -> int:
@@ -166,18 +166,18 @@ class RaftLog:
         return self.base.term
 
     def matches(self, index: int, term: int) -> bool:
-        """Whether the log has an entry of `term` at `index`, which a leader or a snapshot names.
+        """Whether the log has an entry with `term` at `index`.
 
-        Below the base it always has: the entries there are committed, so no leader has others (Leader Completeness,
-        §5.4).
+        This is always true below the base, because those entries are committed and every leader has them (Leader
+        Completeness, §5.4).
         """
         return index < self.base.index or (index <= self.last_index and self.term_at(index) == term)
 
     def base_at(self, index: int) -> LogBase:
         """The base of a log, or of a snapshot, that begins after `index`: base.index <= index <= last_index.
 
-        If the entry at `index` is not in memory any more, the log time is that of a later entry. Log time must not go
-        back, but it may jump ahead. Raises IndexError.
+        If the entry at `index` is no longer in memory, a later entry's log time is used, since log time may jump ahead
+        but must not decrease. Raises IndexError.
         """
         if index == self.base.index:
             return self.base
@@ -206,7 +206,7 @@ class RaftLog:
         return index if index >= self.base.index and self.term_at(index) == term else 0
 
     def conflict_with(self, batch: EntryBatch) -> int:
-        """First index at which this log has another term than `batch`; last_index + 1 if they agree.
+        """The first index at which this log's term differs from `batch`'s, or last_index + 1 if they agree.
 
         The batch begins at most at last_index + 1. Its entries up to the base are committed, so they agree.
         """
@@ -221,7 +221,7 @@ class RaftLog:
         return self.last_index + 1
 
     def slice(self, first_index: int, last_index: int, max_bytes: int) -> EntryBatch | None:
-        """Entries from `first_index`, at most to `last_index`, at least one and else at most `max_bytes`.
+        """Entries from `first_index` to at most `last_index`: at most `max_bytes`, but at least one entry.
 
         Returns None if the first is not in memory (read it from disk). Raises IndexError beyond the log.
         """
@@ -308,7 +308,7 @@ class RaftLog:
         self._drop(index - self.window_first, len(self._payloads))
 
     def compact_to(self, base: LogBase) -> None:
-        """Forget the entries up to base.index, which the disk gives up too. Does nothing if they are gone already.
+        """Forget the entries up to base.index. Does nothing if they are already compacted.
 
         `base` is from base_at(), at most at Raft.compaction_floor(). Call this before LogStore.compact_to(), so that
         nobody asks for entries which the disk no longer has. Raises ValueError beyond the durable entries.
@@ -325,7 +325,7 @@ class RaftLog:
         self.base = base
 
     def reset_to(self, base: LogBase) -> None:
-        """Begin again after `base`, with no entry (§7: "discard the entire log"). take_unstable() tells the disk."""
+        """Reset to an empty log after `base` (§7: "discard the entire log"). take_unstable() tells the disk."""
         self.generation += 1
         self.base = base
         self.last_index = self.taken_index = base.index
@@ -367,7 +367,7 @@ class RaftLog:
     # Durability
 
     def take_unstable(self, max_bytes: int) -> UnstableEntries | None:
-        """The next work for the log's writer, or None. Each piece comes once."""
+        """Take the next work for the log writer, or None. Each piece is returned only once."""
         if self.taken_index == self.last_index and not self.truncate_pending and self.reset_pending is None:
             return None
         truncate_from, self.truncate_pending = self.truncate_pending, 0
@@ -386,7 +386,7 @@ class RaftLog:
         """
         index_now = min(index, self.taken_index)
         if self.reset_pending is not None:
-            return False  # the disk speaks of the log that reset_to() has discarded
+            return False  # the write belongs to the log that reset_to() discarded
         if index_now <= self.stable_index or not self.base.index <= index <= self.last_index:
             return False
         if self.term_at(index) != term:

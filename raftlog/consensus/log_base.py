@@ -1,4 +1,4 @@
-"""The base of a log that gave entries up, and the snapshot for a server that needs them (paper §7)."""
+"""The base of a compacted log, and the snapshot for a server that needs the compacted entries (paper §7)."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from raftlog.consensus.configuration import Configuration
 class LogBase(msgspec.Struct, array_like=True, frozen=True):
     """The last entry before those that a log holds. All fields are zero while the log begins at index 1.
 
-    `index` and `term` are the last included index and term of §7. The other fields keep what the log would lose with
-    the entries. These are the configuration in force, and the log time, which must not go back.
+    `index` and `term` are the last included index and term of §7. The other fields preserve what compaction would
+    otherwise lose: the configuration in force, and the log time, which must not decrease.
     """
 
     index: int = 0

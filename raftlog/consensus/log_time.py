@@ -1,13 +1,13 @@
-"""The time that a leader gives to entries: the log's own, microseconds since the epoch (rules: leases, log time).
+"""Log time: the timestamp that a leader gives to entries, in microseconds since the epoch (rules: leases, log time).
 
-It follows the majority's time (clocks.py), so that no single clock moves it:
+It follows the majority's time (clocks.py), so that no single clock can move it:
 
-- A new leader begins with the majority's time, or with the newest log time if that is later. Log time never goes back.
-- Within one leadership it goes on by the monotonic clock, and is steered towards the majority's time. It runs up to a
-  tenth faster, or down to half as fast. So a clock that is set never makes sessions and locks expire at once.
-- Log time may be far behind because the clocks of a majority were wrong, and were set. Only a new leadership may go
-  forward at once, so the leader hands over (priority.py). A single voter has nobody to ask for the time: it steers.
-- Log time may be far ahead. Then an operator may set it back, by an entry of a kind of its own.
+- A new leader starts at the majority's time, or at the newest log time if that is later. Log time never decreases.
+- Within a term it advances with the monotonic clock and is steered towards the majority's time, running up to 10%
+  faster or 50% slower. Setting a clock therefore never makes sessions and locks expire all at once.
+- Log time may be far behind after a majority of wrong clocks were corrected. Only a new leader may jump forward, so the
+  leader transfers leadership (priority.py). A single voter has nobody to confirm the time, so it only steers.
+- If log time is far ahead, an operator can set it back with a special entry.
 """
 
 from __future__ import annotations
@@ -52,8 +52,8 @@ def set_back(state: ServerState, now: float) -> int:
     right = set(state.configuration.voters) - leadership.wrong_clocks
     if len(right) < majority_of(len(state.configuration.voters)):
         raise ClocksDisagree(
-            f"the clocks of {' and '.join(sorted(leadership.wrong_clocks))} disagree, so nobody knows what to set the "
-            "log's time to; set those clocks first"
+            f"the clocks of {' and '.join(sorted(leadership.wrong_clocks))} disagree, so the correct log time is "
+            "unknown; set those clocks first"
         )
     ahead = ahead_by(state, now)
     if ahead:
@@ -72,7 +72,7 @@ def ahead_by(state: ServerState, now: float) -> int:
 
 
 def is_late(state: ServerState, now: float) -> bool:
-    """Whether log time is so far behind the majority's that only a new leadership can set it right."""
+    """Whether log time is so far behind the majority's that only a new leader can correct it."""
     leadership = state.leadership
     if leadership is None or not leadership.log_time:
         return False

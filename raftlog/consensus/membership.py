@@ -1,20 +1,19 @@
-"""Changes of the cluster's members (paper §6; dissertation §4.2.1, §4.2.2, §4.3).
+"""Cluster membership changes (paper §6; dissertation §4.2.1, §4.2.2, §4.3).
 
-A change has a goal: the configuration that is to be. It takes up to three entries, each appended once the one before it
+A change has a goal, which is the final configuration. It takes up to three entries, each appended once the previous one
 is committed:
 
     Cold ──> Cold + learners, with the goal ──> Cold,new (joint) ──> Cnew
              future voters catch up             majorities of both
 
-The goal stands in the entries, so a new leader goes on where the old one was lost. A change without new voters skips
-the first step. A change that keeps the voters as they are is a single entry.
+The goal is stored in the entries, so a new leader resumes where the old one stopped. A change without new voters skips
+the first step, and a change that leaves the voters unchanged is a single entry.
 
-Rules about this file:
-- The leader appends no configuration before an entry of its own term is committed, nor while the newest configuration
-  is not committed. The first version of the dissertation's single-server changes lacked the first condition, and was
-  wrong.
-- A learner counts for nothing until it is caught up, so adding a server never costs the cluster its majority.
-- A leader that is not to vote any more hands over before Cnew, so that one of the new voters appends Cnew.
+Invariants:
+- The leader appends no configuration until both an entry of its own term and the newest configuration are committed.
+  The first version of the dissertation's single-server changes was wrong because it lacked the first condition.
+- A learner counts towards no quorum until it has caught up, so adding a server never costs the cluster its majority.
+- A leader that is losing its vote transfers leadership before Cnew, so that one of the new voters appends Cnew.
 """
 
 from __future__ import annotations
@@ -36,11 +35,11 @@ from raftlog.exceptions import ConfigurationChangeRefused
 
 
 def change_configuration(state: ServerState, target: Configuration, based_on: int, now: float) -> EntryId:
-    """As the leader, begin to change the members to those of `target`. Returns the id of the first entry that does it.
+    """As the leader, start changing the members to those of `target`. Returns the ID of the change's first entry.
 
     Args:
-        target: not joint, without a goal, of this cluster. Every new server states its incarnation.
-        based_on: index of the configuration from which `target` was made (compare and set).
+        target: A configuration of this cluster that is not joint and has no goal. New servers need an incarnation.
+        based_on: The index of the configuration from which `target` was derived (compare-and-set).
 
     Raises:
         NotLeader, ConfigurationChangeRefused, InvalidEntry.
@@ -62,13 +61,13 @@ def _refusal(state: ServerState, target: Configuration, based_on: int, leadershi
     current = state.configuration
     if based_on != state.configuration_index:
         return (
-            f"it was made from the configuration at index {based_on}, but the one at {state.configuration_index} is in "
-            "force: look at the members again"
+            f"it is based on the configuration at index {based_on}, but the one at {state.configuration_index} is in "
+            "force: check the members again"
         )
     if leadership.transfer_to:
-        return f"leadership is being transferred to {leadership.transfer_to}: ask again in a moment"
+        return f"leadership is being transferred to {leadership.transfer_to}: try again in a moment"
     if not can_append(state):
-        return "the configuration in force, or the leader's first entry, is not committed yet: ask again in a moment"
+        return "the configuration in force, or the leader's first entry, is not committed yet: try again in a moment"
     if current.is_joint or current.goal_voters:
         voters = ", ".join(current.goal_voters or current.voters)
         return f"another change is under way, to the voters {voters}: wait, or run `manage.py raft members --abandon`"
@@ -83,7 +82,7 @@ def _refusal_of_servers(current: Configuration, target: Configuration) -> str:
     for node_id, server in sorted(target.servers.items()):
         known = current.servers.get(node_id)
         if not server.incarnation:
-            return f"the incarnation of {node_id} is not stated: start that node, and ask again"
+            return f"the incarnation of {node_id} is unknown: start that node and try again"
         if known is not None and known.incarnation != server.incarnation and current.is_voter(node_id):
             return (
                 f"{node_id} votes as incarnation {known.incarnation} and is to be {server.incarnation}: "
@@ -102,7 +101,7 @@ def can_append(state: ServerState) -> bool:
 
 
 def _with_learners(current: Configuration, target: Configuration) -> Configuration:
-    """Cold with every server of the target. Servers that are to vote, and do not yet, learn."""
+    """Cold plus every server of the target, with the future voters as learners."""
     step = current.with_members(current.servers | target.servers, current.voters)
     members, newcomers = tuple(sorted(target.servers)), tuple(sorted(set(target.voters) - set(current.servers)))
     return msgspec.structs.replace(step, goal_voters=target.voters, goal_members=members, newcomers=newcomers)
@@ -125,7 +124,7 @@ def _append(state: ServerState, configuration: Configuration, now: float) -> Ent
 
 
 def advance(state: ServerState, now: float) -> None:
-    """Take the next step of the change that the configuration in force is on, if it is time for it."""
+    """Take the next step of the membership change in progress, if it is due."""
     if not _may_advance(state):
         return
     configuration = state.configuration
@@ -140,7 +139,7 @@ def advance(state: ServerState, now: float) -> None:
 
 
 def _may_advance(state: ServerState) -> bool:
-    """Whether a change is on its way, and neither an entry nor a transfer has to end before its next step."""
+    """Whether a change is in progress and its next step is not blocked by an uncommitted entry or a transfer."""
     return bool(state.configuration.goal_voters) and can_append(state) and not state.as_leader.transfer_to
 
 
@@ -177,22 +176,22 @@ def _is_caught_up(state: ServerState, progress: Progress, now: float) -> bool:
 
 
 def abandon_change(state: ServerState, now: float) -> None:
-    """Give a change up, while its new voters only learn. Raises NotLeader, ConfigurationChangeRefused."""
+    """Abandon a change whose new voters are still learners. Raises NotLeader or ConfigurationChangeRefused."""
     state.latest_now = now
     state.must_lead()
     if not state.configuration.goal_voters:
-        raise ConfigurationChangeRefused("no change is under way, so nothing needs to be given up")
+        raise ConfigurationChangeRefused("no change is under way, so there is nothing to abandon")
     if state.configuration.is_joint:
         raise ConfigurationChangeRefused(
             "its joint configuration is in the log: it will be completed. Wait for that, then change the members back"
         )
     if not can_append(state):
-        raise ConfigurationChangeRefused("its first step is not committed yet: ask again")
-    _abandon(state, "it was asked to", now)
+        raise ConfigurationChangeRefused("its first step is not committed yet: try again")
+    _abandon(state, "requested by an operator", now)
 
 
 def _abandon(state: ServerState, reason: str, now: float) -> None:
-    """Go back to the present voters. Servers that came for the change leave; earlier members stay."""
+    """Return to the current voters. Servers that joined for this change leave, and earlier members stay."""
     current = state.configuration
     joining = set(current.goal_voters) - set(current.voters)
     servers = {node_id: server for node_id, server in current.servers.items() if node_id not in current.newcomers}
@@ -201,7 +200,7 @@ def _abandon(state: ServerState, reason: str, now: float) -> None:
 
 
 def change_deadline(state: ServerState) -> float:
-    """When the leader gives a change up unless a server makes progress; inf if it waits for none."""
+    """When the leader abandons a change unless a server makes progress, or inf if it is not waiting for one."""
     configuration = state.configuration
     if configuration.is_joint or not _may_advance(state):
         return inf  # advance() comes with answers, and with the tick that gives a transfer up
@@ -214,9 +213,9 @@ def change_deadline(state: ServerState) -> float:
 
 
 def note_address(state: ServerState, node_id: str, address: str) -> None:
-    """A member was reached at `address`, which it calls its own. As the leader, write that into the log.
+    """Record that a member was reached at `address` and reports it as its own. The leader writes it to the log.
 
-    This server remembers the address until the configuration has it, or has another one again.
+    This server remembers the address until the configuration has either that address or a newer one.
     """
     server = state.configuration.servers.get(node_id)
     if server is not None and server.address != address:
@@ -243,7 +242,7 @@ def _write_addresses(state: ServerState, now: float) -> None:
 
 
 def after_response(state: ServerState, peer: str, now: float) -> None:
-    """A follower answered. So a change of the members may go on, or a server that leaves may know so."""
+    """After a follower's response, advance a membership change or stop replicating to a removed server."""
     if peer not in state.configuration.servers:
         let_go(state, peer, now)
     if state.configuration.goal_voters:
@@ -253,7 +252,7 @@ def after_response(state: ServerState, peer: str, now: float) -> None:
 
 
 def let_go(state: ServerState, peer: str, now: float) -> bool:
-    """`peer` is no member any more. Returns whether it has left, so that this leader sends it nothing more."""
+    """Stop replicating to the removed `peer` once it knows of its removal or time runs out. Returns whether it did."""
     leadership, progress = state.as_leader, state.progress[peer]
     knows = min(progress.match_index, progress.sent_commit) >= state.configuration_index
     if not knows and now < leadership.leaving_until:
@@ -266,9 +265,9 @@ def let_go(state: ServerState, peer: str, now: float) -> bool:
 def last_index_for(state: ServerState, peer: str) -> int:
     """The last entry that may be sent to `peer`. A server that loses its vote gets that entry once it is committed.
 
-    With an uncommitted Cnew in its log, it would neither stand for election nor vote for a server without Cnew. If then
-    the servers with Cnew were lost, a majority of Cold might consist of such servers. But the cluster needs a majority
-    of Cold to go on from Cold,new.
+    With an uncommitted Cnew in its log, it would neither stand for election nor vote for a server without Cnew. If the
+    other servers with Cnew were then lost, such servers might make up a majority of Cold, and the cluster needs a
+    majority of Cold to proceed from Cold,new.
     """
     if state.configuration_index <= state.commit_index or state.configuration.is_voter(peer):
         return state.log.last_index
@@ -276,14 +275,14 @@ def last_index_for(state: ServerState, peer: str) -> int:
 
 
 def knows(state: ServerState, node_id: str, now: float) -> bool:
-    """Whether this server takes messages of `node_id`, which has shown that it is of this cluster.
+    """Whether this server accepts messages from `node_id`, which has proved that it belongs to this cluster.
 
-    1. An empty first member takes them from the other first members only, as long as it cannot be in the log of a
-       cluster. With a term it may have voted for a leader that formed one. With a repaired folder it may have been in
-       one. A later member may lead by now.
-    2. A member that hears its leader, and a server that was removed, take them from every server in a configuration of
-       their log. A removed server then learns that it was.
-    3. All others take them from everybody: the leader may have come with a configuration that is not here yet.
+    1. An empty first member accepts them only from the other first members, as long as it cannot be in a cluster's log.
+       If it has a term, it may have voted for a leader that formed a cluster, and if its directory was repaired, it may
+       have been in one. In both cases a later member may be the leader by now.
+    2. A member that hears from its leader, and a removed server, accept them from every server in any configuration in
+       their log. This is how a removed server learns of its removal.
+    3. All others accept them from anyone, because the leader may have joined in a configuration that is not here yet.
        Dissertation §4.1: "a server accepts AppendEntries requests from a leader that is not part of the server's latest
        configuration".
     """
@@ -291,7 +290,7 @@ def knows(state: ServerState, node_id: str, now: float) -> bool:
     if state.log.is_empty and state.first_members is not None and not has_promised:
         return node_id in state.first_members.servers
     is_known = any(node_id in configuration.servers for _, configuration in state.log.configurations)
-    # If the log gave earlier configurations up, any server of this cluster may have been in one.
+    # If earlier configurations were compacted, any server of this cluster may have been in one.
     if is_known or node_id == state.leader_id or state.log.base.configuration_index > 1:
         return True
     server = state.configuration.servers.get(state.node_id)

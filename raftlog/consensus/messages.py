@@ -18,7 +18,7 @@ class Message(msgspec.Struct, array_like=True, frozen=True, tag=True):
 
 
 class RequestVote(Message, frozen=True, tag="rv"):
-    """§5.2; with `pre_vote` a question that changes nothing (dissertation §9.6)."""
+    """§5.2. With `pre_vote`, it is only a poll and changes no state (dissertation §9.6)."""
 
     last_log_index: int
     last_log_term: int
@@ -37,9 +37,9 @@ class RequestVoteResponse(Message, frozen=True, tag="rvr"):
     incarnation: str
     # The voter's log has no entry: the first election counts only such votes (rule: first election).
     log_is_empty: bool
-    # Why it was refused, in words, for the log; "" when granted.
+    # Why the vote was refused, for logging, or "" if it was granted.
     reason: str
-    # Index of the committed configuration that is without the candidate, which was removed; 0 if it is a member.
+    # The index of the committed configuration that removed the candidate, or 0 if it is a member.
     removed_index: int = 0
     # The time of the voter's wall clock, in microseconds since the epoch (clocks.py); 0 if it does not say.
     clock: int = 0
@@ -84,9 +84,9 @@ class AppendEntriesResponse(Message, frozen=True, tag="aer"):
     applied_index: int
     # False: this server should not lead just now (timing.may_lead).
     may_lead: bool = True
-    # Not 0: this server's disk has lost what it had promised, so the server does not count yet (recovery.py).
+    # Nonzero if this server's disk has lost acknowledged data, so that it does not count yet (recovery.py).
     recovery_id: int = 0
-    # The follower lets no other leader be elected for so many seconds after the message arrived (leases.py).
+    # The follower helps elect no other leader for this many seconds after the message arrived (leases.py).
     vote_hold: float = 0.0
     # As in RequestVoteResponse.
     clock: int = 0
@@ -95,7 +95,7 @@ class AppendEntriesResponse(Message, frozen=True, tag="aer"):
 class InstallSnapshot(Message, frozen=True, tag="is"):
     """§7, as an offer: the peer needs entries that the leader no longer holds, so it should pull a snapshot.
 
-    It is a heartbeat too, and carries the leader's round. The snapshot itself travels outside of Raft's messages.
+    It also serves as a heartbeat and carries the leader's round. The snapshot itself is transferred separately.
     """
 
     # The last entry before those that the leader holds: a log that has it needs no snapshot after all.
@@ -115,7 +115,7 @@ class InstallSnapshot(Message, frozen=True, tag="is"):
 class InstallSnapshotResponse(Message, frozen=True, tag="isr"):
     round: int
     incarnation: str
-    # base_index if the follower's log has that entry durably, so that AppendEntries can go on from there; else 0.
+    # base_index if the follower has stored that entry, so that AppendEntries can continue from there; otherwise 0.
     match_index: int
     last_log_index: int
     # For display, as in AppendEntriesResponse.

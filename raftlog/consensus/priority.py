@@ -1,21 +1,21 @@
-"""Which server should lead: priorities, and servers that should not lead just now (dissertation §3.10, §6.2).
+"""Choose the preferred leader, based on priorities and eligibility (dissertation §3.10, §6.2).
 
-A leader hands over by itself for three reasons:
+A leader transfers leadership on its own in three cases:
 
-- Its host says that it is unfit, because its disk is full or does not answer. It hands over at once, to the best voter.
-- Its clock is wrong (clocks.py), or log time is far behind (log_time.py). It hands over at once, to the best voter with
-  a right clock.
-- A voter of higher priority has been ready for `stabilization_period` seconds. It hands over to that one.
+- Its host reports that it is ineligible, because its disk is full or stalled. It transfers to the best voter at once.
+- Its clock is wrong (clocks.py) or log time is far behind (log_time.py). It transfers at once to the best voter with a
+  correct clock.
+- A voter with a higher priority has been ready for `stabilization_period` seconds. It transfers to that voter.
 
-Priorities and clocks are no part of a vote. So they can cost a cluster time, but never an entry.
+Priorities and clocks play no part in voting, so they can cost the cluster time but never an entry.
 
-Rules about this file:
-- Leadership never moves in circles: priority moves it only upwards. Each attempt that fails doubles the calm.
-- Priority moves it only while the members do not change, and only to a server that is ready. A ready server says that
-  it may lead, has a right clock, and has answered within an election timeout. It has applied the entries that this log
+Invariants:
+- Leadership never cycles, because priority only moves it upwards. Each failed attempt doubles the stabilization period.
+- Priority moves leadership only while membership is not changing, and only to a server that is ready: it reports that
+  it may lead, has a correct clock, has responded within an election timeout, and has applied the entries that this log
   held one election timeout ago.
-- Writes wait during a transfer. So after a failed transfer because of a clock the leader waits for the calm, too.
-- A server that is not the best waits a little longer before it campaigns (timing.py). The best may be down.
+- Writes wait during a transfer, so a failed clock-related transfer is also followed by the stabilization period.
+- Other servers wait a little longer than the preferred one before campaigning (timing.py), in case it is down.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ MAX_STABILIZATION_DOUBLINGS = 6
 
 
 def set_ineligible(state: ServerState, reason: str, now: float, *, takes_entries: bool = False) -> None:
-    """The host says why this server should not lead just now; "" if it may again.
+    """Record why this server is ineligible to lead, or "" if it is eligible again.
 
-    A leader hands over as soon as another server can take over. Meanwhile it takes no proposals, unless
-    `takes_entries`. It goes on voting.
+    A leader transfers leadership as soon as another server can take over. In the meantime it accepts no proposals
+    unless `takes_entries` is set. An ineligible server still votes.
     """
     state.latest_now = now
     has_changed = bool(reason) != bool(state.ineligible)
@@ -51,7 +51,7 @@ def set_ineligible(state: ServerState, reason: str, now: float, *, takes_entries
 
 
 def handover_deadline(state: ServerState) -> float:
-    """When a leader is due a tick() to hand over, or to give a transfer up; inf if no other server should lead."""
+    """When a leader needs a tick() to start or abandon a transfer, or inf if no other server should lead."""
     leadership = state.leadership
     if leadership is None:
         return inf
@@ -66,7 +66,7 @@ def handover_deadline(state: ServerState) -> float:
 
 
 def hand_over_if_due(state: ServerState, now: float) -> None:
-    """Begin a transfer if this leader is unfit, or if another server should lead."""
+    """Start a transfer if this leader is ineligible or another server is preferred."""
     leadership = state.as_leader
     give_up_transfer(state, now)
     if leadership.transfer_to or now < handover_deadline(state):
@@ -96,7 +96,7 @@ def _why_untimely(state: ServerState, now: float) -> str:
     leadership = state.as_leader
     if state.node_id in leadership.wrong_clocks:
         return f"its own clock is {error_in_words(leadership.clock_errors[state.node_id])}"
-    return "log time is far behind the majority's, which a new leader sets right" if is_late(state, now) else ""
+    return "log time is far behind the majority's, which a new leader will correct" if is_late(state, now) else ""
 
 
 def _better_leader(state: ServerState, now: float) -> str:
@@ -129,10 +129,10 @@ def _is_ready(state: ServerState, progress: Progress, now: float) -> bool:
 
 
 def best_successor(state: ServerState, now: float, among: Collection[str] | None = None) -> str:
-    """The voter that can best take leadership over, of those in `among` (default: all); "" if none can.
+    """Return the best voter in `among` (default: all) to take over leadership, or "" if none can.
 
-    It must answer, and say that it may lead. Then the order counts: fewest failed transfers, has every committed entry,
-    right clock, highest priority, longest log.
+    A successor must be responsive and eligible. Candidates are ranked by fewest failed transfers, then by having every
+    committed entry, a correct clock, the highest priority and the longest log.
     """
     peers = set(state.configuration.voters) & state.progress.keys()
     if among is not None:

@@ -88,12 +88,12 @@ class Progress:
     # Until then the follower lets no other server be elected (leases.py), by this leader's clock.
     lease_until: float = -inf
 
-    # A learner that is to vote catches up in rounds (membership.py). The present round ends at this index (0: none has
+    # A future voter catches up in rounds (membership.py). The current round ends at this index (0: none has
     # begun) and began at this time. `is_caught_up`: the last one was short enough.
     catch_up_index: int = 0
     catch_up_began_at: float = field(init=False)
     is_caught_up: bool = False
-    # When match_index last rose, catching up began, or a snapshot began or got on (install_snapshot.py).
+    # When match_index last rose, catching up began, or a snapshot began or made progress (install_snapshot.py).
     moved_at: float = field(init=False)
 
     # The recovery that the follower is in (recovery.py; 0: none), its barrier, and the round that began when the leader
@@ -121,16 +121,16 @@ class Progress:
 
     def on_sent(self, round_: int, now: float) -> None:
         """A message of heartbeat round `round_` is about to leave."""
-        # A round may be shorter than the way to the follower. So one message is timed until its answer comes.
+        # A round may be shorter than the round trip to the follower, so one message is timed until its response.
         if not self.timed_round and round_ > self.sent_round:
             self.timed_round, self.timed_at = round_, now
         self.last_sent_at = now
         self.sent_round = round_
 
     def time_answer(self, round_: int, now: float) -> float | None:
-        """An answer to a message of round `round_` came. Answers come in order, so a later one will do.
+        """Update the round-trip time. Responses arrive in order, so a response to a later round also counts.
 
-        Returns when the timed message had been made; None if this is no answer to it.
+        Returns when the timed message was created, or None if this does not respond to it.
         """
         if not self.timed_round or round_ < self.timed_round:
             return None
@@ -192,7 +192,7 @@ class Progress:
         return True
 
     def become_probe(self) -> None:
-        """Begin again after the entries that are known to agree, and forget the messages in flight."""
+        """Restart after the entries that are known to match, and forget the messages in flight."""
         self.state = ProgressState.PROBE
         self.next_index = self.match_index + 1
         self.transfer = NO_TRANSFER
@@ -206,7 +206,7 @@ class Progress:
         return agrees_to < self.match_index and round_ > self.match_round
 
     def forget_match(self, next_index: int) -> None:
-        """The follower has lost entries that it had acknowledged. Find out anew what it has, from `next_index` back."""
+        """Probe backwards from `next_index`, because the follower has lost entries that it had acknowledged."""
         self.match_index = self.sent_commit = 0
         self.become_probe()
         self.next_index = next_index
@@ -244,9 +244,9 @@ class Progress:
         """Whether an answer to heartbeat round `round_`, which began after the entries were sent, shows their loss.
 
         It does if the follower's log, now ending at `last_log_index`, does not reach them. If it does reach them, the
-        follower may still wait for its disk, or hold another leader's entries there. Then a probe gets one round more,
-        and a pipeline the retry interval. Messages over max_bytes travel in chunks, which heartbeats overtake. For them
-        only the retry deadline counts.
+        follower may still be waiting for its disk, or hold another leader's entries there, so a probe gets one more
+        round and a pipeline gets the retry interval. Messages over max_bytes are sent in chunks, which heartbeats
+        overtake, so only the retry deadline applies to them.
         """
         if not self.inflight or round_ <= self.inflight[-1].round:
             return False
@@ -259,7 +259,7 @@ class Progress:
         return now >= self.waiting_since + retry_interval
 
     def begin_catching_up(self, now: float) -> None:
-        """From now on the follower is to become a voter."""
+        """Start tracking the follower's progress towards becoming a voter."""
         self.catch_up_index = 0
         self.is_caught_up = False
         self.moved_at = now

@@ -15,7 +15,7 @@ Number = TypeVar("Number", int, float)
 
 
 class VoteResult(enum.Enum):
-    """How an election stands."""
+    """The state of an election."""
 
     PENDING = "pending"
     WON = "won"
@@ -43,7 +43,7 @@ def _majority_value(voters: tuple[str, ...], values: Mapping[str, Number], missi
 
 
 def vote_result(configuration: Configuration, votes: Mapping[str, bool]) -> VoteResult:
-    """WON once a majority of each part granted, LOST once a majority of one part cannot grant any more."""
+    """WON once a majority of each voter set has granted its vote, LOST once that is impossible for either set."""
     if not configuration.voters or not majority_value(configuration, votes, missing=True):
         return VoteResult.LOST
     return VoteResult.WON if majority_value(configuration, votes, missing=False) else VoteResult.PENDING

@@ -1,12 +1,12 @@
 """Raft: one server's consensus state, driven by calls that carry the time (paper Figure 2).
 
-Rules about this file:
-- It only delegates. Every rule stands in the file that is named after it; many methods are functions of those files.
-- Nothing here waits, reads a clock or does I/O. The same calls give the same outputs.
-- Inputs change the state. After any input the caller must:
-  - carry out take_ready(), the core's one answer. It names the peers to ask next_message() for;
-  - carry out take_unstable(), then call stable_to(). Until then those entries are not acknowledged or counted.
-- Not thread-safe: the caller has a lock (runtime/monitor.py).
+Design rules:
+- This class only delegates. Each rule is in the module named after it, and many methods are those modules' functions.
+- Nothing here waits, reads a clock or does I/O. The same calls produce the same outputs.
+- After any input, the caller must:
+  - process take_ready(), the core's output, which names the peers to call next_message() for;
+  - write take_unstable() to disk and call stable_to(). Until then, those entries are not acknowledged or counted.
+- It is not thread-safe, so the caller must hold a lock (runtime/monitor.py).
 """
 
 from __future__ import annotations
@@ -50,11 +50,11 @@ WHY_CAMPAIGN: Final = {
 
 
 class Ready(msgspec.Struct):
-    """The work that the latest inputs have left for the caller, as in etcd. Each piece comes once."""
+    """The work that recent inputs have produced for the caller, as in etcd. Each piece is returned only once."""
 
     # Not None: save it, call hard_state_saved(), and ask again. Until then all other fields are empty.
     hard_state: HardState | None = None
-    # Answers that may leave now, in order for each recipient.
+    # Responses that may be sent now, in order for each recipient.
     replies: Sequence[messages.RaftMessage] = ()
     events: Sequence[Event] = ()
     # Reads that ended: (request_id, read_index). An index of 0 means that the read was refused: ask again.
@@ -74,7 +74,7 @@ class Raft(ServerState):
     """See the module. All times are monotonic seconds, indices 1-based, ranges inclusive.
 
     Raises:
-        ValueError: the log, the hard state and last_applied cannot belong together.
+        ValueError: The log, the hard state and last_applied are inconsistent.
     """
 
     def __post_init__(self, hard_state: HardState, now: float) -> None:
@@ -102,7 +102,7 @@ class Raft(ServerState):
     # Messages and time
 
     def step(self, message: messages.RaftMessage, now: float) -> None:
-        """Take any inbound message. Raises ProtocolViolation for a wrong one; the runtime logs the remedy."""
+        """Handle an inbound message. Raises ProtocolViolation for an invalid one, which the runtime logs."""
         if message.recipient != self.node_id or message.sender == self.node_id:
             raise ProtocolViolation(
                 f"{self.node_id} was given a message from {message.sender!r} to {message.recipient!r}"
@@ -142,7 +142,7 @@ class Raft(ServerState):
             timing.suspect_leader(self, now)
 
     def peer_reset(self, peer: str) -> None:
-        """The connection to `peer` was lost or made anew: no message that was sent on it counts as sent."""
+        """The connection to `peer` was lost or reestablished, so messages in flight no longer count as sent."""
         progress = self.progress.get(peer)
         if progress is not None:
             progress.on_connection_reset()
@@ -178,7 +178,7 @@ class Raft(ServerState):
         """How far log time is ahead of a majority's clocks, in microseconds; 0 if it is not far, or on a follower."""
         return log_time.ahead_by(self, self.latest_now)
 
-    # Members, and the server that leads them
+    # Membership and leadership
 
     change_configuration = membership.change_configuration
     abandon_change = membership.abandon_change
@@ -188,7 +188,7 @@ class Raft(ServerState):
 
     @property
     def change_deadline(self) -> float:
-        """When a leader is due a tick() for a change of the members or of the leader; inf if there is none."""
+        """When a leader needs a tick() for a membership change or a leadership transfer, or inf."""
         return min(membership.change_deadline(self), priority.handover_deadline(self))
 
     @property
@@ -197,9 +197,9 @@ class Raft(ServerState):
         return timing.may_lead(self)
 
     def stop_serving(self, now: float) -> None:
-        """This server must not lead: it ends its candidacy, and stands for no election any more.
+        """End any candidacy and never stand for election again.
 
-        A leader goes on until it has handed leadership over, or resigns.
+        A leader remains the leader until it transfers leadership or resigns.
         """
         self.latest_now = now
         self.has_stopped_serving = True
@@ -233,7 +233,7 @@ class Raft(ServerState):
 
     @property
     def wanted_snapshot(self) -> SnapshotWanted | None:
-        """The snapshot that this server needs, or None. Look after every input."""
+        """The snapshot that this server needs, or None. Check this after every input."""
         return install_snapshot.snapshot_wanted(self)
 
     # Durability
@@ -245,7 +245,7 @@ class Raft(ServerState):
             request_vote.count_own_vote(self, self.latest_now)
 
     def take_unstable(self) -> UnstableEntries | None:
-        """The next work for this server's disk, or None. Each piece comes once; carry them out in this order."""
+        """Take the next work for this server's disk, or None. Each piece is returned once and must be done in order."""
         if self.unsaved_hard_state is not None:
             return None  # the log on disk is never of a later term than the hard state there
         return self.log.take_unstable(self.settings.max_sync_bytes)
@@ -292,7 +292,7 @@ class Raft(ServerState):
         return ready
 
     def take_replies(self) -> list[messages.RaftMessage]:
-        """Take the answers that may leave now. take_ready() returns them as Ready.replies."""
+        """Take the responses that may be sent now. take_ready() returns them as Ready.replies."""
         if self.unsaved_hard_state is not None:
             return []
         replies, self.replies = self.replies, []

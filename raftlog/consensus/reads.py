@@ -21,7 +21,7 @@ from raftlog.consensus.state import Role
 
 
 def request_read(state: ServerState, request_id: int, now: float) -> None:
-    """A caller on this server wants to read. The answer comes out of take_ready()."""
+    """Start a read for a local caller. The result is returned by take_ready()."""
     if state.role is Role.LEADER:
         _lead_read(state, LeaderRead(state.node_id, request_id), now)
     elif state.leader_id:
@@ -74,7 +74,7 @@ def _begin_round_for_reads(state: ServerState, now: float) -> None:
 
 
 def attach_to_round(state: ServerState) -> None:
-    """A round has just begun: it will do for every read that waits."""
+    """Attach every waiting read to the round that has just begun."""
     leadership = state.as_leader
     if leadership.reads_waiting:
         read_index = state.commit_index if state.commit_index >= leadership.first_own_index else 0

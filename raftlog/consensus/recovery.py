@@ -1,28 +1,29 @@
-"""A server whose disk lost some of its promises, until it may be counted again (rule: lost promises).
+"""Recovery of a server whose disk lost acknowledged entries or votes (rule: lost promises).
 
-After "Protocol-Aware Recovery for Consensus-Based Storage" (FAST '18), with a barrier in place of a bound on the loss.
-Such a server has a `recovery_id` in its hard state. It follows its leader and stores the log like any other. But it
-grants no vote, stands for no election, and counts neither for commits nor for heartbeat rounds nor for a promotion. The
-loss is noticed in one of two ways:
+This follows "Protocol-Aware Recovery for Consensus-Based Storage" (FAST '18), with a barrier in place of a bound on the
+loss. A recovering server has a `recovery_id` in its hard state. It follows its leader and stores the log as usual, but
+it neither votes nor stands for election, and does not count towards commits, heartbeat rounds or a promotion. A loss is
+detected in one of two ways:
 
-- `raft repair` cut damaged entries off, and wrote a `recovery_id` into the folder.
-- The disk went back in silence: to an older copy, or by a sync that was no sync. Then the server lacks an entry up to
-  the leader's match_index. The leader sends it a `recovery_id`, which the server saves before it answers anybody.
+- `raft repair` cut off damaged entries and wrote a `recovery_id` to the data directory.
+- The disk silently went back in time, because an older copy was restored or a sync was not honored. The server then
+  lacks an entry up to the leader's match_index. The leader sends it a `recovery_id`, which the server saves before it
+  responds to anyone.
 
-The leader that hears of a recovery, or begins one, appends a no-op, the *barrier*. The recovery is over once the server
-has the barrier durably and knows it committed, in the term of that leader. That is enough, whatever was lost:
+A leader that learns of a recovery, or starts one, appends a no-op called the *barrier*. The recovery ends once the
+server has stored the barrier and knows that it is committed in that leader's term. This is enough, whatever was lost:
 
-- Lost entries that counted for a commit were acknowledged to leaders of this term or of older ones. They are in this
-  leader's log (Leader Completeness), before the barrier.
-- A lost vote or acknowledgement may belong to a newer term. A majority without this server has acknowledged the barrier
-  in this term, after the loss. Every majority that elects a leader of a newer term has a server in common with it. If
-  that server had voted in the newer term before, it would not have acknowledged the barrier. If it votes afterwards, it
-  has the barrier, which a candidate from before the loss lacks.
+- Lost entries that counted towards a commit were acknowledged to leaders of this term or older ones, so they are in
+  this leader's log (Leader Completeness), before the barrier.
+- A lost vote or acknowledgement may belong to a newer term. But after the loss, a majority without this server
+  acknowledged the barrier in this term, and every majority that elects a leader of a newer term shares a server with
+  it. If that server had already voted in the newer term, it would not have acknowledged the barrier. If it votes
+  afterwards, it has the barrier, which a candidate from before the loss lacks.
 
-Rules about this file:
-- For the leader, a recovery begins and ends with a heartbeat round: answers to earlier rounds may be from before.
-- The leader names the recovery in every message until the server has the barrier. A disk that went back once may go
-  back again, and forget the recovery too.
+Invariants:
+- For the leader, a recovery starts and ends with a heartbeat round, because responses to earlier rounds may be stale.
+- The leader includes the recovery in every message until the server has the barrier, because a disk that went back once
+  may do so again and forget the recovery too.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ from raftlog.consensus.timing import recheck_candidature
 
 
 def notice(state: ServerState, progress: Progress, message: HeartbeatResponse, now: float) -> bool:
-    """Look for a loss in an answer, and for the end of a recovery. Returns whether the answer may be from before it."""
+    """Detect a loss, or the end of a recovery, from a response. Returns whether the response may be stale."""
     if message.round < progress.recovery_round:
         return True
     recovery_id = message.recovery_id
@@ -71,7 +72,7 @@ def _append_barrier(state: ServerState, progress: Progress, message: HeartbeatRe
 
 
 def learn(state: ServerState, message: Heartbeat, now: float) -> None:
-    """The leader of the current term says that this server lacks some of its promises, and where the barrier is."""
+    """Learn from the current leader that this server has lost acknowledged data, and where the barrier is."""
     if not state.recovery_id:
         if _has_barrier(state, message.recovery_index, message.term):
             return  # the recovery is over, but the leader did not know it yet when it sent this
@@ -95,5 +96,5 @@ def notice_end(state: ServerState) -> None:
 
 def _has_barrier(state: ServerState, index: int, term: int) -> bool:
     log = state.log
-    # If a snapshot replaced the barrier, the last entry of the snapshot stands for it.
+    # If a snapshot replaced the barrier, use the snapshot's last entry instead.
     return log.stable_index >= index and log.term_at(max(index, log.base.index)) == term

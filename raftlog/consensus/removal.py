@@ -1,7 +1,7 @@
 """How a server learns that it was removed from the cluster (dissertation §4.2.2).
 
-Its own log may not say so if it was away, since a leader soon stops sending to a removed server. So the messages of
-leaders and the answers of voters carry the index of the committed configuration that is without it.
+If it was offline, its own log may not say so, because a leader soon stops sending to a removed server. Messages from
+leaders and responses from voters therefore carry the index of the committed configuration that excludes it.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ def removed_index(state: ServerState, node_id: str) -> int:
 
 
 def learn_removal(state: ServerState, index: int, now: float) -> None:
-    """The leader, or a voter, says that the committed configuration at `index` is without this server.
+    """Learn from the leader or a voter that the committed configuration at `index` excludes this server.
 
-    This server's own log may hold the removal, and lack the entry that took the server in again. If the log has a newer
+    This server's own log may contain the removal but lack the entry that added it back. If the log has a newer
     configuration than the one at `index`, the message is out of date.
     """
     if index < max(state.configuration_index, 1) or state.is_removed or state.log.is_empty:

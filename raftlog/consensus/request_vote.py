@@ -36,7 +36,7 @@ def start_pre_vote(state: ServerState, now: float, reason: str) -> None:
 
 
 def start_election(state: ServerState, now: float, *, leadership_transfer: bool = False) -> None:
-    """§5.2. The requests leave once term and own vote are saved: until then next_message() gives nothing."""
+    """§5.2. next_message() returns no requests until the new term and this server's own vote are saved."""
     roles.become_candidate(state, now, leadership_transfer=leadership_transfer)
     state.as_candidate.incarnations[state.node_id] = state.incarnation
 
@@ -49,7 +49,7 @@ def count_own_vote(state: ServerState, now: float) -> None:
 
 
 def build_request_vote(state: ServerState, peer: str, now: float) -> RequestVote | None:
-    """The request for `peer`; None if it is no voter, has answered, or was asked just now."""
+    """The request for `peer`, or None if it is not a voter, has responded, or was asked recently."""
     candidacy = state.as_candidate
     if now < request_vote_deadline(state, peer):
         return None
@@ -154,7 +154,7 @@ def receive_request_vote(state: ServerState, message: RequestVote, now: float) -
     reason = _refusal_in_any_term(state, message, now)
     if not reason:
         if message.term > state.current_term and not message.pre_vote:
-            roles.become_follower(state, message.term, "", now, f"{message.sender} stands in term {message.term}")
+            roles.become_follower(state, message.term, "", now, f"{message.sender} campaigns in term {message.term}")
         reason = _refusal(state, message)
     if not reason and not message.pre_vote:
         _grant_vote(state, message, now)
@@ -185,7 +185,7 @@ def _grant_vote(state: ServerState, message: RequestVote, now: float) -> None:
 def _refusal_in_any_term(state: ServerState, message: RequestVote, now: float) -> str:
     """Why the request is refused before its term is looked at, or ""."""
     if state.recovery_id:
-        return "its disk had lost what it promised; it does not vote until that is there again"
+        return "its disk lost acknowledged data; it does not vote until it has recovered"
     if message.recipient_incarnation:
         if message.recipient_incarnation != state.incarnation:
             return f"asked incarnation {message.recipient_incarnation}, this is {state.incarnation}"
@@ -195,7 +195,7 @@ def _refusal_in_any_term(state: ServerState, message: RequestVote, now: float) -
     # leader" does not "grant its vote". Nor does it "update its term".
     if not message.leadership_transfer and hears_leader(state, now):
         if not state.leader_id:
-            return f"may have promised its vote to the leader of term {state.current_term} until a moment from now"
+            return f"may still be bound by a lease of the leader of term {state.current_term}"
         return f"hears the leader {state.leader_id} of term {state.current_term}"
     return ""
 
@@ -205,7 +205,7 @@ def _refusal_of_first_election(state: ServerState, message: RequestVote) -> str:
         return f"the cluster is formed already, the log here ends at {state.log.last_index}"
     members = state.first_members
     if members is None or not (members.is_voter(state.node_id) and members.is_voter(message.sender)):
-        return "an empty log, and the two are not first members of one cluster here: waits to be taken in"
+        return "its log is empty and the two are not first members of the same cluster: it is waiting to be added"
     if message.last_log_index != 0:
         return f"the candidate's log ends at {message.last_log_index}, a first election is held with empty logs"
     return ""

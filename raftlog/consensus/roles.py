@@ -1,4 +1,4 @@
-"""Conversions of role (paper §5.1, §5.2; Figure 4), with the table of legal moves. Only this file sets a role."""
+"""Role transitions (paper §5.1, §5.2; Figure 4) and the table of legal ones. Only this module sets a role."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ LEGAL_MOVES: Final = {
 
 
 class IllegalMove(AssertionError):
-    """A role was about to change in a way that Figure 4 does not have: a bug of raftlog."""
+    """A role transition that Figure 4 does not allow, which is a bug in raftlog."""
 
 
 def set_role(state: ServerState, role: Role) -> None:
     if role not in LEGAL_MOVES[state.role]:
         raise IllegalMove(
             f"{state.node_id} cannot become {role.value} from {state.role.value} in term {state.current_term}; "
-            "this is a bug of raftlog: please report it with the log of this node"
+            "this is a bug in raftlog: please report it with the log of this node"
         )
     state.role = role
 
@@ -164,7 +164,7 @@ def _refresh_progress(state: ServerState, before: Configuration, now: float) -> 
     leaving.update({node_id: server for node_id, server in before.servers.items() if node_id in state.progress})
     for node_id in servers.keys() & leaving.keys():
         if leaving.pop(node_id).incarnation != servers[node_id].incarnation:
-            del state.progress[node_id]  # another folder, without the entries that the old one had acknowledged
+            del state.progress[node_id]  # a new data directory, without the entries that the old one acknowledged
     leadership.leaving_until = now + 2 * state.settings.election_timeout
     peers = [node_id for node_id in sorted(servers.keys() | leaving.keys()) if node_id != state.node_id]
     # A peer without progress is probed with the newest entry, which is the no-op or the configuration itself.

@@ -1,7 +1,7 @@
-"""Heartbeat rounds: by them a leader knows that it still leads (check-quorum and ReadIndex: dissertation §6.2, §6.4).
+"""Heartbeat rounds, which confirm that a leader still leads (check-quorum and ReadIndex: dissertation §6.2, §6.4).
 
-A leader counts its rounds of heartbeats in each term. Every message to a follower carries the number of the newest
-round, and the answer carries it back. A round that a majority answered proves that this server led when it began.
+A leader numbers its heartbeat rounds within each term. Every message to a follower carries the newest round number, and
+the response echoes it. A round that a majority acknowledged proves that this server was the leader when it began.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ def begin_round(state: ServerState, now: float) -> None:
     leadership.round += 1
     leadership.round_began_at = now
     leadership.rounds[leadership.round] = now
-    # An answer to a round that began so long ago proves nothing. A single voter gets no answers that would drop it.
+    # Responses to very old rounds prove nothing. Prune them here, because a single voter gets no responses that would.
     rounds, long_ago = leadership.rounds, now - 2 * state.settings.election_timeout
     while (oldest := next(iter(rounds))) < leadership.round and rounds[oldest] < long_ago:
         del rounds[oldest]
@@ -34,7 +34,7 @@ def count_acknowledged_round(state: ServerState, progress: Progress, round_: int
 
 
 def recount_quorum(state: ServerState) -> None:
-    """An acknowledgement or the configuration is new: until when is a majority known to follow?"""
+    """Recompute the latest time at which a majority is known to have followed this leader."""
     times = {other: each.acked_at for other, each in state.progress.items() if not each.recovery_id}
     times[state.node_id] = inf
     state.as_leader.quorum_acked_at = majority_value(state.configuration, times, -inf)

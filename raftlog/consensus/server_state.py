@@ -59,7 +59,7 @@ class Candidacy:
     asked_at: dict[str, float] = field(default_factory=dict)
     # The incarnations that the voters of a first election stated. Entry 1 records them.
     incarnations: dict[str, str] = field(default_factory=dict)
-    # Why votes were refused, in words.
+    # Why votes were refused, for logging.
     reasons: list[str] = field(default_factory=list)
     # The clocks of the voters, from their votes. Leadership takes them over.
     clocks: dict[str, PeerClock] = field(default_factory=dict)
@@ -114,7 +114,7 @@ class Leadership:
     next_check_at: float = field(init=False)
     checked_index: int = field(init=False)
 
-    # Servers that the newest configuration has no more, with the incarnations that they had. The leader sends them the
+    # Servers that the newest configuration removed, with the incarnations that they had. The leader sends them the
     # log until they know that entry committed, or until `leaving_until` (membership.py).
     leaving: dict[str, Server] = field(default_factory=dict)
     leaving_until: float = field(init=False)
@@ -137,7 +137,7 @@ class ServerState:
     """All state of one server. Not thread-safe. Only consensus/ changes its fields, except `transfer`.
 
     Args:
-        incarnation: names the folder of this server's log. A vote counts only for the incarnation that is recorded.
+        incarnation: identifies this server's data directory. A vote counts only for the recorded incarnation.
         log: as storage holds it; all of it is stable.
         hard_state: as storage holds it.
         first_members: members of a cluster that may not be formed yet. Without them an empty server only waits.
@@ -173,7 +173,7 @@ class ServerState:
         # Invariant: within a term, changes once, from "".
         # Durable: before the vote leaves. The server's vote for itself counts only then, too.
         self.voted_for = hard_state.voted_for
-        # Not 0: the disk has lost some of what this server had promised. The id names the recovery (recovery.py).
+        # Nonzero if the disk has lost acknowledged data. The ID identifies the recovery (recovery.py).
         # Changes: recovery.learn(), notice_end(); `raft repair`. Durable: as the two fields above.
         self.recovery_id = hard_state.recovery_id
         # The three fields, as the disk is known to hold them. Changes: Raft.hard_state_saved().
@@ -198,7 +198,7 @@ class ServerState:
         # Changes: roles.refresh_configuration().
         self.configuration = Configuration()
         self.configuration_index = 0
-        # A committed configuration is without this server. Changes: removal.py. Invariant: stays true.
+        # Whether a committed configuration excludes this server. Changes: removal.py. Invariant: stays true.
         self.is_removed = False
         # The barrier of the recovery, and the term of the leader that named it. Changes: recovery.py.
         # Index 0: there is no barrier, and the term means nothing.
@@ -206,10 +206,10 @@ class ServerState:
         # The host said that this server must not lead. Changes: Raft.stop_serving(). Invariant: stays true.
         self.has_stopped_serving = False
 
-        # Why this server should not lead just now, in the words of its host (a full disk), or "".
+        # Why this server is ineligible to lead, as reported by its host (for example, a full disk), or "".
         # Changes: priority.set_ineligible(). Durable: no.
         self.ineligible = ""
-        # Whether an unfit leader still takes entries; unused while `ineligible` is "". Changes: priority.set_ineligible().
+        # Whether a leader still accepts entries while `ineligible` is set. Changes: priority.set_ineligible().
         self.ineligible_takes_entries = False
 
         # Snapshots (install_snapshot.py)
@@ -252,9 +252,9 @@ class ServerState:
 
         # Outputs, until Raft.take_ready()
 
-        # Answers that may leave once the hard state is saved.
+        # Responses that may be sent once the hard state is saved.
         self.replies: list[RaftMessage] = []
-        # Acknowledgements that may leave once this server's disk has the log up to the index.
+        # Acknowledgements that may be sent once this server's disk has the log up to the index.
         # Invariant: all are of current_term.
         self.acks: list[tuple[int, AppendEntriesResponse]] = []
         self.events: list[Event] = []
@@ -266,7 +266,7 @@ class ServerState:
         self.forwarded_reads: dict[int, list[int]] = {}
         # Begins at random, so that an answer to the process before a restart matches no request.
         self.next_read_request = self.rng.getrandbits(48)
-        # Members that were reached at another address than the configuration has: (that address, the new one).
+        # Members that were reached at a different address: (the configured address, the new one).
         # Changes: membership.note_address(). The leader that writes them into the log empties it.
         self.moved: dict[str, tuple[str, str]] = {}
         # Servers, perhaps this one, whose incarnation is not the recorded one. Each gives one event.
@@ -275,7 +275,7 @@ class ServerState:
 
     @property
     def as_leader(self) -> Leadership:
-        """The state of a server that leads. Others have none: they look at `leadership`."""
+        """The leader's state, for code that runs only on a leader. Other code checks `leadership`."""
         assert self.leadership is not None, f"{self.node_id} is {self.role.value}, not the leader"
         return self.leadership
 

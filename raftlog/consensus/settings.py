@@ -1,4 +1,4 @@
-"""Times and limits of the core. Seconds and bytes; byte limits count payloads only."""
+"""The core's timeouts (in seconds) and limits. Byte limits count payloads only."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ class RaftSettings:
     # A follower whose callers do not wait gets a newer commit_index this long after the commit. Entries may carry it
     # along earlier.
     commit_delay: float = 0.0
-    # New entries may wait so long for others, if that saves messages and syncs (append_entries.entries_due_at).
+    # How long new entries may wait for more, if that saves messages and syncs (append_entries.entries_due_at).
     batch_delay: float = 0.0
     # Whether this server promises to hold its votes, and as a leader reads by such promises (leases.py).
     read_lease: bool = False
-    # A server that is to become a voter is given up if it makes no progress for this time.
+    # A future voter's promotion is abandoned if it makes no progress for this long.
     catch_up_timeout: float = 30.0
     # A leader hands over to a server of higher priority once that has been ready to lead for this time.
     stabilization_period: float = 5.0

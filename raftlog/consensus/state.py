@@ -1,4 +1,4 @@
-"""The values that a server must not forget, beside its log (Figure 2 of the Raft paper), and the roles of a server."""
+"""A server's roles, and the state other than its log that it must persist (Figure 2 of the Raft paper)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Role(enum.Enum):
 class HardState(msgspec.Struct, array_like=True, frozen=True):
     """Figure 2's persistent state except the log. `voted_for` is "" if no vote was given in `current_term`.
 
-    `recovery_id` is not 0 while this server lacks some of its promises (recovery.py).
+    `recovery_id` is nonzero while this server is recovering from the loss of acknowledged data (recovery.py).
     """
 
     current_term: int = 0

@@ -1,7 +1,7 @@
 """Leadership transfer (dissertation §3.10).
 
-The leader stops taking proposals, brings the target's log up to date and sends TimeoutNow. The target stands for
-election at once. If it does not take over within an election timeout, the leader goes on.
+The leader stops accepting proposals, brings the target's log up to date and sends TimeoutNow, which makes the target
+start an election immediately. If the target does not take over within an election timeout, the leader resumes.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ def transfer_leadership(
 ) -> None:
     """As the leader, hand leadership to the voter `to`. Raises NotLeader.
 
-    Raises ValueError if `to` is this server or no voter, needs a snapshot, or says that it should not lead.
+    Raises ValueError if `to` is this server, is not a voter, needs a snapshot, or is ineligible to lead.
     """
     leadership = state.must_lead()
     if to == state.node_id or not state.configuration.is_voter(to):
         others = sorted(state.configuration.all_voters - {state.node_id})
         raise ValueError(f"leadership cannot be handed to {to!r}; the other voters are {others}")
     if not state.progress[to].may_lead:
-        raise ValueError(f"{to} says that it should not lead just now; its status tells why")
+        raise ValueError(f"{to} reports that it is ineligible to lead; its status shows why")
     if state.progress[to].state is ProgressState.SNAPSHOT:
         raise ValueError(f"{to} needs a snapshot before it can have the log; hand over to another server")
     leadership.transfer_to = to

@@ -33,7 +33,7 @@ def may_lead(state: ServerState) -> bool:
 def steps_back(state: ServerState) -> int:
     """The number of voters that should go first in an election: those of higher priority, except the lost leader.
 
-    If the host says that this server should not lead just now, it is all other voters.
+    If this server is ineligible to lead, all other voters should go first.
     """
     if state.ineligible:
         return max(len(state.configuration.voters) - 1, 0)

@@ -82,7 +82,7 @@ def test_a_new_leader_sets_log_time_right_after_all_clocks_were_set():
     cluster.run(1.0)
     assert cluster.leader.node_id != "a"
     [reason] = [event.reason for event in cluster.events["a"] if type(event).__name__ == "TransferStarted"]
-    assert reason == "log time is far behind the majority's, which a new leader sets right"
+    assert reason == "log time is far behind the majority's, which a new leader will correct"
     assert log_time(cluster, cluster.leader.node_id) == pytest.approx(true_time(cluster), abs=SECOND / 2)
 
 

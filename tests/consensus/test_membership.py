@@ -195,9 +195,9 @@ def test_a_joint_configuration_commits_only_with_both_majorities():
 
 
 REFUSED = [
-    (target("a", "b"), 0, "made from the configuration at index 0, but the one at 1 is in force"),
+    (target("a", "b"), 0, "based on the configuration at index 0, but the one at 1 is in force"),
     (Configuration("d" * 32, target("a").servers, ("a",)), 1, "of cluster 'dddd"),
-    (Configuration("c" * 32, {"a": Server("a:1")}, ("a",)), 1, "incarnation of a is not stated"),
+    (Configuration("c" * 32, {"a": Server("a:1")}, ("a",)), 1, "incarnation of a is unknown"),
     (Configuration("c" * 32, {"a": Server("a:1", "folder-new")}, ("a",)), 1, "remove it first, then add it"),
     (Configuration("c" * 32, target("a").servers, (), (), ("a",)), 1, "must name voters"),
 ]

@@ -233,7 +233,7 @@ def plain():
 
 def test_an_unfit_leader_takes_nothing_and_hands_over_at_once(plain):
     plain.do("a", lambda raft: raft.set_ineligible("its disk is full", plain.now))
-    with pytest.raises(LeaderBusy, match="a leads, but takes nothing: its disk is full"):
+    with pytest.raises(LeaderBusy, match="a is the leader but accepts no proposals: its disk is full"):
         plain.propose("a", "one")
     assert plain.rafts["a"].change_deadline <= plain.now
     plain.run(0.02)
@@ -293,8 +293,8 @@ def test_a_transfer_ends_at_once_if_its_target_becomes_unfit(plain):
     plain.run(0.12)
     assert leads(plain, "a")
     events = [event for event in plain.events["a"] if isinstance(event, TransferAbandoned)]
-    assert [str(event) for event in events] == ["b says that it should not lead just now; still leads in term 2"]
-    with pytest.raises(ValueError, match="b says that it should not lead just now"):
+    assert [str(event) for event in events] == ["b reports that it is ineligible to lead; still leads in term 2"]
+    with pytest.raises(ValueError, match="b reports that it is ineligible to lead"):
         plain.do("a", lambda raft: raft.transfer_leadership("b", plain.now))
 
 

@@ -91,7 +91,7 @@ def test_a_recovering_server_does_not_vote_or_stand_for_election(cluster):
     cluster.run(5)
     assert {raft.role for raft in cluster.rafts.values()} <= {Role.FOLLOWER, Role.PRE_CANDIDATE}
     refusals = [m for m in cluster.sent if isinstance(m, RequestVoteResponse) and m.sender == "b" and m.reason]
-    assert any("had lost what it promised" in refusal.reason for refusal in refusals)
+    assert any("lost acknowledged data" in refusal.reason for refusal in refusals)
     cluster.do("b", lambda raft: raft.step(TimeoutNow(raft.current_term, "c", "b"), cluster.now))
     assert cluster.rafts["b"].role is Role.FOLLOWER
     cluster.restart("a")

@@ -219,7 +219,7 @@ def test_a_first_election_is_among_members_of_one_cluster():
     cluster = Cluster("a", "b")
     found = answer(cluster, request("b", sender="stranger", term=1, incarnation="", last_log=(0, 0)))
     assert not found.vote_granted
-    assert "waits to be taken in" in found.reason
+    assert "waiting to be added" in found.reason
 
 
 def test_an_empty_server_without_first_members_waits():

@@ -62,7 +62,7 @@ def test_it_becomes_whole_by_itself(tmp_path):
 
         def has_noticed(_):
             seen.add(health_seen_by(other))
-            return f"{node.node_id} has lost some of what it had promised" in leader.output()
+            return f"{node.node_id} has lost acknowledged data" in leader.output()
 
         cluster.wait_for(has_noticed, TIMEOUT, "its leader notices")
         leader.kill()

@@ -90,7 +90,7 @@ def recovers_by_itself_after_it_went_back(cluster, node, copy, writer):
     shutil.rmtree(node.directory)
     shutil.copytree(copy, node.directory)
     node.start()
-    words = f"{node.node_id} has lost some of what it had promised"
+    words = f"{node.node_id} has lost acknowledged data"
     cluster.wait_for(lambda _: any(words in each.output() for each in cluster), TIMEOUT, "its leader notices")
     cluster.wait_for(
         lambda statuses: statuses[node.node_id] and "repairing" not in problems_of(statuses[node.node_id]),

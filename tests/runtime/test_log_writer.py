@@ -113,7 +113,7 @@ def test_a_single_voter_with_a_full_disk_says_so_to_its_callers():
         cluster.wait(lambda: cluster.raft("a").ineligible, "the disk is noticed to be full")
         [outcome] = cluster.propose("a", cluster.payloads(), timeout=0.3)
         assert outcome.status == NOT_PROPOSED
-        assert b"a leads, but takes nothing: its disk is full" in outcome.result
+        assert b"a is the leader but accepts no proposals: its disk is full" in outcome.result
         assert cluster.leaders() == ["a"]
         cluster.log_stores["a"].full = False
         cluster.wait(lambda: not cluster.raft("a").ineligible, "there is room again")

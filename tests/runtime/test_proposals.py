@@ -213,11 +213,11 @@ def test_a_leader_with_too_much_uncommitted_tries_again_soon(proposals, raft):
 def test_callers_go_on_waiting_for_a_leader_that_takes_nothing_for_a_moment(proposals, raft):
     """A leader takes no proposals while it hands over, or while its disk is full."""
     raft.lead()
-    raft.error = LeaderBusy("b leads, but takes nothing: its disk is full")
+    raft.error = LeaderBusy("b is the leader but accepts no proposals: its disk is full")
     message = ForwardProposals(1, "c", "b", 5, [payload(1)])
     answer = proposals.propose_forwarded(message, now=0.0)
     assert (answer.first_index, answer.reason) == (0, "leader_busy")
-    assert answer.text == "b leads, but takes nothing: its disk is full"
+    assert answer.text == "b is the leader but accepts no proposals: its disk is full"
     raft.follow("a", 2)
     proposals.submit([([payload(1)], 10.0, done)], 0.0)
     assert refuse(proposals, proposals.take_forward("a"), "leader_busy", text=answer.text) == []
