@@ -131,7 +131,7 @@ def measure(rows: int, seconds: float, folder: Path) -> dict[str, Any]:
 def snapshot_seconds(lines: list[str]) -> float:
     """From the question for a snapshot to its installation, by the stamps of a node's log. Raises LookupError."""
     begun = [stamp(line) for line in lines if "pulling a snapshot" in line]
-    done = [stamp(line) for line in lines if "is now a snapshot" in line]
+    done = [stamp(line) for line in lines if "replaced the database with a snapshot" in line]
     if not begun or not done:
         raise LookupError(f"the new node does not say that it pulled and installed a snapshot: {lines}")
     return done[-1] - begun[0]

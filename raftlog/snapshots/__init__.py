@@ -1,1 +1,1 @@
-"""Snapshots of the database between nodes, compaction of the log, and the healing of a lost database."""
+"""Database snapshots and their transfer between nodes, log compaction, and recovery of a lost database."""

@@ -1,10 +1,10 @@
-"""Compaction: each node removes the beginning of its own log when the log is too large or too old.
+"""Log compaction. Each node discards the start of its own log when the log grows too large or too old.
 
-It keeps three kinds of entries:
+Three kinds of entries are kept:
 
-- those that its database would lack after a power cut;
-- those that Raft needs for a follower that pulls a snapshot;
-- the newest ones, so that a follower that was away for a moment needs no snapshot.
+- those whose changes the database would lose in a power failure;
+- those that Raft needs for a follower that is pulling a snapshot;
+- the most recent ones, so that a follower can catch up after a brief outage without a snapshot.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class LogFile(NamedTuple):
 
 
 def why_compact(settings: Settings, files: list[LogFile], last_index: int, age: float) -> str:
-    """The limit that the log exceeds; "": none. `age`: of the oldest entry, in seconds."""
+    """Describe the limit that the log exceeds, or return "". `age` is that of the oldest entry, in seconds."""
     size = sum(file.bytes for file in files)
     entries = last_index - files[0].first_index + 1 if files else 0
     if size > settings.compact_log_bytes:
@@ -45,7 +45,7 @@ def why_compact(settings: Settings, files: list[LogFile], last_index: int, age: 
 
 
 def keep_from(settings: Settings, files: list[LogFile], last_index: int) -> int:
-    """The first index that the settings keep for followers that were briefly away."""
+    """Return the first index that the settings retain for followers that were briefly offline."""
     kept, size = last_index + 1, 0
     for file in reversed(files):
         if size >= settings.keep_log_bytes:
@@ -60,22 +60,22 @@ class Compactor:
 
     _state: ConsensusState
     _settings: Settings
-    _files: Callable[[], list[LogFile]]  # returns the files of the log, in order. Any thread
+    _files: Callable[[], list[LogFile]]  # returns the log's files in order; thread-safe
     _make_durable: Callable[[], int]  # make.make_durable() for the node's database
     _stopping: threading.Event  # ends main()
-    # Other parts that need the log, such as an archive. Each returns the index after which it needs entries.
-    # The node adds them before main() starts.
+    # One callable for each other component that needs the log, such as the archive. It returns the index after which
+    # entries must be kept. The node adds these before main() starts.
     floors: list[Callable[[], int]] = field(default_factory=list)
-    _problem: str = ""  # why the last look() failed; "": it did not. Changes: main()
+    _problem: str = ""  # why the last look() failed, if it did; written by main()
 
     def status(self) -> dict[str, Any]:
         files = self._files()
         return {"log_bytes": sum(file.bytes for file in files), "files": len(files), "problem": self._problem}
 
     def main(self, set_status: Callable[[str], None]) -> None:
-        """Monitor: takes it. Raises StorageFailed."""
+        """Check the log periodically until the node stops. Acquires the monitor. Raises StorageFailed."""
         while True:
-            set_status("looking at the size of the log")
+            set_status("checking the size of the log")
             try:
                 self.look()
                 self._problem = ""
@@ -83,8 +83,8 @@ class Compactor:
                 if str(error) != self._problem:
                     fields = log_fields("compaction_failed", node=self._state.raft.node_id, reason=str(error))
                     logger.warning(
-                        "%s: the log is not compacted: %s. "
-                        "The node tries again, and the log grows until that is mended",
+                        "%s: could not compact the log: %s. "
+                        "The node will retry, and the log keeps growing until this is fixed",
                         self._state.raft.node_id,
                         error,
                         extra=fields,
@@ -95,7 +95,7 @@ class Compactor:
                 return
 
     def look(self) -> int:
-        """Compact the log if it exceeds a limit. Returns the new base's index; 0: the log is unchanged."""
+        """Compact the log if it exceeds a limit. Return the index of the new base, or 0 if nothing changed."""
         files = self._files()
         with self._state.monitor:
             last_index = self._state.raft.log.stable_index
@@ -108,11 +108,11 @@ class Compactor:
         index = self._state.log_store.compactable_to(index)
         if index <= self._state.log_store.base.index:
             return 0
-        # make_durable() makes the disk work, so it comes last.
+        # make_durable() is called last because it syncs to disk.
         base = snapshots.compact(self._state, min(index, self._make_durable()))
         if base:
             logger.info(
-                "%s: the log (%s) begins after entry %d now",
+                "%s: compacted the log (%s); it now begins after entry %d",
                 self._state.raft.node_id,
                 reason,
                 base,
@@ -121,7 +121,7 @@ class Compactor:
         return base
 
     def _age(self) -> float:
-        """The age of the oldest entry in seconds; 0: there is none."""
+        """Return the age of the oldest entry in seconds, or 0 if the log is empty."""
         store = self._state.log_store
         first_index = store.first_index
         if first_index > store.last_index:

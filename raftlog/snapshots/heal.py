@@ -1,7 +1,7 @@
-"""How a node goes on whose database was deleted, replaced or set back.
+"""Recovery of a node whose database was deleted, replaced or reverted to an older state.
 
-It applies again the entries that the new database lacks and the log still has. For older entries it pulls a snapshot
-from a peer (pull.py), which is installed here. Meanwhile the connections of applications fail with the reason
+The node reapplies the missing entries that are still in its log. If it needs older ones, it pulls a snapshot from a
+peer (pull.py), which is installed here. In the meantime, application connections fail with an error that explains why
 (backends/sqlite3/file.py).
 """
 
@@ -25,19 +25,19 @@ from raftlog.state_machine.apply import DatabaseStateMachine
 logger = logging.getLogger("raftlog.snapshots")
 
 
-# make.install_into() for one machine.
+# make.install_into(), bound to one state machine.
 Install = Callable[[Path, Progress], SnapshotHeader]
 
 
 class OfferedSnapshot:
-    """A snapshot on its way from the thread that pulled it to the state-machine thread, which changes the fields."""
+    """A snapshot handed from the pull thread to the state-machine thread, which updates the fields."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self.progress = (0, 0)  # bytes: done, total
         self.is_over = threading.Event()
-        # Why it could not be installed; "": it was. It counts once `is_over` is set.
-        self.failure = "the installation was broken off"
+        # Why the installation failed, or "" if it succeeded. Valid once `is_over` is set.
+        self.failure = "the installation was interrupted"
 
 
 @dataclass
@@ -47,33 +47,34 @@ class Healing:
     _machine: DatabaseStateMachine
     _install: Install
     _raft: Raft
-    # These two raise where the database that is there now must not be used.
+    # These two raise if the current database must not be used.
     _refuse_unreplicated: Callable[[], None]
     _check_position: Callable[[], None]
-    _find_edits: Callable[[], str]  # reads every table, and returns what something else than the log has written
+    _find_edits: Callable[[], str]  # scans every table and describes changes that did not come from the log
     _tally: Tally
-    # No lock is needed below, since each change is one assignment.
-    # Counts the databases that were there. Changes: the state-machine thread.
+    # The fields below need no lock because each update is a single assignment.
+    # Incremented by the state-machine thread whenever the database is replaced.
     _generation: int = 0
-    # (the generation at which _find_edits() began, its result); -1: it has not run. Changes: edits().
+    # The generation at which _find_edits() started (-1 if it has not run), and its result. Written by edits().
     _edits: tuple[int, str] = (-1, "")
     # The snapshot to install next. The pull thread sets it, and waits until the state-machine thread has taken it.
     _snapshot: OfferedSnapshot | None = None
 
     def offer(self, path: Path) -> OfferedSnapshot:
-        """Let this snapshot be installed. The log must already go on after it.
+        """Queue a snapshot for installation. The log must already continue from the snapshot's index.
 
-        Any thread. The caller wakes the state-machine thread.
+        Can be called from any thread. The caller must wake the state-machine thread.
         """
         self._snapshot = OfferedSnapshot(path)
         return self._snapshot
 
-    def edits(self, *, anew: bool = False) -> str:
-        """Rows that something else than the log has written, and that no snapshot may replace; "": none.
+    def edits(self, *, rescan: bool = False) -> str:
+        """Describe rows that did not come from the log, or return "". A snapshot must not overwrite such rows.
 
-        Reads every table, once for each database, or `anew` (rule: unreplicated rows). Any one thread.
+        Scans every table once per database, or again if `rescan` is true (rule: unreplicated rows). Only one thread
+        may call this.
         """
-        if anew:
+        if rescan:
             self._edits = (-1, "")
         while (found := self._edits)[0] != self._generation:
             self._edits = (self._generation, self._find_edits() if self._machine.last_applied else "")
@@ -86,7 +87,7 @@ class Healing:
         """See ports.MaintenanceHooks.
 
         Raises:
-            DatabaseLost, ApplyStopped: nobody has the entries that the database lacks, or it cannot be used.
+            DatabaseLost, ApplyStopped: no node has the missing entries, or the database is unusable.
             IdentityMismatch: the database belongs to another cluster.
             DatabaseNotAdopted: the database was never replicated.
         """
@@ -97,14 +98,14 @@ class Healing:
         self._check_position()
         refuse_lost(self._raft, machine.last_applied)
         logger.warning(
-            "%s: the database had applied entry %d, and the one that is there now %d; it is brought up to date (%s)",
+            "%s: the database was at entry %d but has been replaced by one at entry %d; bringing it up to date (%s)",
             self._raft.node_id,
             before,
             machine.last_applied,
             error,
             extra=log_fields("database_behind", node=self._raft.node_id, index=machine.last_applied, reason=str(error)),
         )
-        return min(machine.last_applied, self._raft.log.last_index)  # a log that recovers may be behind
+        return min(machine.last_applied, self._raft.log.last_index)  # a recovering log may be behind
 
     def caught_up(self) -> None:
         self._machine.caught_up()
@@ -129,7 +130,7 @@ class Healing:
             snapshot.failure = ""
         except (SnapshotError, OSError) as error:
             logger.error(
-                "%s: the snapshot could not be installed: %s. The node tries again",
+                "%s: the snapshot could not be installed: %s. The node will retry",
                 self._raft.node_id,
                 error,
                 extra=log_fields("snapshot_failed", node=self._raft.node_id, reason=str(error)),
@@ -142,7 +143,7 @@ class Healing:
         self._generation += 1
         self._tally.ended("install", DONE, clock.monotonic() - began, size)
         logger.warning(
-            "%s: the database is now a snapshot at entry %d, with %d rows",
+            "%s: replaced the database with a snapshot at entry %d (%d rows)",
             self._raft.node_id,
             header.index,
             header.total_rows,
@@ -156,6 +157,6 @@ def refuse_lost(raft: Raft, last_applied: int) -> None:
     if last_applied < raft.log.base.index and set(raft.configuration.servers) <= {raft.node_id}:
         raise DatabaseLost(
             f"the database has applied entry {last_applied}, the log begins after entry {raft.log.base.index}, and "
-            "no other member has the entries between. Put back the database that belongs to this log, or a newer copy "
-            "of it. Or make a new cluster out of a backup: manage.py raft restore"
+            "no other member has the entries in between. Put back the database that belongs to this log, or a newer "
+            "copy of it. Alternatively, create a new cluster from a backup with `manage.py raft restore`"
         )

@@ -1,11 +1,11 @@
-"""Hooks that put state outside the database into snapshots: RAFTLOG["SNAPSHOT_HOOKS"] (docs/howto/files.md).
+"""Hooks that add state from outside the database to snapshots: RAFTLOG["SNAPSHOT_HOOKS"] (docs/howto/files.md).
 
-A hook packs its state after the transaction of the snapshot has begun. So the state is at least as new as the rows that
-refer to it. It is unpacked before the database is replaced. After a crash in between it is unpacked again.
+A hook packs its state after the snapshot's transaction has begun, so the state is at least as recent as the rows that
+refer to it. The state is unpacked before the database is replaced, and again if the node crashes between the two.
 
-pack() runs on the node's thread `snapshots`, on its thread `backup`, or in a verb. The thread that applies calls
-unpack(), and so does `raft restore`. No lock keeps them apart: pack() may overlap with another pack() or an unpack(). A
-class gets a new instance for each snapshot. An object is shared, so it must be thread-safe.
+pack() runs on the node's `snapshots` or `backup` thread, or in a subcommand. unpack() is called by the apply thread
+and by `raft restore`. There is no locking, so pack() may overlap with another pack() or with unpack(). A hook class is
+instantiated for each snapshot, whereas a hook object is shared and must be thread-safe.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ class Hook(Protocol):
     """The interface of a hook. RAFTLOG["SNAPSHOT_HOOKS"] names such an object, or its class."""
 
     def pack(self, stream: BinaryIO) -> None:
-        """Write the state. Use write() only, since the stream is a part of a file."""
+        """Write the state to `stream`. Use only write(), because the stream is a section of a larger file."""
 
     def unpack(self, stream: BinaryIO) -> None:
-        """Replace the state by the one that pack() has written. May be called again with the same data."""
+        """Replace the state with what pack() wrote. May be called more than once with the same data."""
 
 
 def load_hooks() -> dict[str, Hook]:
-    """Name -> hook. Raises SnapshotError where one cannot be imported or made, or lacks a method."""
+    """Return the hooks by name. Raises SnapshotError if one cannot be imported or instantiated, or lacks a method."""
     found = {}
     for name, path in load_settings().snapshot_hooks.items():
         with _errors_of(name, "its import", SnapshotError):
@@ -50,14 +50,14 @@ def load_hooks() -> dict[str, Hook]:
                 hook = hook()
         if not (callable(getattr(hook, "pack", None)) and callable(getattr(hook, "unpack", None))):
             raise SnapshotError(
-                f"RAFTLOG['SNAPSHOT_HOOKS'][{name!r}]: {path!r} has no pack(stream) and unpack(stream). Define both"
+                f"RAFTLOG['SNAPSHOT_HOOKS'][{name!r}]: {path!r} must define both pack(stream) and unpack(stream)"
             )
         found[name] = cast(Hook, hook)
     return found
 
 
 def pack_all(hooks: Mapping[str, Hook], file: IO[bytes]) -> list[Attachment]:
-    """Let each hook write at the end of `file`. Raises SnapshotError, OSError."""
+    """Append each hook's data to `file`. Raises SnapshotError, OSError."""
     attachments = []
     for name, hook in sorted(hooks.items()):
         offset = file.seek(0, io.SEEK_END)
@@ -72,12 +72,13 @@ def check_hooks(hooks: Mapping[str, Hook], header: SnapshotHeader, name: object)
     for attachment in header.attachments:
         if attachment.name not in hooks:
             raise SnapshotError(
-                f"{name} holds data of the hook {attachment.name!r}; name it in RAFTLOG['SNAPSHOT_HOOKS'] of this node"
+                f"{name} contains data for the hook {attachment.name!r}; add it to this node's "
+                "RAFTLOG['SNAPSHOT_HOOKS']"
             )
 
 
 def unpack_all(hooks: Mapping[str, Hook], header: SnapshotHeader, file: IO[bytes]) -> None:
-    """Let each hook read its part of `file`. If a hook is missing, none is called. Raises SnapshotError, OSError."""
+    """Pass each hook its section of `file`. If any hook is missing, none is called. Raises SnapshotError, OSError."""
     check_hooks(hooks, header, file.name)
     for attachment in header.attachments:
         stream = io.BufferedReader(cast(io.RawIOBase, PartReader(file, attachment.offset, attachment.size)))
@@ -87,18 +88,18 @@ def unpack_all(hooks: Mapping[str, Hook], header: SnapshotHeader, file: IO[bytes
 
 @contextlib.contextmanager
 def _errors_of(name: str, step: str, *passed_on: type[Exception]) -> Iterator[None]:
-    """Turn a hook's errors, except `passed_on`, into SnapshotError. Others would end the thread, and so the node."""
+    """Convert a hook's exceptions, except `passed_on`, to SnapshotError. Any other type would stop the node."""
     try:
         yield
     except passed_on:
         raise
     except Exception as error:
         problem = f"{type(error).__name__}: {error}"
-        raise SnapshotError(f"RAFTLOG['SNAPSHOT_HOOKS'][{name!r}]: {step} failed: {problem}. Mend the hook") from error
+        raise SnapshotError(f"RAFTLOG['SNAPSHOT_HOOKS'][{name!r}]: {step} failed: {problem}. Fix the hook") from error
 
 
 class _Writer(io.RawIOBase):
-    """The end of a file, as a stream of its own."""
+    """A stream that appends to a file and reports positions relative to its own start."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
@@ -115,7 +116,7 @@ class _Writer(io.RawIOBase):
 
 
 class PartReader(io.RawIOBase):
-    """`size` bytes of a file from `offset` on, as a stream of its own."""
+    """A stream over `size` bytes of a file, starting at `offset`."""
 
     def __init__(self, file: IO[bytes], offset: int, size: int) -> None:
         self._file = file

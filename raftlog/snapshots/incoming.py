@@ -1,7 +1,7 @@
-"""A snapshot that is being pulled: its file, which survives a restart.
+"""On-disk state of a snapshot that is being pulled, kept so that the transfer can resume after a restart.
 
-DATA_DIR/incoming holds three files. `part` has the bytes so far, and `about` says of which snapshot they are.
-`snapshot` appears when the file is whole, verified and durable. Only `snapshot` is ever installed.
+DATA_DIR/incoming contains three files. `part` holds the bytes received so far, and `about` identifies their snapshot.
+`snapshot` appears once the file is complete, verified and durable. Only `snapshot` is ever installed.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ import msgspec
 from raftlog.snapshots.file import SnapshotHeader, read_header, rename_durably, verify_snapshot
 from raftlog.storage.filesystem import RealFileSystem
 
-FOLDER: Final = "incoming"
-BURST: Final = 0.1  # seconds' worth of bytes that may go at once
+DIRECTORY: Final = "incoming"
+BURST: Final = 0.1  # the largest burst, in seconds at the full rate
 
 
 class About(msgspec.Struct, frozen=True):
-    """Which snapshot `part` is of."""
+    """Identifies the snapshot that `part` belongs to."""
 
     snapshot: str
     index: int
@@ -31,12 +31,12 @@ NOTHING: Final = About("", 0, 0)
 
 
 class Incoming:
-    """The folder. One thread uses it. All methods raise OSError."""
+    """The DATA_DIR/incoming directory. Used by a single thread. Any method may raise OSError."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._part, self._about, self.snapshot = (directory / name for name in ("part", "about", "snapshot"))
-        self.about = NOTHING  # the content of the file `about`. Changes: load(), begin(), drop()
+        self.about = NOTHING  # the contents of the `about` file; written by load(), begin() and drop()
 
     def load(self) -> None:
         """Find the bytes that an earlier process received."""
@@ -48,7 +48,7 @@ class Incoming:
         return self._part.stat().st_size if self._part.exists() else 0
 
     def begin(self, about: About) -> None:
-        """Continue `part` if it belongs to this snapshot. Begin anew otherwise."""
+        """Resume `part` if it belongs to this snapshot, and start over otherwise."""
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         if about != self.about or self.received > about.bytes:
             self.drop()
@@ -60,7 +60,7 @@ class Incoming:
             file.write(data)
 
     def complete(self) -> SnapshotHeader:
-        """All bytes are there: verify and sync them. Damaged bytes are removed, and SnapshotError is raised."""
+        """Verify and sync the fully received file. If it is corrupt, remove it and raise SnapshotError."""
         try:
             header = verify_snapshot(self._part)
         except BaseException:
@@ -70,7 +70,7 @@ class Incoming:
         return header
 
     def whole(self) -> SnapshotHeader | None:
-        """A snapshot that was complete before a restart. Raises SnapshotError."""
+        """Return the header of a snapshot that was completed before a restart, if any. Raises SnapshotError."""
         return read_header(self.snapshot) if self.snapshot.exists() else None
 
     def drop(self) -> None:
@@ -83,11 +83,11 @@ class Incoming:
 
 
 class RateLimit:
-    """A limit on bytes a second. Used by one thread. `now` is monotonic seconds."""
+    """A limit in bytes per second. Used by a single thread. `now` is monotonic time in seconds."""
 
     def __init__(self, bytes_per_second: float, now: float) -> None:
         self._rate = bytes_per_second
-        # When all bytes so far would have arrived at exactly the rate. Changes: delay().
+        # When the bytes so far would have arrived at exactly the permitted rate. Written by delay().
         self._paid_until = now
 
     def delay(self, size: int, now: float) -> float:

@@ -1,6 +1,6 @@
-"""Making a snapshot of a database that is in use, and installing one (paper §7; docs/internals/snapshots.md).
+"""Creating a snapshot of a live database, and installing one (paper §7; docs/internals/snapshots.md).
 
-From its making to its installation a snapshot is a file. It may be copied, sent in chunks, or kept as a backup.
+A snapshot is an ordinary file, so it can be copied, sent in chunks, or kept as a backup.
 """
 
 from __future__ import annotations
@@ -35,17 +35,18 @@ from raftlog.snapshots.signing import signing_keys
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata.applied import SCHEMA_VERSION
 
-# (index, term) of the entry that the database has applied last -> the base of a log that goes on after it. Called once,
-# before anything is copied. If it raises, no snapshot is made.
+# Maps the (index, term) of the last applied entry to the base of a log that continues from it. Called once, before
+# anything is copied. If it raises, no snapshot is created.
 Describe = Callable[[int, int], LogBase]
 
 
 def make_snapshot(
     alias: str, path: str | Path, describe: Describe, on_progress: Progress = ignore_progress
 ) -> SnapshotHeader:
-    """Write a snapshot of `DATABASES[alias]`. The file `path` appears when it is complete and durable. Any thread.
+    """Write a snapshot of `DATABASES[alias]` to `path`, which appears only once it is complete and durable.
 
-    It is read in one transaction, which blocks no writer. Raises SnapshotError, OSError, and exceptions of `describe`.
+    The database is read in a single transaction that does not block writers. Can be called from any thread. Raises
+    SnapshotError, OSError, and whatever `describe` raises.
     """
     vendor, target = _vendor(alias), Path(path)
     part = target.with_name(f"{target.name}.part")
@@ -55,14 +56,14 @@ def make_snapshot(
     def started(position: Position) -> None:
         if position.diverged:
             raise SnapshotError(
-                f"no snapshot is made of a database that differs from the majority's ({position.diverged}): make it on "
-                "another node, or heal this one first with `manage.py raft repair --database`"
+                f"cannot take a snapshot of a database that differs from the majority's ({position.diverged}): use "
+                "another node, or repair this one first with `manage.py raft repair --database`"
             )
         base = describe(position.index, position.term)
         if (base.index, base.term) != (position.index, position.term):
             raise SnapshotError(
-                f"the database stands at entry {position.index} of term {position.term}, the log at entry {base.index} "
-                f"of term {base.term}. `manage.py raft status` says how to mend this node"
+                f"the database is at entry {position.index} of term {position.term}, but the log is at entry "
+                f"{base.index} of term {base.term}. Run `manage.py raft status` to see how to repair this node"
             )
         begun.append((position, base))
 
@@ -102,15 +103,16 @@ def make_snapshot(
 def install_snapshot(
     alias: str, path: str | Path, on_progress: Progress = ignore_progress, move_aside: Callable[[], None] | None = None
 ) -> SnapshotHeader:
-    """Verify a snapshot, and replace the content of `DATABASES[alias]` by it, in one transaction.
+    """Verify a snapshot and replace the contents of `DATABASES[alias]` with it, in a single transaction.
 
-    Called where nothing is applied meanwhile: by the thread that applies entries, or before a node runs. That thread
-    has no transaction open on `alias`. The hooks come first, since nobody would call them after a crash in between.
+    Nothing may be applied concurrently, so call this from the apply thread or before the node starts, with no
+    transaction open on `alias`. Hooks are unpacked first, because after a crash between the two steps nothing would
+    call them for a database that is already installed.
 
-    `move_aside`, for a host whose node is stopped, preserves the old database. On SQLite it must move the file away, and
+    `move_aside` preserves the old database on a host whose node is stopped. On SQLite it must move the file away, and
     is called once the new file is complete. On PostgreSQL it must make a copy.
 
-    Raises SnapshotError, OSError. Then the database is unchanged, unless the error says "was installed".
+    Raises SnapshotError or OSError, in which case the database is unchanged unless the message says "was installed".
     """
     vendor, source = _vendor(alias), Path(path)
     header = verify_snapshot(source, lambda done, total: on_progress(done, 2 * total))
@@ -121,8 +123,8 @@ def install_snapshot(
     position = install(alias, source, header, lambda done, total: on_progress(total + done, 2 * total))
     if (position.cluster_id, position.index, position.term) != (header.cluster_id, header.index, header.term):
         raise SnapshotError(
-            f"{path} was installed, but the database stands at entry {position.index} of term {position.term}, and "
-            f"not at entry {header.index} of term {header.term}. Install the snapshot of another node"
+            f"{path} was installed, but the database is at entry {position.index} of term {position.term} instead "
+            f"of entry {header.index} of term {header.term}. Install a snapshot from another node"
         )
     return header
 
@@ -130,7 +132,7 @@ def install_snapshot(
 def dry_run_snapshot(alias: str, path: Path, on_progress: Progress = ignore_progress, *, is_live: bool) -> None:
     """Prove that this host can restore a verified snapshot, by restoring it and discarding the result.
 
-    `is_live`: `DATABASES[alias]` may be in use, so it must not be locked. Raises SnapshotError, OSError.
+    `is_live` means that `DATABASES[alias]` may be in use and must not be locked. Raises SnapshotError, OSError.
     """
     header = read_header(path)
     check_installable(alias, path, header)
@@ -143,7 +145,7 @@ def dry_run_snapshot(alias: str, path: Path, on_progress: Progress = ignore_prog
 def install_into(
     machine: DatabaseStateMachine, path: str | Path, on_progress: Progress = ignore_progress
 ) -> SnapshotHeader:
-    """Install a snapshot under a running state machine. Called by its thread. Raises as install_snapshot()."""
+    """Install a snapshot under a running state machine, from its thread. See install_snapshot() for errors."""
     machine.disconnect()
     header = install_snapshot(machine.alias, path, on_progress=on_progress)
     machine.database_replaced()
@@ -151,37 +153,35 @@ def install_into(
 
 
 def check_installable(alias: str, path: Path, header: SnapshotHeader) -> None:
-    """Raises SnapshotError where the snapshot is of another database system, or of a newer raftlog."""
+    """Raise SnapshotError if the snapshot is from another database vendor or a newer raftlog."""
     vendor = connections[alias].vendor
     if header.vendor != vendor:
         raise SnapshotError(
-            f"{path} is a snapshot of {header.vendor}, DATABASES[{alias!r}] is {vendor}: take a snapshot of {vendor}"
+            f"{path} is a {header.vendor} snapshot, but DATABASES[{alias!r}] is {vendor}: use a {vendor} snapshot"
         )
     if header.tables_version > SCHEMA_VERSION:
         raise SnapshotError(
-            f"{path} has raftlog's tables in version {header.tables_version}, this raftlog knows {SCHEMA_VERSION}; "
-            f"install raftlog {header.raftlog} or newer"
+            f"{path} has version {header.tables_version} of raftlog's tables, but this raftlog supports only version "
+            f"{SCHEMA_VERSION}; install raftlog {header.raftlog} or newer"
         )
 
 
 def make_durable(alias: str) -> int:
-    """Sync `DATABASES[alias]`. Returns the applied index that survives a power cut. Any thread.
+    """Sync `DATABASES[alias]` and return the applied index that would survive a power failure.
 
-    Raises SnapshotError, OSError.
+    Can be called from any thread. Raises SnapshotError, OSError.
     """
     return int(_vendor(alias).make_durable(alias))
 
 
 def estimated_bytes(alias: str) -> int:
-    """About how large a snapshot of `DATABASES[alias]` is. Any thread. Raises SnapshotError, OSError."""
+    """Estimate the size of a snapshot of `DATABASES[alias]`. Thread-safe. Raises SnapshotError, OSError."""
     return int(_vendor(alias).estimated_bytes(alias))
 
 
 def _vendor(alias: str) -> Any:
-    """The module for the database system: sqlite.py or postgresql.py. Raises SnapshotError."""
+    """Return the vendor module, sqlite.py or postgresql.py. Raises SnapshotError."""
     name = connections[alias].vendor
     if name not in ("sqlite", "postgresql"):
-        raise SnapshotError(
-            f"DATABASES[{alias!r}] is {name}; there are snapshots of sqlite and postgresql. Use one of these"
-        )
-    return importlib.import_module(f"raftlog.snapshots.{name}")  # only now, since psycopg need not be installed
+        raise SnapshotError(f"DATABASES[{alias!r}] is {name}, but snapshots require sqlite or postgresql")
+    return importlib.import_module(f"raftlog.snapshots.{name}")  # imported lazily because psycopg is optional

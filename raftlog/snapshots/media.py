@@ -1,11 +1,11 @@
-"""A hook for uploaded files: the folder MEDIA_ROOT as a tar archive.
+"""A snapshot hook for uploaded files, which packs MEDIA_ROOT as a tar archive.
 
 RAFTLOG = {"SNAPSHOT_HOOKS": {"media": "raftlog.snapshots.media.MediaFiles"}}
 
-A node that is made from a snapshot gets the files of that time. The hook does not replicate later uploads (see
-docs/howto/files.md).
+A node restored from a snapshot gets the files that existed when it was taken. The hook does not replicate later
+uploads (see docs/howto/files.md).
 
-It takes no lock. hooks.py says which threads call it.
+The hook takes no lock. See hooks.py for the threads that call it.
 """
 
 from __future__ import annotations
@@ -31,33 +31,34 @@ class MediaFiles:
 
     def __init__(self) -> None:
         if not settings.MEDIA_ROOT:
-            raise SnapshotError("the hook MediaFiles needs settings.MEDIA_ROOT: set it, or remove the hook")
+            raise SnapshotError("the MediaFiles hook requires settings.MEDIA_ROOT: set it, or remove the hook")
         self.root = Path(settings.MEDIA_ROOT).absolute()
 
     def pack(self, stream: BinaryIO) -> None:
-        # Without `dereference` the second name of a file is packed as a link, which unpack() takes for no file.
+        # Without `dereference`, a file's second hard link is packed as a link, which unpack() would skip.
         with tarfile.open(fileobj=stream, mode="w|", format=tarfile.PAX_FORMAT, dereference=True) as archive:
             for path in self._files():
                 with contextlib.suppress(FileNotFoundError):  # deleted meanwhile
                     archive.add(path, path.relative_to(self.root).as_posix(), recursive=False)
 
     def unpack(self, stream: BinaryIO) -> None:
-        """Write each file as a whole, and leave all others: this host may have the only copy of an upload."""
-        folders: set[Path] = set()
+        """Write each file atomically. Other files are kept because this host may have the only copy of an upload."""
+        directories: set[Path] = set()
         with tarfile.open(fileobj=stream, mode="r|") as archive:
             for member in archive:
                 path = Path(os.path.normpath(self.root / member.name))
-                # Resolved, so that neither ".." nor a symbolic link on the way leads out.
+                # Resolve the path so that neither ".." nor a symbolic link can escape MEDIA_ROOT.
                 if not Path(os.path.realpath(path)).is_relative_to(os.path.realpath(self.root)):
                     raise SnapshotError(
-                        f"{member.name!r} of the snapshot leads to {os.path.realpath(path)}, outside of MEDIA_ROOT. "
-                        "Replace the symbolic link on its way by a folder. If there is none, take another snapshot"
+                        f"{member.name!r} in the snapshot resolves to {os.path.realpath(path)}, outside of MEDIA_ROOT. "
+                        "Replace the symbolic link in that path with a directory or, if there is no link, use another "
+                        "snapshot"
                     )
                 if member.isfile():
                     self._write(archive, member, path)
-                    folders.update(each for each in path.parents if each.is_relative_to(self.root))
-        for folder in sorted(folders):  # else a power cut could leave the rows of the snapshot without their files
-            RealFileSystem().sync_directory(str(folder))
+                    directories.update(each for each in path.parents if each.is_relative_to(self.root))
+        for directory in sorted(directories):  # otherwise a power failure could leave rows without their files
+            RealFileSystem().sync_directory(str(directory))
 
     def _write(self, archive: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)

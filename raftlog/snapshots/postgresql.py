@@ -1,19 +1,19 @@
-"""The database part of a snapshot on PostgreSQL: the SQL that pg_dump prints, compressed with gzip.
+"""The database section of a PostgreSQL snapshot: the SQL output of pg_dump, compressed with gzip.
 
-It is plain SQL because pg_restore refuses the archives of a newer pg_dump, and hosts are upgraded one at a time.
+The format is plain SQL because pg_restore rejects archives from a newer pg_dump, and hosts are upgraded one at a time.
 
-Making: one read transaction reads the position and exports its snapshot, which pg_dump uses.
+To create a snapshot, a read transaction reads the log position and exports its MVCC snapshot for pg_dump to use.
 
-Installing: one transaction renames the project's schemas, makes those of the dump under the old names, and drops the
-renamed ones at the end. Readers see the old content until the commit. They wait only while the old schemas are dropped.
-An extension that cannot change its schema, such as PostGIS, is dropped and made anew. Its readers wait from then on.
-If the role may not move an extension, as is usual without a superuser, the transaction drops the project's objects at
-its start instead, and all readers wait for it.
-The schema `raftlog` belongs to this host (functions, sequences). It stays, and is in no snapshot.
+To install one, a single transaction renames the project's schemas, creates those of the dump under the original names,
+and finally drops the renamed ones. Readers see the old data until the commit, and block only while the old schemas are
+dropped. An extension that is not relocatable, such as PostGIS, is dropped and recreated, which blocks its readers from
+that point. If the role may not move an extension, as is usual for a non-superuser, the transaction instead drops the
+project's objects at the start, and all readers block until it ends.
 
-Settings of the host are left out too: owners, privileges, tablespaces, publications.
+The `raftlog` schema (functions and sequences) is local to this host, so it is neither dumped nor replaced. Owners,
+privileges, tablespaces and publications are also host-specific and are left out.
 
-The functions keep no state. They run on the caller's thread, each with a connection of its own.
+These functions are stateless. Each runs on the caller's thread and opens its own connection.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from raftlog.snapshots.sql_dump import load
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.transactions.table_schema import quoted
 
-POLL: Final = 0.2  # seconds between two reports of progress
+POLL: Final = 0.2  # seconds between progress reports
 OLD: Final = "raftlog_replaced_"  # prefix of schemas that are about to be dropped
 
 _DUMP: Final = (
@@ -50,8 +50,8 @@ _DUMP: Final = (
     "--no-owner",
     "--no-privileges",
     "--no-blobs",
-    "--compress=1",  # text shrinks to a third for little time
-    # The change feed is this node's.
+    "--compress=1",  # shrinks the text to a third at little cost
+    # The change feed is local to this node.
     "--exclude-table-data=raftlog_change",
     "--exclude-table-data=raftlog_changefeed",
     "--no-tablespaces",
@@ -85,7 +85,7 @@ WHERE d.refclassid = 'pg_namespace'::regclass AND d.deptype = 'n' AND object.sch
     AND d.classid <> 'pg_extension'::regclass AND NOT EXISTS (
         SELECT 1 FROM pg_depend part
         WHERE (part.classid, part.objid, part.objsubid) = (d.classid, d.objid, 0) AND part.deptype IN ('e', 'i'))"""
-# What a dump needs of the schema `raftlog`. The backend replaces these placeholders when it first applies an entry.
+# The objects in the `raftlog` schema that a dump refers to. The backend replaces them when it first applies an entry.
 _PLACEHOLDERS: Final = """DO $$ DECLARE name text; BEGIN
     IF to_regnamespace('raftlog') IS NULL THEN CREATE SCHEMA raftlog; END IF;
     CREATE SEQUENCE IF NOT EXISTS raftlog.newest MINVALUE 0;
@@ -99,11 +99,11 @@ END $$"""
 
 
 def make(alias: str, path: Path, started: Callable[[Position], None], on_progress: Progress) -> Contents:
-    """Dump the database into an empty file. `started` gets the position before anything is copied.
+    """Dump the database into an empty file. `started` is called with the position before anything is copied.
 
-    Raises SnapshotError, OSError, and what `started` raises.
+    Raises SnapshotError, OSError, and whatever `started` raises.
     """
-    with _session(alias, f"no snapshot of DATABASES[{alias!r}] could be made") as connection:
+    with _session(alias, f"could not take a snapshot of DATABASES[{alias!r}]") as connection:
         connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
         started(_read_position(connection, alias))
         snapshot, size = _value(connection, "pg_export_snapshot()"), _value(connection, _SIZE)
@@ -117,7 +117,7 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
 
 
 def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress) -> Position:
-    """Replace the content of the database. Returns where it stands then. Raises SnapshotError, OSError."""
+    """Replace the contents of the database and return its new position. Raises SnapshotError, OSError."""
     port = port_of(connections[alias])
     connections[alias].close()
     what = _failure(path, header, f"could not be installed into DATABASES[{alias!r}]")
@@ -145,7 +145,7 @@ def replace(
 def dry_run(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, is_live: bool) -> Position:
     """Restore in a transaction that is rolled back. Raises SnapshotError, OSError.
 
-    Beside a live database this happens in a scratch database, where it holds no locks that the site needs.
+    If the database is live, a scratch database is used so that the restore holds no locks that the site needs.
     """
     with contextlib.ExitStack() as stack:
         where = {"dbname": stack.enter_context(_scratch_database(alias))} if is_live else {}
@@ -158,9 +158,9 @@ def dry_run(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
 
 
 def make_durable(alias: str) -> int:
-    """Returns the applied index that a power cut leaves. Raises SnapshotError.
+    """Return the applied index that would survive a power failure. Raises SnapshotError.
 
-    The state machine commits without waiting for the disk; one commit that waits makes all earlier ones durable.
+    The state machine commits asynchronously, and one synchronous commit makes all earlier ones durable.
     """
     with _session(alias, f"DATABASES[{alias!r}] could not be made durable") as connection:
         position = _read_position(connection, alias)
@@ -170,21 +170,21 @@ def make_durable(alias: str) -> int:
 
 
 def dump(alias: str, target: Path) -> None:
-    """Write the whole database to a file for pg_restore. It is no snapshot. Raises SnapshotError."""
+    """Write the whole database to a file for pg_restore. The result is not a snapshot. Raises SnapshotError."""
     with _session(alias, f"DATABASES[{alias!r}] could not be dumped") as connection:
         _pg_dump(connection, "--format=custom", *_from_to(alias, target))
 
 
 def estimated_bytes(alias: str) -> int:
-    """The size of the database. The dump is smaller: it has no indexes, and it is compressed."""
-    with _session(alias, f"DATABASES[{alias!r}] does not say how large it is") as connection:
+    """Return the size of the database. The dump is smaller because it is compressed and has no indexes."""
+    with _session(alias, f"could not determine the size of DATABASES[{alias!r}]") as connection:
         return int(_value(connection, _SIZE))
 
 
 # The old content
 
 
-def _put_aside(connection: psycopg.Connection[Any]) -> list[str]:
+def _rename_schemas(connection: psycopg.Connection[Any]) -> list[str]:
     """Rename the project's schemas, but leave extensions under the old names. Returns the new names."""
     names = [name for (name,) in connection.execute(_SCHEMAS).fetchall()]
     extensions = [row for row in connection.execute(_EXTENSIONS).fetchall() if row[1] in names]
@@ -196,7 +196,7 @@ def _put_aside(connection: psycopg.Connection[Any]) -> list[str]:
         connection.execute(f"CREATE SCHEMA {quoted(name)}; GRANT USAGE ON SCHEMA {quoted(name)} TO PUBLIC".encode())
     for extension, schema, is_relocatable in extensions:
         name, where = quoted(extension), f"SCHEMA {quoted(schema)}"
-        if not is_relocatable:  # the extensions that require it go too, and are made again in their turn
+        if not is_relocatable:  # dependent extensions are dropped too, and recreated later in this loop
             connection.execute(f"DROP EXTENSION IF EXISTS {name} CASCADE".encode())
         connection.execute(f"CREATE EXTENSION IF NOT EXISTS {name} {where}".encode())
         if is_relocatable:
@@ -215,7 +215,7 @@ def _restore(
     connection.execute(_PLACEHOLDERS)
     try:
         with connection.transaction():
-            renamed = _put_aside(connection)
+            renamed = _rename_schemas(connection)
     except psycopg.errors.InsufficientPrivilege:
         renamed = []
         for kind, name in connection.execute(_OBJECTS).fetchall():
@@ -225,9 +225,7 @@ def _restore(
         connection.execute(f"ANALYZE {_value(connection, _OWN_RELATIONS)}".encode())
     position = _read_position(connection, alias)
     if (position.index, position.term) != (header.index, header.term):
-        raise SnapshotError(
-            f"{path} holds entry {position.index}, its header says {header.index}: take another snapshot"
-        )
+        raise SnapshotError(f"{path} holds entry {position.index}, but its header says {header.index}: use another one")
     return position, renamed
 
 
@@ -238,8 +236,8 @@ def _failure(path: Path, header: SnapshotHeader, what: str) -> str:
 @contextlib.contextmanager
 def _scratch_database(alias: str) -> Iterator[str]:
     """Create an empty database on the same server, and drop it afterwards. Yields its name."""
-    with _session(alias, f"no scratch database could be made beside DATABASES[{alias!r}]") as connection:
-        # The name is fixed, so that the next run drops what a killed one has left. The lock keeps two runs apart.
+    with _session(alias, f"could not create a scratch database next to DATABASES[{alias!r}]") as connection:
+        # A fixed name lets the next run drop what a killed run left behind. The lock serializes concurrent runs.
         name = f"raftlog_scratch_{_value(connection, 'oid FROM pg_database WHERE datname = current_database()')}"
         connection.execute("SELECT pg_advisory_lock(hashtext(%s))", (name,))
         drop = f"DROP DATABASE IF EXISTS {name} WITH (FORCE)".encode()
@@ -258,7 +256,7 @@ def _scratch_database(alias: str) -> Iterator[str]:
 
 
 def _scratch_options(connection: psycopg.Connection[Any], alias: str) -> str:
-    """The template of Django's test databases, which may have extensions that only a superuser can create."""
+    """Prefer the template of Django's test databases, which may have extensions that only a superuser can create."""
     if template := connections[alias].settings_dict.get("TEST", {}).get("TEMPLATE"):
         return f"TEMPLATE {quoted(template)}"
     options = "format('ENCODING %s LC_COLLATE %L LC_CTYPE %L', encoding, datcollate, datctype) FROM pg_database"
@@ -271,7 +269,7 @@ def _scratch_options(connection: psycopg.Connection[Any], alias: str) -> str:
 
 @contextlib.contextmanager
 def connected(alias: str, **overrides: Any) -> Iterator[psycopg.Connection[Any]]:
-    """A connection of its own, in autocommit, past Django and raftlog."""
+    """Open a separate connection in autocommit mode, bypassing Django and raftlog."""
     parameters = _parameters(alias) | overrides
     with psycopg.Connection.connect(**parameters, autocommit=True, row_factory=tuple_row) as connection:
         connection.execute("SET statement_timeout = 0; SET lock_timeout = 0")
@@ -287,7 +285,7 @@ def _value(connection: psycopg.Connection[Any], selected: str) -> Any:
 
 
 def _from_to(alias: str, target: Path) -> tuple[str, str]:
-    """Arguments of pg_dump, without the password. The programs get the password in their environment."""
+    """Return pg_dump's source and target arguments. The password is passed in the environment instead."""
     known = {option.keyword.decode() for option in Conninfo.get_defaults()} - {"password"}
     source = {name: value for name, value in _parameters(alias).items() if name in known}
     return f"--dbname={make_conninfo(**source)}", f"--file={target}"
@@ -301,11 +299,11 @@ def _parameters(alias: str) -> dict[str, Any]:
 def _pg_dump(
     connection: psycopg.Connection[Any], *arguments: str, meanwhile: Callable[[], None] = lambda: None
 ) -> None:
-    """Run pg_dump to its end, and call `meanwhile` regularly. Raises SnapshotError."""
+    """Run pg_dump to completion, calling `meanwhile` periodically. Raises SnapshotError."""
     if shutil.which("pg_dump") is None:
         raise SnapshotError(
-            "the program pg_dump is not installed. Snapshots of PostgreSQL need it: install the client package of "
-            "PostgreSQL (Debian: postgresql-client), in the server's version or newer"
+            "pg_dump is not installed, but PostgreSQL snapshots require it. Install the PostgreSQL client package "
+            "(postgresql-client on Debian), in the server's version or newer"
         )
     environment = {**os.environ, "PGPASSWORD": connection.info.password or os.environ.get("PGPASSWORD", "")}
     with tempfile.TemporaryFile() as errors:
@@ -320,21 +318,21 @@ def _pg_dump(
                 raise
         if process.returncode:
             errors.seek(0)
-            words = errors.read().decode("utf-8", "replace").strip()
+            output = errors.read().decode("utf-8", "replace").strip()
             raise SnapshotError(
-                f"pg_dump failed ({process.returncode}): {words}. "
-                "Check that the program is as new as the server, and that the role owns the database"
+                f"pg_dump failed ({process.returncode}): {output}. "
+                "Check that pg_dump is at least as new as the server, and that the role owns the database"
             )
 
 
 @contextlib.contextmanager
 def _session(alias: str, what: str, **overrides: Any) -> Iterator[psycopg.Connection[Any]]:
-    """As connected(). The driver's errors become a SnapshotError that begins with `what`."""
+    """Like connected(), but convert driver errors to a SnapshotError whose message begins with `what`."""
     try:
         with connected(alias, **overrides) as connection:
             yield connection
     except psycopg.errors.InsufficientPrivilege as error:
-        hint = "the role must own the database and what is in it (ALTER DATABASE … OWNER TO …)"
+        hint = "the role must own the database and its objects (ALTER DATABASE … OWNER TO …)"
         raise SnapshotError(f"{what}: {str(error).strip()}; {hint}") from error
     except psycopg.Error as error:
         raise SnapshotError(f"{what}: {str(error).strip()}. See PostgreSQL's log, and try again") from error

@@ -1,18 +1,18 @@
 """The thread that pulls a snapshot from a peer when this node needs one.
 
-Raft wants a snapshot when the leader offers one, or when the database is older than the log. Then the thread works
-outside of the monitor:
+Raft requests a snapshot when the leader offers one, or when the database is older than the start of the log. The
+thread then does the following, outside the monitor:
 
-1. It asks a peer for a snapshot, first the one that Raft names, and reads it in chunks, at a limited rate.
-2. It verifies and syncs the file. It reads the tables again, since somebody may have edited them meanwhile.
-3. It lets the log go on after the snapshot (runtime/snapshots.py). That is durable before the next step.
-4. It has the state-machine thread install the snapshot.
-5. It removes the file.
+1. Ask a peer for a snapshot, starting with the one that Raft suggests, and read it in chunks at a limited rate.
+2. Verify and sync the file, and scan the tables again in case someone has edited them in the meantime.
+3. Make the log continue from the snapshot (runtime/snapshots.py). This is durable before the next step.
+4. Have the state-machine thread install the snapshot.
+5. Remove the file.
 
-Received bytes survive lost connections and restarts. If a peer does not answer, the thread asks the next one. If that
-peer has another snapshot, the file is begun anew. After a crash the thread continues with the file that is there.
+Received bytes survive lost connections, restarts and crashes. If a peer does not respond, the thread asks the next
+one, and starts over if that peer has a different snapshot.
 
-Errors of a pull name no remedy, because the puller tries again by itself.
+Errors raised here suggest no fix because the puller retries automatically.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ from raftlog.transport.client_messages import RequestFailed
 
 logger = logging.getLogger("raftlog.snapshots")
 
-LOOK: Final = 0.2  # seconds between two checks whether a snapshot is wanted, or has been made
-PAUSE: Final = 1.0  # seconds after all peers were asked in vain
-REPORT: Final = 0.25  # seconds between two reports to the leader
-TIMEOUT: Final = 10.0  # seconds for an answer
-ATTEMPTS: Final = 3  # of a request to one peer, before another is asked
+POLL: Final = 0.2  # seconds between checks for whether a snapshot is needed, or is ready
+PAUSE: Final = 1.0  # seconds to wait after every peer has failed
+REPORT: Final = 0.25  # seconds between reports to the leader
+TIMEOUT: Final = 10.0  # seconds to wait for a response
+ATTEMPTS: Final = 3  # per request, before trying another peer
 
 
 # cluster.ask.Connections.ask(): (peer, name, arguments, timeout) -> answer.
@@ -49,11 +49,11 @@ Ask = Callable[[str, str, dict[str, Any], float], Any]
 
 
 class _Stopping(Exception):
-    """The node stops."""
+    """The node is stopping."""
 
 
 class _Overtaken(Exception):
-    """The snapshot is not needed any more, or is too old by now."""
+    """The snapshot is no longer needed, or has become too old."""
 
 
 class Puller:
@@ -70,19 +70,19 @@ class Puller:
         self._node_id = state.raft.node_id
         self._tally = tally
         self._stopping = threading.Event()
-        # Only main()'s thread changes the fields below. Other threads read them for status, without a lock.
-        self._step = ""  # the step under way. "": there is none, and the other fields are left from the last pull
-        self._source = ""  # the peer that was asked last
-        self._speed = 0.0  # bytes a second since the peer was asked
-        self._transfer = Transfer()  # how far the step is
+        # Only main()'s thread writes the fields below. Other threads read them for the status, without a lock.
+        self._step = ""  # the current step; if empty, the other fields describe the previous pull
+        self._source = ""  # the most recently asked peer
+        self._speed = 0.0  # bytes per second since that peer was asked
+        self._transfer = Transfer()  # progress of the current step
         self._reported_at = float("-inf")  # when `_transfer` was last reported to the leader
-        self._problem = ""  # why the last attempt failed; "": data has arrived since
+        self._problem = ""  # why the last attempt failed; cleared when data arrives
 
     def stop(self) -> None:
         self._stopping.set()
 
     def status(self) -> dict[str, Any] | None:
-        """None: no snapshot is wanted."""
+        """Return the progress of the current pull, or None if no snapshot is needed."""
         if not self._step:
             return None
         index, received, total = self._transfer
@@ -97,8 +97,8 @@ class Puller:
             "problem": self._problem,
         }
 
-    def words(self) -> str:
-        """The step under way, for `raft status`; "": none."""
+    def describe(self) -> str:
+        """Describe the current step for `raft status`, or return "" if there is none."""
         if not self._step:
             return ""
         index, received, total = self._transfer
@@ -108,7 +108,7 @@ class Puller:
         return f"{self._step} {self._source}, at entry {index}: {percent}{rate}{problem}"
 
     def main(self, set_status: Callable[[str], None]) -> None:
-        """Monitor: takes it."""
+        """Pull snapshots as needed until the node stops. Acquires the monitor."""
         self._set_status = set_status  # used by this thread alone
         self._incoming.load()
         with suppress(_Stopping):
@@ -118,13 +118,13 @@ class Puller:
                 wanted = snapshots.wanted(self._state)
                 if wanted is None:
                     set_status("waiting until a snapshot is needed")
-                    self._stopping.wait(LOOK)
+                    self._stopping.wait(POLL)
                     continue
                 try:
                     self._pull(wanted)
                 except _Overtaken as overtaken:
                     self._drop(overtaken)
-                    self._pause(LOOK)
+                    self._pause(POLL)
                 except (SnapshotError, OSError) as error:
                     self._has_failed(str(error))
 
@@ -136,7 +136,7 @@ class Puller:
         if problem != self._problem:
             fields = log_fields("snapshot_failed", node=self._node_id, reason=problem)
             logger.warning(
-                "%s: no snapshot yet: %s. The node tries again; if this stays, see the logs of its peers",
+                "%s: no snapshot yet: %s. The node will retry; if this persists, check the logs of its peers",
                 self._node_id,
                 problem,
                 extra=fields,
@@ -149,7 +149,7 @@ class Puller:
             raise _Stopping
 
     def _finish_earlier(self) -> None:
-        """Install a snapshot that was whole before a restart. Remove it if it does not help any more."""
+        """Install a snapshot that was completed before a restart, or remove it if it is no longer useful."""
         try:
             if (header := self._incoming.whole()) is not None:
                 self._check_wanted(header.index)
@@ -160,18 +160,18 @@ class Puller:
     def _drop(self, reason: Exception) -> None:
         fields = log_fields("snapshot_useless", node=self._node_id, reason=str(reason))
         level = logging.INFO if isinstance(reason, _Overtaken) else logging.WARNING
-        logger.log(level, "%s: the snapshot that was pulled is of no use: %s", self._node_id, reason, extra=fields)
+        logger.log(level, "%s: discarding the pulled snapshot: %s", self._node_id, reason, extra=fields)
         self._incoming.drop()
 
-    def _refuse_edits(self, *, anew: bool = False) -> None:
-        if edits := self._healing.edits(anew=anew):
+    def _refuse_edits(self, *, rescan: bool = False) -> None:
+        if edits := self._healing.edits(rescan=rescan):
             raise SnapshotError(edits)
-        self._pause(0)  # a node that stops breaks the scan off
+        self._pause(0)  # the scan is cut short if the node is stopping
 
     # One snapshot
 
     def _pull(self, wanted: SnapshotWanted) -> None:
-        """Raises SnapshotError, OSError, _Overtaken: no peer gave one, or the rows here must not be replaced."""
+        """Raises SnapshotError, OSError or _Overtaken if no peer supplies one, or local rows must not be replaced."""
         self._set_step("reading the tables before they are replaced by a snapshot")
         self._refuse_edits()
         problems = []
@@ -190,11 +190,11 @@ class Puller:
         raise SnapshotError("; ".join(problems) or "no peer is known")
 
     def _fetch(self, peer: str, wanted: SnapshotWanted) -> tuple[About, SnapshotHeader]:
-        """Pull one snapshot of one peer, and make it durable. Counts how that ended."""
+        """Pull a snapshot from one peer, make it durable, and record the outcome."""
         began, outcome = self._state.monitor.monotonic(), FAILED
         try:
             about = self._open(peer, wanted)
-            began = self._state.monitor.monotonic()  # without the time in which the peer made it
+            began = self._state.monitor.monotonic()  # excludes the time the peer took to create it
             self._receive(peer, about)
             self._set_step("verifying the snapshot of")
             header = self._incoming.complete()
@@ -212,7 +212,7 @@ class Puller:
         return [wanted.peer, *others] if wanted.peer else others
 
     def _request(self, peer: str, name: str, **arguments: Any) -> Any:
-        """Ask a peer, a few times if need be. Raises RequestFailed, TransportError."""
+        """Send a request to a peer, retrying if necessary. Raises RequestFailed, TransportError."""
         attempt = 1
         while True:
             try:
@@ -220,7 +220,7 @@ class Puller:
             except (NodeUnavailable, TransportError, OSError) as error:
                 if attempt == ATTEMPTS:
                     raise TransportError(str(error)) from error
-            self._pause(LOOK * attempt)
+            self._pause(POLL * attempt)
             attempt += 1
 
     def _open(self, peer: str, wanted: SnapshotWanted) -> About:
@@ -235,21 +235,21 @@ class Puller:
                 return about
             self._report(Transfer(wanted.minimum_index, answer["done"], 0), is_due=True)
             self._check_wanted(wanted.minimum_index)
-            self._pause(LOOK)
+            self._pause(POLL)
 
     def _check_wanted(self, index: int) -> None:
-        """Raises _Overtaken where a snapshot at `index` is not wanted any more."""
+        """Raise _Overtaken if a snapshot at `index` is no longer needed."""
         wanted = snapshots.wanted(self._state)
         if wanted is None:
-            raise _Overtaken("the log has come without it")
+            raise _Overtaken("the log has caught up without it")
         if index < wanted.minimum_index:
-            raise _Overtaken(f"entry {wanted.minimum_index} is needed by now, and it ends at {index}")
+            raise _Overtaken(f"it ends at entry {index}, but entry {wanted.minimum_index} is now needed")
 
     def _receive(self, peer: str, about: About) -> None:
         monotonic, incoming = self._state.monitor.monotonic, self._incoming
         received = incoming.received
         logger.info(
-            "%s: pulling a snapshot at entry %d from %s: %d bytes, %d are here",
+            "%s: pulling a snapshot at entry %d from %s: %d bytes, %d already received",
             self._node_id,
             about.index,
             peer,
@@ -275,7 +275,7 @@ class Puller:
         self._report(Transfer(about.index, received, about.bytes), is_due=True)
 
     def _report(self, transfer: Transfer, *, is_due: bool = False) -> bool:
-        """Tell the leader how far the transfer is, if that is due. Returns whether it was."""
+        """Report progress to the leader if a report is due. Return whether one was sent."""
         self._transfer = transfer
         now = self._state.monitor.monotonic()
         if not is_due and now - self._reported_at < REPORT:
@@ -287,16 +287,16 @@ class Puller:
     def _install(self, header: SnapshotHeader) -> None:
         """Raises _Overtaken, SnapshotError."""
         self._set_step("installing the snapshot of")
-        self._refuse_edits(anew=True)
+        self._refuse_edits(rescan=True)
         try:
-            self._go_on_after(header)
+            self._continue_log_after(header)
         except _Overtaken:
             self._tally.ended("install", GIVEN_UP, 0.0)
             raise
         snapshot = self._healing.offer(self._incoming.snapshot)
         with self._state.monitor:
             self._state.apply_work.notify()
-        while not snapshot.is_over.wait(LOOK):
+        while not snapshot.is_over.wait(POLL):
             done, total = snapshot.progress
             self._report(Transfer(header.index, done, total), is_due=True)
             self._pause(0)
@@ -304,12 +304,12 @@ class Puller:
             raise SnapshotError(snapshot.failure)
         self._incoming.drop()
 
-    def _go_on_after(self, header: SnapshotHeader) -> None:
-        """Let the log begin after the snapshot, durably. Raises _Overtaken."""
+    def _continue_log_after(self, header: SnapshotHeader) -> None:
+        """Durably make the log continue from the snapshot. Raises _Overtaken."""
         with self._state.monitor:
             cluster_id = self._state.raft.configuration.cluster_id
         if cluster_id and header.cluster_id and cluster_id != header.cluster_id:
-            raise _Overtaken(f"it is of cluster {header.cluster_id}, this node of {cluster_id}")
+            raise _Overtaken(f"it belongs to cluster {header.cluster_id}, but this node belongs to {cluster_id}")
         try:
             if not snapshots.restore(self._state, header.base):
                 raise _Stopping
@@ -320,4 +320,4 @@ class Puller:
         try:
             self._ask(peer, "snapshot_close", {"snapshot": about.snapshot, "by": self._node_id}, TIMEOUT)
         except (NodeUnavailable, RequestFailed, TransportError, OSError) as error:
-            logger.info("%s: %s does not know that its snapshot has arrived: %s", self._node_id, peer, error)
+            logger.info("%s: could not tell %s that its snapshot has arrived: %s", self._node_id, peer, error)

@@ -1,7 +1,7 @@
-"""Snapshots for peers: made once, read in chunks by any number of pullers, and removed after a while without a reader.
+"""Serving snapshots to peers. Each is created once, read in chunks by any number of pullers, and removed when idle.
 
-A puller sends "snapshot_open" again and again until the snapshot is ready. Then it reads pieces by "snapshot_read". The
-threads for clients' requests answer, so no heartbeat waits for them. Another thread makes the snapshots.
+A puller repeats "snapshot_open" until the snapshot is ready, and then reads chunks with "snapshot_read". Requests are
+handled by the client request threads, so they never delay a heartbeat. A separate thread creates the snapshots.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from raftlog.snapshots.tally import Tally
 
 logger = logging.getLogger("raftlog.snapshots")
 
-FOLDER: Final = "snapshots"  # of DATA_DIR
-CHUNK_BYTES: Final = 256 << 10  # the most that one answer holds
-KEEP: Final = 600.0  # seconds after the last read in which a puller that lost its connection may come back
+DIRECTORY: Final = "snapshots"  # in DATA_DIR
+CHUNK_BYTES: Final = 256 << 10  # maximum size of one response
+KEEP: Final = 600.0  # seconds to keep a snapshot after the last read, so that a disconnected puller can resume
 LINGER: Final = 30.0  # the same, once every puller has closed the snapshot
-MAX_SNAPSHOTS: Final = 2  # at one time, the one that is being made included
-WAIT: Final = 1.0  # seconds between two checks whether a snapshot must be made or removed
-MIN_FREE: Final = 64 << 20  # bytes of the disk that a snapshot must leave free
+MAX_SNAPSHOTS: Final = 2  # at any one time, including the one being created
+WAIT: Final = 1.0  # seconds between checks for snapshots to create or remove
+MIN_FREE: Final = 64 << 20  # bytes of disk space that a snapshot must leave free
 
 
 # make.make_snapshot() for one database.
@@ -49,7 +49,7 @@ class Snapshot:
         self.index = header.index
         self.id = path.name
         self.bytes = path.stat().st_size
-        self.read_at = clock.monotonic()  # when it was last opened or read, or else made
+        self.read_at = clock.monotonic()  # when it was last opened or read; initially, when it was created
         # Nodes that opened it and have not closed it.
         self.readers: set[str] = set()
 
@@ -61,10 +61,10 @@ class SnapshotServer:
     """The snapshots of one node. Any thread may answer a request. main() is the body of the thread that makes them.
 
     Args:
-        directory: a folder of this class alone.
-        make, describe: how a snapshot is made.
-        size: about how many bytes one will have.
-        tally: counts what was made, and what could not be.
+        directory: a directory for the exclusive use of this object.
+        make, describe: the functions that create a snapshot.
+        size: estimates the size of a snapshot in bytes.
+        tally: counts successes and failures.
     """
 
     def __init__(
@@ -75,13 +75,13 @@ class SnapshotServer:
         self._describe = describe
         self._size = size
         self._tally = tally
-        # Guards all fields below, and is notified when a snapshot is wanted or the node stops. While main() makes a
-        # snapshot, it does without the lock in two places: it sets `_progress`, and it looks at `_stopping`.
+        # Guards all fields below, and is notified when a snapshot is requested or the node stops. While creating a
+        # snapshot, main() writes `_progress` and reads `_stopping` without the lock.
         self._lock = threading.Condition()
         self._snapshots: dict[str, Snapshot] = {}  # by id
         self._is_making = False  # set by a request, cleared by main()
-        self._progress = (0, 0)  # bytes done, bytes in all; it counts only while `_is_making`
-        # Why the last attempt to make one failed, and when. "": it did not.
+        self._progress = (0, 0)  # bytes done, total bytes; valid only while `_is_making`
+        # Why and when the last attempt to create a snapshot failed. The text is empty if it succeeded.
         self._failure = ("", 0.0)
         self._stopping = False  # set by stop(), and never cleared
 
@@ -97,10 +97,10 @@ class SnapshotServer:
 
     @request("snapshot_open")
     def _open(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """{"minimum_index", "snapshot": one that the puller has begun, or "", "by": its node} -> a snapshot.
+        """Open a snapshot at "minimum_index" or later for the node "by", resuming "snapshot" if that is given.
 
-        Returns {"snapshot", "index", "bytes"}. While it is being made: {"snapshot": "", "done", "total"}.
-        Raises SnapshotError where none can be made.
+        Returns {"snapshot", "index", "bytes"}, or {"snapshot": "", "done", "total"} while one is being created.
+        Raises SnapshotError if none can be created.
         """
         minimum_index, by = int(arguments["minimum_index"]), str(arguments["by"])
         with self._lock:
@@ -121,11 +121,11 @@ class SnapshotServer:
 
     @request("snapshot_read")
     def _read(self, arguments: dict[str, Any]) -> bytes:
-        """{"snapshot", "offset", "by"} -> the next piece; empty at the end. Raises NoSuchSnapshot."""
+        """Return the chunk of "snapshot" at "offset", which is empty at the end. Raises NoSuchSnapshot."""
         with self._lock:
             snapshot = self._snapshots.get(str(arguments["snapshot"]))
             if snapshot is None:
-                raise NoSuchSnapshot(f"snapshot {arguments['snapshot']} was removed, or never was here: open another")
+                raise NoSuchSnapshot(f"snapshot {arguments['snapshot']} was removed or never existed: open another")
             snapshot.read_at = clock.monotonic()
             snapshot.readers.add(str(arguments["by"]))
         with snapshot.path.open("rb") as file:
@@ -134,7 +134,7 @@ class SnapshotServer:
 
     @request("snapshot_close")
     def _close(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """{"snapshot", "by"}: the puller has read all of it."""
+        """Record that the node "by" has finished reading "snapshot"."""
         with self._lock:
             snapshot = self._snapshots.get(str(arguments["snapshot"]))
             if snapshot is not None:
@@ -155,7 +155,7 @@ class SnapshotServer:
             with self._lock:
                 self._remove_unread()
                 if not self._is_making and not self._stopping:
-                    set_status("waiting for somebody who needs a snapshot")
+                    set_status("waiting for a snapshot request")
                     self._lock.wait(WAIT)
                 if self._stopping:
                     return
@@ -171,13 +171,13 @@ class SnapshotServer:
             self._check_room()
             path = self._directory / "new"
             header = self._make_snapshot(path, self._describe, self._on_progress)
-            # Two snapshots at one entry may differ, and a puller may still read the first. So the name has the digest.
+            # The name includes the digest: two snapshots at one index may differ, and the first may still have readers.
             path = path.rename(self._directory / f"{header.index}-{header.digest.hex()[:16]}")
         except (RaftlogError, OSError, ValueError, IndexError) as error:
             if not self._stopping:
                 self._tally.ended("make", tally.FAILED, clock.monotonic() - began)
                 logger.error(
-                    "no snapshot could be made: %s. Mend that on this host; the peer asks again by itself",
+                    "could not create a snapshot: %s. Fix this on this host; the peer will retry automatically",
                     error,
                     extra=log_fields("snapshot_failed", reason=str(error)),
                 )
@@ -211,7 +211,7 @@ class SnapshotServer:
         needed, free = self._size() + MIN_FREE, shutil.disk_usage(self._directory).free
         if free < needed:
             raise SnapshotError(
-                f"a snapshot takes about {needed} bytes of {self._directory}, where {free} are free: make room there"
+                f"a snapshot needs about {needed} bytes in {self._directory}, but only {free} are free: free up space"
             )
 
     def _remove_unread(self) -> None:

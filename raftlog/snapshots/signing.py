@@ -1,8 +1,8 @@
 """Signatures of backups and archived entries, made with the cluster's secret and checked before a restore.
 
-Without them anybody with write access to the bucket or disk of the backups could change the restored database. They
-could add an administrator, or, with PostgreSQL, let SQL run. A signature hides nothing: read access shows all rows.
-The functions have no state, so any thread may call them.
+Without them, anyone with write access to the backup bucket or disk could alter the restored database, for example to
+add an administrator or, on PostgreSQL, to run arbitrary SQL. Signing does not encrypt: read access reveals all rows.
+The functions are stateless and thread-safe.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ class WrongSignature(RaftlogError):
 
     def __init__(self, name: object) -> None:
         super().__init__(
-            f"{name} is not signed with a secret of this cluster. Somebody else made or changed it, or the secret was "
-            "changed. If it was, add the old one to SECRET_KEYS (or to SECRET_KEY_FALLBACKS) and try again. "
-            "`raft restore --unsigned` accepts the file. Use it only if nobody else could write the file"
+            f"{name} is not signed with a secret of this cluster. Either someone else created or modified it, or the "
+            "secret has changed. In that case, add the old secret to SECRET_KEYS (or to SECRET_KEY_FALLBACKS) and try "
+            "again. `raft restore --unsigned` skips this check; use it only if no one else could have written the file"
         )
 
 
 def signing_keys(secret_keys: Sequence[bytes]) -> list[bytes]:
-    """Keys for signatures only. The first one signs, all of them verify."""
+    """Derive keys that are used only for signatures. The first one signs, and any of them can verify."""
     return [hmac.digest(secret, b"raftlog.backups", "sha256") for secret in secret_keys]
 
 

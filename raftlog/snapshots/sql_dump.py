@@ -1,8 +1,8 @@
 """Loads the SQL of pg_dump through an open transaction, so that the caller decides whether it commits.
 
-The dump is adapted in three ways. Settings that only a newer server knows are skipped. Schemas and extensions that
-exist already are kept. And functions find the project's schemas: pg_dump empties `search_path`, which breaks each
-CHECK, index or generated column whose function calls another one without naming its schema.
+The dump is adapted in three ways. Settings that only a newer server knows are skipped. Existing schemas and extensions
+are kept. Finally, the project's schemas stay visible to functions, because pg_dump clears `search_path`, which breaks
+any CHECK, index or generated column whose function calls another by an unqualified name.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ WHERE n.nspname !~ '^(pg_|information_schema$|raftlog$|raftlog_replaced_)' AND p
 
 @contextlib.contextmanager
 def load(connection: psycopg.Connection[Any], path: Path, size: int, on_progress: Progress) -> Iterator[None]:
-    """Run the dump in the first `size` bytes of `path`. In the block, functions still find those schemas."""
+    """Run the dump in the first `size` bytes of `path`. Functions keep their `search_path` until the block ends."""
     with path.open("rb") as file, gzip.open(cast(IO[bytes], PartReader(file, 0, size))) as dump:
         functions: list[str] | None = None
         for kind, name, sql in _objects(dump):
@@ -65,7 +65,7 @@ def load(connection: psycopg.Connection[Any], path: Path, size: int, on_progress
 
 
 def _objects(dump: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, bytes]]:
-    """Type, name and statements of each object. The preamble has no type. After a COPY, the caller reads the rows."""
+    """Yield each object's type (empty for the preamble), name and SQL. After a COPY, the caller reads the rows."""
     kind = name = unrestrict = b""
     lines: list[bytes] = []
     for line in dump:
@@ -84,7 +84,7 @@ def _objects(dump: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, bytes]]:
 
 
 def _is_in_quotes(sql: bytes) -> bool:
-    """Whether the text ends inside a string or a function's body: its opening quote is then a token by itself."""
+    """Return whether the text ends inside a string or function body, whose opening quote is then a lone token."""
     text = re.sub(r"\$\d+", "", sql.decode())  # parameters in a body that is not quoted (BEGIN ATOMIC)
     return any(token.kind == Kind.OTHER and token.text in "'$\"" for token in postgresql_tokens(text))
 

@@ -1,17 +1,18 @@
-"""The database part of a snapshot on SQLite: SQLite's own backup API, both ways (rule: installed snapshots).
+"""The database section of a SQLite snapshot, written and read with SQLite's backup API (rule: installed snapshots).
 
-Making: one read transaction on a connection of its own. In WAL mode it blocks no writer. The WAL only grows meanwhile.
+A snapshot is created in one read transaction on a separate connection. In WAL mode this blocks no writer, although the
+WAL grows until it ends.
 
-Installing: one transaction writes the pages into the existing file, under the host's write lock. Open transactions go
-on reading the old content, and the next ones see the new content. After a crash the file holds one of the two.
+To install one, a single transaction writes the pages into the existing file under the host's write lock. Transactions
+that are already open keep reading the old data. After a crash, the file holds either the old or the new data.
 
-A snapshot that needs changes is prepared in a file beside the database first: its pages may have another size, and its
-indexes may hold values that another release of SQLite has computed.
+A snapshot is first converted in a file next to the database if it has a different page size, or if its indexes may
+hold values computed by another SQLite release.
 
-The API copies pages, not rows. So the rowids of tables without a primary key stay the same. Nodes know the rows of such
-tables by them. VACUUM INTO may change them.
+The backup API copies pages rather than rows, so it preserves rowids, which VACUUM INTO may change. This matters because
+nodes identify rows by rowid in tables without a primary key.
 
-The functions keep no state. They run on the caller's thread, with connections of their own.
+These functions are stateless. They run on the caller's thread and open their own connections.
 """
 
 from __future__ import annotations
@@ -35,8 +36,8 @@ from raftlog.snapshots.file import (
     read_position,
     rename_durably,
 )
-from raftlog.state_machine.apply import REBUILD_ADVICE
 from raftlog.state_machine.computed import has_computed_keys
+from raftlog.state_machine.dispatch import REBUILD_ADVICE
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.sqlite_connection import connect, file_uri
 from raftlog.state_machine.transactions.table_schema import Schema, TableSchema, quoted
@@ -48,12 +49,12 @@ LARGE_WAL: Final = 64 << 20  # bytes
 
 
 def make(alias: str, path: Path, started: Callable[[Position], None], on_progress: Progress) -> Contents:
-    """Copy the database into a new file. `started` gets the position before anything is copied.
+    """Copy the database into a new file. `started` is called with the position before anything is copied.
 
-    Raises SnapshotError, OSError, and what `started` raises.
+    Raises SnapshotError, OSError, and whatever `started` raises.
     """
     name = _name(alias)
-    with _errors(f"no snapshot of {name} could be made"), contextlib.ExitStack() as stack:
+    with _errors(f"could not take a snapshot of {name}"), contextlib.ExitStack() as stack:
         source = stack.enter_context(_connect(name, "ro"))
         source.execute("BEGIN")
         started(read_position(source, name, sqlite3.OperationalError))
@@ -70,7 +71,7 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
         for (table,) in target.execute(_NODE_LOCAL).fetchall():
             target.execute(f"DELETE FROM {table}")
         if damage := _damage(target, "quick_check"):
-            raise SnapshotError(f"{name} is damaged, so no snapshot of it is made: {damage}. {REBUILD_ADVICE}")
+            raise SnapshotError(f"{name} is damaged, so no snapshot was taken: {damage}. {REBUILD_ADVICE}")
         virtual_tables = Schema(target).virtual_tables
         names = [table for (table,) in target.execute(_TABLES).fetchall() if table not in virtual_tables]
         rows = {table: target.execute(f"SELECT count(*) FROM {quoted(table)}").fetchone()[0] for table in names}
@@ -78,7 +79,7 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
 
 
 def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress) -> Position:
-    """Replace the content of the database, or make it. Returns where it stands then. Raises SnapshotError, OSError."""
+    """Replace or create the database and return its new position. Raises SnapshotError, OSError."""
     name = _name(alias)
     is_file = not name.startswith("file:")
     if is_file:
@@ -133,14 +134,14 @@ def dry_run(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
 
 
 def make_durable(alias: str) -> int:
-    """Returns the applied index that a power cut leaves. Raises SnapshotError, OSError."""
+    """Return the applied index that would survive a power failure. Raises SnapshotError, OSError."""
     name = _name(alias)
     with _errors(f"{name} could not be made durable"), _connect(name, "rw") as connection:
         connection.execute("PRAGMA synchronous = FULL")
         (index,) = connection.execute("SELECT applied_index FROM raftlog_appliedindex WHERE id = 1").fetchone()
         if name.startswith("file:"):
             return int(index)
-        # The WAL first. Its pages count as part of the database, even if a reader blocks the checkpoint below.
+        # Sync the WAL first. Its pages are part of the database even if a reader blocks the checkpoint below.
         wal = Path(f"{name}-wal")
         mode = "PASSIVE"
         if wal.exists():
@@ -161,7 +162,7 @@ def estimated_bytes(alias: str) -> int:
     return sum(file.stat().st_size for file in files if file.exists())
 
 
-# The change feed is this node's.
+# The change feed is local to this node.
 _NODE_LOCAL: Final = "SELECT name FROM sqlite_master WHERE name IN ('raftlog_change', 'raftlog_changefeed')"
 _TABLES: Final = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite_%' ORDER BY name"
 
@@ -176,7 +177,7 @@ def _copy(source: sqlite3.Connection, target: sqlite3.Connection, on_progress: P
 
 
 def _damage(connection: sqlite3.Connection, check: str) -> str:
-    """What the PRAGMA `check` finds, if anything. A row that fails a CHECK on this release must not prevent backups."""
+    """Return the problems that the PRAGMA `check` finds. A row that fails a CHECK must not prevent backups."""
     connection.execute("PRAGMA ignore_check_constraints = ON")
     return "; ".join(text for (text,) in connection.execute(f"PRAGMA {check}(3)") if text != "ok")
 
@@ -193,9 +194,9 @@ def _computing_tables(connection: sqlite3.Connection) -> list[str]:
 
 @contextlib.contextmanager
 def _staged(alias: str, path: Path, staged: Path, on_progress: Progress) -> Iterator[Path]:
-    """Copy the snapshot's database to `staged`, with the indexes that this host computes. Removes the copy at the end.
+    """Copy the snapshot's database to `staged` and rebuild its computed indexes. Remove the copy on exit.
 
-    SQLite finds a row's index entry by computing it again, so it takes an entry from another release for corruption.
+    SQLite finds a row's index entry by recomputing it, so an entry from another release can look like corruption.
     """
 
     def remove() -> None:
@@ -216,7 +217,7 @@ def _staged(alias: str, path: Path, staged: Path, on_progress: Progress) -> Iter
                 except sqlite3.IntegrityError as error:
                     raise SnapshotError(
                         f"SQLite {sqlite3.sqlite_version} cannot rebuild the indexes of {table} in {path}: {error}. "
-                        "Install the release that made the snapshot, which `raft backup --show` names"
+                        "Install the release that created the snapshot; `raft backup --show` prints its version"
                     ) from error
         yield staged
     finally:
@@ -226,7 +227,7 @@ def _staged(alias: str, path: Path, staged: Path, on_progress: Progress) -> Iter
 def _with_pages_of(
     alias: str, target: sqlite3.Connection, source: sqlite3.Connection, path: Path, stack: contextlib.ExitStack
 ) -> sqlite3.Connection:
-    """A connection to the content of `source` in pages of the target's size, which a file in WAL mode never changes.
+    """Return a connection to the data of `source` with the target's page size, which is fixed in WAL mode.
 
     Raises SnapshotError.
     """
@@ -245,13 +246,13 @@ def _with_pages_of(
     made.execute("ATTACH ? AS snapshot", (f"{path.absolute().as_uri()}?mode=ro",))
     schema = Schema(made)
     for table in schema.supported_tables():
-        # A search index knows rows by their rowids, even where the table has another key.
+        # A full-text index identifies rows by rowid, even if the table has another key.
         is_indexed = table.watched is not None and "WITHOUT ROWID" not in schema.definition(table.name)
         if (table.hidden_key or is_indexed) and _has_other_rowids(made, table):
             raise SnapshotError(
-                f"this host's file has pages of {wanted} bytes, the snapshot has pages of {given}. SQLite "
-                f"{sqlite3.sqlite_version} changes the rowids of {table.name} in the conversion. Stop the processes of "
-                "this host, and run `manage.py raft repair --database`. Then make the new file with "
+                f"this host's database has pages of {wanted} bytes, but the snapshot has pages of {given}, and SQLite "
+                f"{sqlite3.sqlite_version} changes the rowids of {table.name} when converting. Stop this host's "
+                "processes and run `manage.py raft repair --database`. Then create the new file with "
                 f"`sqlite3 FILE 'PRAGMA page_size = {given}; VACUUM'`, and start the node"
             )
     made.execute("DETACH snapshot")
@@ -265,7 +266,7 @@ def _has_other_rowids(connection: sqlite3.Connection, table: TableSchema) -> boo
 
 
 def _name(alias: str) -> str:
-    """The path of the database. Only a database in memory, as tests have it, goes by a URI. Raises SnapshotError."""
+    """Return the database's path. Only an in-memory database, as used in tests, may be a URI. Raises SnapshotError."""
     name = str(connections[alias].settings_dict["NAME"])
     if name.startswith("file:") and "mode=memory" not in name:
         raise SnapshotError(f"DATABASES[{alias!r}]['NAME'] is the URI {name!r}, which cannot be synced. Give a path")

@@ -1,4 +1,4 @@
-"""Counts for metrics: snapshots that this node made, pulled and installed, with outcomes, bytes and seconds."""
+"""Metrics for the snapshots that this node created, pulled and installed: outcomes, bytes and seconds."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import Any, Final
 STEPS: Final = ("make", "pull", "install")
 DONE: Final = "done"
 FAILED: Final = "failed"
-GIVEN_UP: Final = "given_up"  # the snapshot was not needed any more
+GIVEN_UP: Final = "given_up"  # the snapshot was no longer needed
 OUTCOMES: Final = (DONE, FAILED, GIVEN_UP)
 
 
 class Tally:
-    """The counts of one node since its start. Thread-safe."""
+    """A node's counters since it started. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()  # protects _steps, whose numbers only grow
@@ -22,7 +22,7 @@ class Tally:
         }
 
     def ended(self, step: str, outcome: str, seconds: float, size: int = 0) -> None:
-        """One attempt is over. `size`: bytes that moved() has not counted."""
+        """Record the end of an attempt. `size` is the number of bytes not already counted by moved()."""
         with self._lock:
             counts = self._steps[step]
             counts[outcome] += 1
@@ -30,7 +30,7 @@ class Tally:
             counts["bytes"] += size
 
     def moved(self, step: str, size: int) -> None:
-        """Count bytes of an attempt that goes on."""
+        """Count bytes for an attempt that is still in progress."""
         with self._lock:
             self._steps[step]["bytes"] += size
 

@@ -1,13 +1,10 @@
-"""Rows of the replicated database that no log holds. A node neither starts with them nor replaces them.
+"""Detects data that is not in any log. A node refuses to start with it or to overwrite it (rule: unreplicated rows).
 
-An empty database gets raftlog's tables from the node. Others get them with a snapshot, or by `raft init --adopt`. So a
-database with tables of the project, to which no entry was ever applied, is somebody's data.
+A node creates raftlog's tables in an empty database. Any other database gets them from a snapshot or from `raft init
+--adopt`. A database that has project tables but has never applied an entry therefore contains someone's data.
 
-The database is read on a connection of its own, which changes nothing, not even SQLite's journal mode.
-
-Rule: unreplicated rows.
-
-It runs on the caller's thread, and keeps no state.
+The database is read on a separate connection that changes nothing, not even SQLite's journal mode. These functions are
+stateless and run on the caller's thread.
 """
 
 from __future__ import annotations
@@ -38,7 +35,7 @@ _TABLES: Final = {
     "AND NOT EXISTS (SELECT 1 FROM pg_depend d "
     "WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e') ORDER BY 1, 2",
 }
-# The schema in which raftlog's tables are, wherever this session looks for names.
+# Finds the schema that contains raftlog's tables, regardless of this session's search path.
 _OWN_SCHEMA: Final = {
     "sqlite": "SELECT 'main' FROM sqlite_master WHERE name = 'raftlog_appliedindex'",
     "postgresql": "SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace "
@@ -48,7 +45,7 @@ _POSITION: Final = "SELECT cluster_id, applied_index, applied_term FROM {}.raftl
 
 
 class Found(NamedTuple):
-    """The tables of the project, each with its schema, and the position. `applied_index` 0: no log was applied."""
+    """The project's tables as (schema, name), and the position. `applied_index` is 0 if no entry was ever applied."""
 
     tables: list[tuple[str, str]]
     cluster_id: str = ""
@@ -56,12 +53,12 @@ class Found(NamedTuple):
     applied_term: int = 0
 
     def position(self) -> tuple[str, int, int]:
-        """As DatabaseStateMachine.position()."""
+        """Return the same tuple as DatabaseStateMachine.position()."""
         return self.cluster_id, self.applied_index, self.applied_term
 
 
 def look(alias: str) -> Found:
-    """Read tables and position of `DATABASES[alias]`. A missing SQLite file stays missing. Raises DatabaseError."""
+    """Read the tables and position of `DATABASES[alias]`, without creating a SQLite file. Raises DatabaseError."""
     vendor = connections[alias].vendor
     with querying(alias) as query:
         tables = [(schema, name) for schema, name in query(_TABLES[vendor])]
@@ -70,20 +67,20 @@ def look(alias: str) -> Found:
 
 
 def count_rows(alias: str, tables: list[tuple[str, str]]) -> int:
-    """All rows of these tables. Raises what Django raises."""
+    """Return the total number of rows in these tables. Raises Django's database errors."""
     with querying(alias) as query:
         return sum(query(f"SELECT count(*) FROM {quoted(schema)}.{quoted(name)}")[0][0] for schema, name in tables)
 
 
 def rows_in_words(tables: int, rows: int) -> str:
-    """ "14 tables with 3,456 rows"."""
+    """Return a phrase such as "14 tables with 3,456 rows"."""
     return f"{tables} table{'s' * (tables != 1)} with {rows:,} row{'s' * (rows != 1)}"
 
 
 def refuse_unreplicated(settings: Settings) -> None:
     """Raises DatabaseNotAdopted if the database has tables of the project, and no log was ever applied to it.
 
-    Such tables are allowed with an ENGINE of Django's own, since each host makes its own tables then.
+    Such tables are allowed with a stock Django ENGINE, because each host then creates its own tables.
     """
     alias = settings.database
     if settings.state_machine != "database" or not port_of(connections[alias]).captures:
@@ -92,14 +89,14 @@ def refuse_unreplicated(settings: Settings) -> None:
     if not found.tables or found.applied_index:
         return
     rows = rows_in_words(len(found.tables), count_rows(alias, found.tables))
-    text = f"DATABASES[{alias!r}] has {rows} that no log holds. Nothing was changed"
+    text = f"DATABASES[{alias!r}] contains data that raftlog has not replicated ({rows}). Nothing was changed"
     if _has_log(settings):
-        text += " (`raft repair --database` would set them aside, and make the database anew from this node's log)"
+        text += " (`raft repair --database` would move the data aside and rebuild the database from this node's log)"
     raise DatabaseNotAdopted(text)
 
 
 def _has_log(settings: Settings) -> bool:
-    """Whether this node's folder holds entries."""
+    """Return whether this node's data directory contains log entries."""
     try:
         with contextlib.closing(open_for_reading(settings.data_dir)) as store:
             return store.last_index > 0
@@ -109,7 +106,7 @@ def _has_log(settings: Settings) -> bool:
 
 @contextlib.contextmanager
 def querying(alias: str) -> Iterator[Query]:
-    """A function that runs a query on a connection of its own. Without a database file it finds nothing."""
+    """Yield a function that runs a query on a separate connection. It returns no rows if the file is missing."""
     connection = connections[alias]
     with connection.wrap_database_errors:
         if connection.vendor != "sqlite":

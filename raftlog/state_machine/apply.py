@@ -51,7 +51,7 @@ from raftlog.state_machine.metadata.sessions import read_sessions
 from raftlog.state_machine.metadata.tables import ensure_tables, read_diverged, write_diverged
 from raftlog.state_machine.port import Mode, RetryBatch, port_of
 
-__all__ = ["REBUILD_ADVICE", "DatabaseStateMachine", "is_applying"]
+__all__ = ["DatabaseStateMachine", "is_applying"]
 logger = logging.getLogger("raftlog.apply")
 
 FIRST_RETRY: Final = 0.05  # seconds until an unavailable database is tried again; doubled up to LAST_RETRY

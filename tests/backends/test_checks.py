@@ -171,7 +171,7 @@ def test_rows_that_no_log_holds_are_named_before_a_migration_meets_them(options,
     monkeypatch.setitem(connections["default"].settings_dict, "NAME", str(database))
     monkeypatch.setattr(port.DJANGOS_OWN, "captures", True)
     (message,) = checks.check_adopted(None, databases=["default"])
-    assert "has 1 table with 1 row that no log holds" in message.msg
+    assert "has not replicated (1 table with 1 row)" in message.msg
     assert "raft init --adopt" in message.hint
     assert checks.check_adopted(None) == []
 

@@ -12,7 +12,7 @@ from tests.waiting import wait_until
 
 LOG = [
     "2026-11-25 23:59:59,707 INFO raftlog.snapshots: d: pulling a snapshot at entry 7 from a: 13588120 bytes",
-    "2026-11-26 00:00:00,019 WARNING raftlog.snapshots: d: the database is now a snapshot at entry 7, with 201395 rows",
+    "2026-11-26 00:00:00,019 WARNING raftlog.snapshots: d: replaced the database with a snapshot at entry 7 (12 rows)",
 ]
 
 

@@ -120,7 +120,7 @@ def test_a_damaged_snapshot_is_named_and_not_installed(machine, tmp_path):
     content = bytearray(path.read_bytes())
     content[5_000] ^= 1
     path.write_bytes(content)
-    with pytest.raises(SnapshotDamaged, match="snapshot is not what was written"):
+    with pytest.raises(SnapshotDamaged, match="snapshot does not match its checksum"):
         snapshots.install_into(machine, path)
     assert names() == ["nut", "screw", "washer"]
     add(machine, "bolt")
@@ -133,7 +133,7 @@ def test_a_file_without_its_end_is_no_snapshot(machine, tmp_path):
     content = path.read_bytes()
     for end in (0, 1, TAIL.size - 1, TAIL.size, 200, len(content) - 1):
         path.write_bytes(content[:end])
-        with pytest.raises(SnapshotError, match="is no snapshot of raftlog, or its end is missing"):
+        with pytest.raises(SnapshotError, match="is not a raftlog snapshot, or it is truncated"):
             read_header(path)
 
 
@@ -163,7 +163,7 @@ def test_no_snapshot_is_made_of_a_database_that_has_diverged(machine, tmp_path):
 def test_a_snapshot_of_a_newer_raftlog_is_refused(machine, tmp_path, monkeypatch):
     snapshots.make_snapshot(machine.alias, tmp_path / "snapshot", describe)
     monkeypatch.setattr("raftlog.snapshots.make.SCHEMA_VERSION", 1)
-    with pytest.raises(SnapshotError, match=r"raftlog's tables in version \d+, this raftlog knows 1;"):
+    with pytest.raises(SnapshotError, match=r"version \d+ of raftlog's tables, .* supports only version 1;"):
         snapshots.install_into(machine, tmp_path / "snapshot")
 
 
@@ -221,7 +221,7 @@ def test_a_snapshot_with_data_of_an_unknown_hook_is_refused(machine, tmp_path, s
     snapshots.make_snapshot(machine.alias, tmp_path / "snapshot", describe)
     settings.RAFTLOG = {}
     add(machine, "washer")
-    with pytest.raises(SnapshotError, match="holds data of the hook 'notes'; name it in RAFTLOG"):
+    with pytest.raises(SnapshotError, match="contains data for the hook 'notes'; add it to this node's RAFTLOG"):
         snapshots.install_into(machine, tmp_path / "snapshot")
     assert names() == ["nut", "screw", "washer"]
 
@@ -268,7 +268,7 @@ def test_uploaded_files_come_with_the_snapshot_and_later_uploads_stay(machine, t
 
 @pytest.mark.parametrize(
     ("path", "words"),
-    [("no.such.module", "cannot be imported"), ("os.path.join", "has no pack"), ("os.getcwd", "no pack")],
+    [("no.such.module", "cannot be imported"), ("os.path.join", "must define both"), ("os.getcwd", "must define both")],
 )
 def test_errors_name_a_wrong_hook(settings, path, words):
     settings.RAFTLOG = {"SNAPSHOT_HOOKS": {"x": path}}

@@ -191,7 +191,7 @@ def test_a_failed_install_leaves_the_database_as_it_was(database, tmp_path, monk
     content = bytearray((tmp_path / "snapshot").read_bytes())
     content[200] ^= 1
     (tmp_path / "snapshot").write_bytes(content)
-    with pytest.raises(SnapshotDamaged, match="is not what was written"):
+    with pytest.raises(SnapshotDamaged, match="does not match its checksum"):
         snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
 
 
@@ -275,7 +275,7 @@ def test_a_role_that_may_not_move_extensions_replaces_the_objects_around_them(da
     def refused(connection):
         connection.execute("DO $$ BEGIN RAISE insufficient_privilege; END $$")
 
-    monkeypatch.setattr(module, "_put_aside", refused)
+    monkeypatch.setattr(module, "_rename_schemas", refused)
     snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
     assert names(database) == ["first"]
     assert database.run("SELECT to_regclass('later'), flat('é')") == [(None, "e")]

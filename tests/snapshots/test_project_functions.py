@@ -88,7 +88,7 @@ def test_an_index_from_another_release_is_reported_and_rebuilt_by_a_snapshot(
     comparison, _ = made("abc", {}, monkeypatch=monkeypatch)
     comparison.open_reader = replicated.connection.table_reader
     assert comparison.scan(rest=9.0)
-    assert "an index of price is not what this host computes now" in comparison.status()["warnings"][0]
+    assert "an index of price differs from what this host now computes" in comparison.status()["warnings"][0]
 
     snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
 

@@ -15,7 +15,7 @@ from tests.snapshots.cluster import SnapshotCluster
 def small_and_fast(monkeypatch):
     monkeypatch.setattr(serving, "CHUNK_BYTES", 500)
     monkeypatch.setattr(pulling, "PAUSE", 0.05)
-    monkeypatch.setattr(pulling, "LOOK", 0.01)
+    monkeypatch.setattr(pulling, "POLL", 0.01)
     monkeypatch.setattr(pulling, "REPORT", 0.0)
 
 
@@ -76,7 +76,7 @@ def test_a_database_that_somebody_else_has_written_is_not_replaced(cluster):
         cluster.compact(node_id)
     cluster.edits[follower] = "300 rows"
     cluster.start(follower)
-    cluster.wait(lambda: "300 rows" in cluster.pullers[follower].words(), "it says why")
+    cluster.wait(lambda: "300 rows" in cluster.pullers[follower].describe(), "it says why")
     assert not cluster.machines[follower].installed
 
 
@@ -95,7 +95,7 @@ def test_a_database_that_somebody_writes_during_the_pull_is_not_replaced(cluster
     cluster.before_request = before
     cluster.start(follower)
     machine, puller = cluster.machines[follower], cluster.pullers[follower]
-    cluster.wait(lambda: machine.installed or "300 rows" in puller.words(), "the pull has ended")
+    cluster.wait(lambda: machine.installed or "300 rows" in puller.describe(), "the pull has ended")
     assert not machine.installed
 
 
@@ -161,12 +161,12 @@ def test_the_status_has_the_progress_of_a_pull(cluster):
     status = cluster.pullers[follower].status()
     assert (status["step"], status["bytes"]) == ("pulling a snapshot from", 2500)
     assert status["percent"] == round(100 * 2500 / status["total"], 1)
-    words = cluster.pullers[follower].words()
+    words = cluster.pullers[follower].describe()
     assert words.startswith(f"pulling a snapshot from {status['from']}, at entry {status['index']}: ")
     assert "% of 0.0 MB" in words
     goes_on.set()
     wait_healed(cluster, follower)
-    cluster.wait(lambda: not cluster.pullers[follower].words(), "nothing is pulled any more")
+    cluster.wait(lambda: not cluster.pullers[follower].describe(), "nothing is pulled any more")
 
 
 def test_a_change_of_leader_does_not_stop_a_pull(cluster):

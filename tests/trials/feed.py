@@ -48,7 +48,7 @@ OPTIONS: Final = {
     "PROPOSAL_TIMEOUT": 5.0,
 }
 TABLES: Final = ("torture_marker", "torture_hit", "torture_pair", "torture_entry")
-INSTALLED: Final = "the database is now a snapshot"
+INSTALLED: Final = "replaced the database with a snapshot"
 TIMEOUT: Final = 90.0  # seconds
 MAX_PROBLEMS: Final = 10  # the number of shown problems of each kind
 
