@@ -1,1 +1,1 @@
-"""When a majority or a database is lost: recover, back up, restore, and the ways in and out of a cluster."""
+"""Backup, restore, recovery from the loss of a majority, and moving a database into or out of a cluster."""

@@ -1,14 +1,14 @@
-"""Turns a stock Django database into the first state of a cluster (`raft init --adopt`), and back (`raft leave`).
+"""Turns a stock Django database into the initial state of a cluster (`raft init --adopt`), and back (`raft leave`).
 
-To adopt a database, entry 1 of the log makes a cluster of one. It is applied to the database as any entry is. The
-tables of raftlog are made beside those of the project. The rows of the project are the state at entry 1. The log begins
-after that entry, as if it had been compacted. So a node that joins gets a snapshot, which has the rows from before.
+To adopt a database, entry 1 of the log creates a single-node cluster and is applied like any other entry. raftlog's
+tables are created next to the project's, whose existing rows become the state at entry 1. The log begins after that
+entry, as if it had been compacted, so a joining node receives a snapshot that includes those rows.
 
-Nothing is proposed during an adoption, and an adoption that was interrupted starts over with the same cluster id.
+Nothing is proposed during an adoption. An interrupted adoption starts over with the same cluster ID.
 
-To leave, raftlog's own tables are dropped, with the functions and triggers that it keeps in PostgreSQL.
+Leaving drops raftlog's own tables and, on PostgreSQL, its functions and triggers.
 
-It runs on the main thread of a verb.
+This code runs on a subcommand's main thread.
 """
 
 from __future__ import annotations
@@ -39,18 +39,18 @@ from raftlog.storage.filesystem import RealFileSystem
 
 
 class AdoptError(RaftlogError):
-    """A database cannot become a cluster's first state, or go back; the text says why."""
+    """The database cannot be adopted by a cluster, or removed from one."""
 
 
 def earlier_log(settings: Settings, applied_index: int) -> str:
-    """Names the log that must be set aside before the database is adopted. "": there is none.
+    """Describe the log that must be moved aside before the database is adopted, or return "" if there is none.
 
-    The log of an adoption that was interrupted, or whose node was not started yet, is used again.
+    The log of an interrupted adoption, or of one whose node has not been started yet, is reused.
     """
     try:
         log = open_for_reading(settings.data_dir)
     except FileNotFoundError:
-        return f"what is left of a log that is gone (entry {applied_index})" if applied_index else ""
+        return f"the metadata of a log that no longer exists (entry {applied_index})" if applied_index else ""
     except (StorageError, OSError) as error:
         return f"a log that cannot be read ({error})"
     with contextlib.closing(log):
@@ -59,7 +59,7 @@ def earlier_log(settings: Settings, applied_index: int) -> str:
 
 
 def has_begun(settings: Settings) -> bool:
-    """Whether an adoption has begun here. Call it only if there is no earlier log, which has a cluster id too."""
+    """Return whether an adoption has begun. Call it only if there is no earlier log, which also has a cluster ID."""
     try:
         return bool(load_metadata(RealFileSystem(), str(settings.data_dir)).cluster_id)
     except FileNotFoundError:
@@ -67,16 +67,16 @@ def has_begun(settings: Settings) -> bool:
 
 
 def adopt(settings: Settings) -> Configuration:
-    """Make this host, which has a database and no log, a cluster of one. Returns its configuration.
+    """Turn this host, which has a database but no log, into a single-node cluster. Return its configuration.
 
-    Call it again after an interruption. Raises AdoptError, DirectoryInUse, StorageError, ApplyStopped, and what the
-    database raises.
+    Safe to call again after an interruption. Raises AdoptError, DirectoryInUse, StorageError, ApplyStopped, and
+    database errors.
     """
     with open_directory(settings, new_incarnation=uuid.uuid4().hex) as storage:
         if storage.log.last_index > 1 or (storage.log.last_index == 1 and storage.log.base.index == 0):
             raise AdoptError(
-                f"{settings.data_dir} has a log already, up to entry {storage.log.last_index}: run `raft init --adopt` "
-                "again, which sets it aside"
+                f"{settings.data_dir} already has a log, up to entry {storage.log.last_index}: run `raft init --adopt` "
+                "again to move it aside"
             )
         storage.set_cluster_id(storage.metadata.cluster_id or uuid.uuid4().hex)
         metadata = storage.metadata
@@ -92,10 +92,10 @@ def _apply_first_entry(alias: str, configuration: Configuration, log_time: int) 
     found = look(alias)
     if found.cluster_id == configuration.cluster_id and found.applied_index > 1:
         raise AdoptError(
-            f"DATABASES[{alias!r}] is replicated already (entry {found.applied_index} of cluster {found.cluster_id}): "
-            "`manage.py raft leave` takes raftlog out of it"
+            f"DATABASES[{alias!r}] is already replicated (entry {found.applied_index} of cluster {found.cluster_id}): "
+            "run `manage.py raft leave` to remove raftlog from it"
         )
-    _drop_own_tables(alias)  # row versions from an earlier log would lie in the new log's future
+    _drop_own_tables(alias)  # row versions from an earlier log would be ahead of the new log
     _migrate_own_app(alias)
     machine = DatabaseStateMachine(alias)
     try:
@@ -106,7 +106,7 @@ def _apply_first_entry(alias: str, configuration: Configuration, log_time: int) 
 
 
 def _migrate_own_app(alias: str) -> None:
-    """Run raftlog's migrations on Django's own backend, so that their tables are part of the first state."""
+    """Run raftlog's migrations on the stock backend, so that their tables are part of the initial state."""
     ours = connections[alias]
     stock: Any = next(base for base in type(ours).__mro__ if base.__module__.startswith("django."))
     options = {key: value for key, value in ours.settings_dict["OPTIONS"].items() if key not in ("isolation", "pool")}
@@ -127,14 +127,14 @@ def _begin_log(storage: Storage, base: LogBase) -> None:
 
 
 def leave(settings: Settings, stamp: str) -> list[str]:
-    """Take raftlog out of this host's database, and set its folder aside. Returns what was done, in words.
+    """Remove raftlog from this host's database and move its data directory aside. Return a line for each step.
 
-    The node does not run. The folder goes first, because a node must not use its log once the database has lost its
-    position. Raises DirectoryInUse, OSError, and what the database raises.
+    The node must be stopped. The directory is moved first, because a node must not use its log once the database has
+    lost its position. Raises DirectoryInUse, OSError, and database errors.
     """
     done = move_directory(settings, stamp)
     _drop_own_tables(settings.database)
-    return [*done, f"raftlog's tables are gone from DATABASES[{settings.database!r}]"]
+    return [*done, f"raftlog's tables were removed from DATABASES[{settings.database!r}]"]
 
 
 def _drop_own_tables(alias: str) -> None:

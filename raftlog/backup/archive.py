@@ -1,10 +1,10 @@
-"""Pieces of the archive: committed entries in files. The leader writes them (schedule.py), `raft restore` reads them.
+"""Archive files ("pieces") of committed entries, written by the leader (schedule.py) and read by `raft restore`.
 
     magic (8), CRC32 of the rest (4, little-endian), signature of the Piece (32), Piece in msgpack
 
-A piece is read whole, or refused. It has the term of the entry before its first. By that term and the index it is
-certain that the piece follows another one, or a snapshot (Log Matching, §5.3).
-The functions have no state, and run on the caller's thread.
+A piece is either read in full or rejected. It records the term of the entry before its first one, which together with
+the index proves that it follows a given piece or snapshot (Log Matching, §5.3).
+The functions are stateless and run on the caller's thread.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from raftlog.exceptions import InvalidEntry, RaftlogError
 from raftlog.snapshots.signing import SIGNATURE_BYTES, check_signed, signature
 
 MAGIC: Final = b"RLPIECE\n"
-_INSTEAD: Final = "take another copy of this file, or restore up to an entry before it (--to-index)"
+_INSTEAD: Final = "use another copy of this file, or restore up to an entry before it (--to-index)"
 
 
 class PieceDamaged(RaftlogError):
-    """A file of archived entries is not what was written; the text says where."""
+    """A file of archived entries is corrupt."""
 
 
 class Piece(msgspec.Struct, frozen=True):
-    """The entries of one file. Its `batches` follow each other without a gap."""
+    """The entries of one file. Its `batches` are contiguous."""
 
     cluster_id: str
     previous_term: int  # of the entry before the first
@@ -43,12 +43,12 @@ def write_piece(file: BinaryIO, piece: Piece, key: bytes) -> None:
 
 
 def read_piece(file: BinaryIO, name: str, keys: Sequence[bytes] | None) -> Piece:
-    """One of `keys` must have signed the piece (None: any key). Raises PieceDamaged, WrongSignature."""
+    """Read a piece signed by one of `keys`, or by any key if that is None. Raises PieceDamaged, WrongSignature."""
     if file.read(len(MAGIC)) != MAGIC:
-        raise PieceDamaged(f"{name} is no file of archived entries: {_INSTEAD}")
+        raise PieceDamaged(f"{name} is not a file of archived entries: {_INSTEAD}")
     checksum, signed, data = file.read(4), file.read(SIGNATURE_BYTES), file.read()
     if crc32(data, crc32(signed)).to_bytes(4, "little") != checksum:
-        raise PieceDamaged(f"{name} is cut off, or was changed: {_INSTEAD}")
+        raise PieceDamaged(f"{name} is truncated or has been modified: {_INSTEAD}")
     if keys is not None:
         check_signed(keys, data, signed, name)
     try:
@@ -56,5 +56,5 @@ def read_piece(file: BinaryIO, name: str, keys: Sequence[bytes] | None) -> Piece
         for batch in piece.batches:
             batch.check()
     except (msgspec.DecodeError, InvalidEntry) as error:
-        raise PieceDamaged(f"{name} is of another version of raftlog: restore with that one ({error})") from error
+        raise PieceDamaged(f"{name} is from another version of raftlog: restore with that version ({error})") from error
     return piece

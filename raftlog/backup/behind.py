@@ -1,7 +1,7 @@
 """Asks the other members whether this host's database lacks acknowledged writes, before `raft leave`.
 
-An acknowledged write is in the logs of a majority. So the database is complete if no log that can be read has a later
-write, and the members that do not answer could not have formed a majority among themselves.
+An acknowledged write is in the logs of a majority. The database is therefore complete if no readable log has a later
+write, and the members that do not respond could not have formed a majority by themselves.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from raftlog.snapshots.unreplicated import Found, look
 
 
 def reasons_to_be_behind(settings: Settings) -> list[str]:
-    """Why the database is, or may be, behind the cluster. Empty if it is not. This host's node does not run."""
+    """Return the reasons why the database is, or may be, behind the cluster. This host's node must be stopped."""
     found = look(settings.database)
     if not found.applied_index:
         return []
@@ -52,7 +52,7 @@ def reasons_to_be_behind(settings: Settings) -> list[str]:
             heard.add(status["node_id"])
             if status["configuration_index"] > newest_index:
                 newest, newest_index = configuration_from_data(status["configuration"]), status["configuration_index"]
-    # The only member has nobody to ask, even if its log is lost.
+    # A sole member has no one to ask, even if its log is lost.
     if not reasons and set(newest.servers) - {settings.node_id} and can_elect(newest, set(newest.servers) - heard):
         unheard = ", ".join(sorted(newest.all_voters - heard))
         reasons += [f"{unheard} may have acknowledged writes that it lacks", *silent]
@@ -60,9 +60,9 @@ def reasons_to_be_behind(settings: Settings) -> list[str]:
 
 
 def _own_log(settings: Settings, found: Found) -> Survivor | None:
-    """The log that belongs to the database. An interrupted `raft leave` may have set it aside already."""
-    folder = settings.data_dir.resolve()
-    for path in (str(folder), *sorted(glob.glob(f"{glob.escape(str(folder))}.before-*"))[-1:]):
+    """Find the database's log, which an interrupted `raft leave` may already have moved aside."""
+    directory = settings.data_dir.resolve()
+    for path in (str(directory), *sorted(glob.glob(f"{glob.escape(str(directory))}.before-*"))[-1:]):
         with contextlib.suppress(SurvivorError):
             log = read_directory(path)
             cluster_ids = (log.cluster_id, log.configuration.recovered_from)

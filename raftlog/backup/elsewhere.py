@@ -1,9 +1,9 @@
-"""Finds the rows of this host that no other member has. Verbs ask for them before they set a database aside.
+"""Finds rows on this host that no other member has. Subcommands check for them before moving a database aside.
 
-Another member that runs answers the same requests as for a comparison of rows (fingerprints/differences.py). Its
-database is read in chunks, and may change meanwhile. A row that has changed since counts as missing.
+A running member is sent the same requests as for a row comparison (fingerprints/differences.py). Its database is read
+in chunks and may change in the meantime, in which case a changed row counts as missing.
 
-It runs on the main thread of a verb.
+This code runs on a subcommand's main thread.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from raftlog.fingerprints.differences import CHUNK, TableReader, differing_table
 from raftlog.snapshots.unreplicated import Found
 from raftlog.state_machine.transactions.write_set import row_hash
 
-TIMEOUT: Final = 30.0  # seconds for one answer
+TIMEOUT: Final = 30.0  # seconds to wait for a response
 
 
 class Member(NamedTuple):
-    """Another member, whose node runs and belongs to a cluster."""
+    """Another member whose node is running and belongs to a cluster."""
 
     settings: Settings
     node_id: str
@@ -40,7 +40,7 @@ class Member(NamedTuple):
         return ask(self.settings, name, arguments, target=self.address, timeout=TIMEOUT)
 
     def holds(self, found: Found) -> bool:
-        """Whether its log has the entry at which a database stands, and so all entries before. Raises OSError."""
+        """Return whether its log has the database's last applied entry, and hence all earlier ones. Raises OSError."""
         try:
             answer = self.ask(DESCRIBE_ENTRY, {"index": found.applied_index})
         except RaftlogError:
@@ -60,21 +60,21 @@ def find_member(settings: Settings) -> Member | None:
 
 @contextlib.contextmanager
 def table_reader(alias: str) -> Iterator[TableReader]:
-    """A reader of this host's database, which must have an ENGINE of raftlog's. Raises what Django raises."""
+    """Open a reader for this host's database, which must use a raftlog ENGINE. Raises Django's database errors."""
     connection: Any = connections[alias]
     with connection.wrap_database_errors, contextlib.closing(connection.table_reader()) as reader:
         yield reader
 
 
 def changed_by_others(alias: str, tables: Sequence[tuple[str, str]]) -> list[tuple[str, str]]:
-    """Those of `tables` that have other rows than the log made."""
+    """Return those of `tables` whose rows differ from what the log produced."""
     with table_reader(alias) as reader:
         names = {name for name, _ in differing_tables(reader, lambda: None)}
     return [(schema, name) for schema, name in tables if names & {name, f"{schema}.{name}"}]
 
 
 def count_missing(member: Member, alias: str, tables: Sequence[tuple[str, str]]) -> dict[str, int]:
-    """Table -> how many of its rows `member` lacks, or has with other values. Only tables with such rows.
+    """Count, per table, the rows that `member` lacks or has with different values. Tables with none are omitted.
 
     Raises RaftlogError, OSError.
     """
@@ -100,7 +100,7 @@ def _count_missing(member: Member, reader: TableReader, table: str) -> int:
 
 
 def _hashes(member: Member, table: str, after: list[Any] | None, upto: list[Any]) -> set[bytes]:
-    """The hashes of the member's rows after one key, up to another."""
+    """Return the hashes of the member's rows with keys in the range (after, upto]."""
     hashes: set[bytes] = set()
     while True:
         found = member.ask("fingerprint_hashes", {"table": table, "after": after, "upto": upto})

@@ -1,8 +1,8 @@
-"""Empties a host's folder and database, so that its node can join a cluster. The old contents are kept beside them.
+"""Clears a host's data directory and database so that its node can join a cluster. The old contents are preserved.
 
-A folder or an SQLite file is renamed. PostgreSQL's tables are written to a file by pg_dump, and then dropped.
+A directory or SQLite file is renamed. PostgreSQL tables are dumped to a file with pg_dump and then dropped.
 
-It runs on the main thread of a verb.
+This code runs on a subcommand's main thread.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ WHERE n.nspname NOT IN ('raftlog', 'information_schema') AND n.nspname NOT LIKE 
 
 
 def move_aside(settings: Settings, note: Callable[[str], None]) -> None:
-    """Empty the folder and the database of this host, whose node does not run. `note` gets a line for each step.
+    """Clear this host's data directory and database, calling `note` for each step. The node must be stopped.
 
-    The folder goes first. If this is interrupted, the node finds a database without a log, and waits to be healed. In
-    the other order it would build the old database again from its log. Raises DirectoryInUse, OSError, DatabaseError.
+    The directory is moved first, so after an interruption the node finds a database without a log and waits for repair.
+    In the other order, it would rebuild the old database from its log. Raises DirectoryInUse, OSError, DatabaseError.
     """
     stamp = now_stamp()
     for text in move_directory(settings, stamp):
@@ -49,21 +49,21 @@ def move_aside(settings: Settings, note: Callable[[str], None]) -> None:
 
 
 def now_stamp() -> str:
-    """The time, for the names of files that are set aside. A rerun within a second must not overwrite them."""
+    """Return a timestamp for naming files that are moved aside, precise enough that a rerun cannot overwrite them."""
     return datetime.fromtimestamp(clock.wall_microseconds() / 1e6, UTC).strftime("%Y%m%d-%H%M%S-%f")
 
 
 def move_directory(settings: Settings, stamp: str) -> list[str]:
-    """Set DATA_DIR aside, if there is one. Returns a line for each step. Raises DirectoryInUse, OSError."""
-    folder = settings.data_dir.resolve()
-    if not folder.exists():
+    """Move DATA_DIR aside, if it exists. Return a line for each step. Raises DirectoryInUse, OSError."""
+    directory = settings.data_dir.resolve()
+    if not directory.exists():
         return []
-    lock = RealFileSystem().lock(f"{folder}/{LOCK}")
+    lock = RealFileSystem().lock(f"{directory}/{LOCK}")
     try:
-        _rename(folder, _kept(folder, stamp))
+        _rename(directory, _kept(directory, stamp))
         if settings.data_dir.is_symlink():  # the new log belongs on the same disk
-            RealFileSystem().make_directory(str(folder))
-        return [f"{folder} is now {_kept(folder, stamp)}"]
+            RealFileSystem().make_directory(str(directory))
+        return [f"{directory} is now {_kept(directory, stamp)}"]
     finally:
         lock.release()
 
@@ -87,7 +87,7 @@ def keep_database(settings: Settings, stamp: str) -> list[str]:
     if not look(settings.database).tables:
         return []
     _dump(settings.database, target := _dump_path(settings, stamp))
-    return [f"a copy of DATABASES[{settings.database!r}] is now in {target} (pg_restore puts it back)"]
+    return [f"a copy of DATABASES[{settings.database!r}] is now in {target} (restore it with pg_restore)"]
 
 
 def _dump(alias: str, target: Path) -> None:
@@ -107,7 +107,7 @@ def _dump_path(settings: Settings, stamp: str) -> Path:
 def _move_file(path: Path, stamp: str) -> list[str]:
     """Rename an SQLite file together with its journal, which SQLite finds by the file's name.
 
-    The journal holds committed rows, so it has both names while the file is renamed. A kill cannot separate the two.
+    The journal holds committed rows, so it is linked under both names during the rename. A crash cannot separate them.
     """
     kept, exists = _kept(path, stamp), path.exists()
     for suffix in ("-wal", "-journal"):
@@ -121,7 +121,7 @@ def _move_file(path: Path, stamp: str) -> list[str]:
 
 
 def _drop_everything(alias: str, target: Path) -> list[str]:
-    """Drop every table and view of a PostgreSQL database, and with them raftlog's schema, at once."""
+    """Atomically drop every table and view of a PostgreSQL database, along with raftlog's schema."""
     from raftlog.snapshots import postgresql
 
     with postgresql.connected(alias) as raw:
@@ -133,14 +133,14 @@ def _drop_everything(alias: str, target: Path) -> list[str]:
             for kind, name in found:
                 raw.execute(f"DROP {kind} IF EXISTS {name} CASCADE".encode())
             raw.execute("DROP SCHEMA IF EXISTS raftlog CASCADE")
-    return [f"{len(found)} tables and views of DATABASES[{alias!r}] are now in {target} (pg_restore puts them back)"]
+    return [f"{len(found)} tables and views of DATABASES[{alias!r}] are now in {target} (restore them with pg_restore)"]
 
 
 def _rename(path: Path, kept: Path) -> None:
     try:
         os.rename(path, kept)
     except OSError as error:
-        raise OSError(f"{error}. Move it away by hand, or its files if it is a mount point. Then try again") from error
+        raise OSError(f"{error}. Move it manually (or its contents, if it is a mount point) and try again") from error
     RealFileSystem().sync_directory(str(kept.parent))
 
 

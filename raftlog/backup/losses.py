@@ -1,9 +1,9 @@
-"""Counts the data that would be lost if this host's log or database were set aside (rule: unreplicated rows).
+"""Counts the data that would be lost if this host's log or database were moved aside (rule: unreplicated rows).
 
-There are two kinds: rows of the database that no log holds, and entries of the log that the database has not applied.
-A verb that sets them aside first asks the user for their number (management/confirm.py).
+There are two kinds: database rows that are not in any log, and log entries that have not been applied. Before moving
+them aside, a subcommand asks the user to confirm their number (management/confirm.py).
 
-It runs on the main thread of a verb.
+This code runs on a subcommand's main thread.
 """
 
 from __future__ import annotations
@@ -29,22 +29,22 @@ from raftlog.state_machine.port import port_of
 from raftlog.storage import Storage
 from raftlog.storage.raft_log import load_raft_log
 
-SHOWN: Final = 5  # tables that are named
+SHOWN: Final = 5  # maximum number of tables to name
 
 
 class Loss(NamedTuple):
-    """`count` rows or entries, and a description. 0 and "": there are none."""
+    """A number of rows or entries, and a description of them. The defaults mean that nothing would be lost."""
 
-    count: int = 0  # type: ignore[assignment]  # a tuple's count(), which nobody misses here
-    words: str = ""
+    count: int = 0  # type: ignore[assignment]  # shadows tuple.count(), which is not needed
+    description: str = ""
 
 
 def rows_that_no_log_holds(settings: Settings, storage: Storage | None = None) -> Loss:
-    """Rows of this host's database that no log holds. The node does not run.
+    """Count the rows in this host's database that are not in any log. The node must be stopped.
 
-    `storage` is its folder, which stays. None: the folder is set aside, too.
+    `storage` is the node's data directory if that is being kept, or None if it will be moved aside too.
 
-    Every table is read, and compared with what the log made of it. Raises BackupError.
+    Every table is read and compared with what the log produced. Raises BackupError.
     """
     alias = settings.database
     try:
@@ -52,22 +52,22 @@ def rows_that_no_log_holds(settings: Settings, storage: Storage | None = None) -
         if not found.tables:
             return Loss()
         if not port_of(connections[alias]).captures:
-            return _all(alias, found.tables, "what Django wrote of them is on this host alone")
+            return _all(alias, found.tables, "rows written through the stock backend exist only on this host")
         if not found.applied_index:
-            return _all(alias, found.tables, "no log holds them")
+            return _all(alias, found.tables, "they are not in any log")
         if storage is None and _is_only_member(settings):
             return _all(alias, found.tables, "no other host has them")
         if storage is not None and not _is_of(found, storage):
-            return _all(alias, found.tables, "they are of another log than this node's")
+            return _all(alias, found.tables, "they come from a different log than this node's")
         return _changed(settings, find_member(settings), found)
     except DjangoDatabaseError as error:
         return _not_compared(alias, error)
 
 
 def rows_that_no_member_has(settings: Settings) -> Loss:
-    """This host is about to join a cluster with an empty database. Counts its rows that the cluster lacks.
+    """Count the rows that the cluster lacks, before this host joins it with an empty database.
 
-    If the log of the cluster has the entry at which this database stands, only rows from elsewhere are compared.
+    If the cluster's log has this database's last applied entry, only tables modified outside the log are compared.
     Raises BackupError.
     """
     alias = settings.database
@@ -77,9 +77,9 @@ def rows_that_no_member_has(settings: Settings) -> Loss:
             return Loss()
         member = find_member(settings)
         if member is None:
-            return _all(alias, found.tables, "no other member answers that would have them")
+            return _all(alias, found.tables, "no other member can be reached to check for them")
         if not port_of(connections[alias]).captures:
-            return _all(alias, found.tables, "what Django wrote of them is on this host alone")
+            return _all(alias, found.tables, "rows written through the stock backend exist only on this host")
         if found.applied_index and member.holds(found):
             return _changed(settings, member, found)
         return _missing(alias, member, found.tables)
@@ -88,7 +88,7 @@ def rows_that_no_member_has(settings: Settings) -> Loss:
 
 
 def _not_compared(alias: str, error: DjangoDatabaseError) -> Loss:
-    """A damaged database has no rows to count. After another error all rows count. Raises BackupError."""
+    """A corrupt database has no rows to count. After any other error, all rows count. Raises BackupError."""
     if is_damage(error):
         return Loss()
     try:
@@ -96,12 +96,12 @@ def _not_compared(alias: str, error: DjangoDatabaseError) -> Loss:
     except DjangoDatabaseError as again:
         raise BackupError(
             f"the rows of DATABASES[{alias!r}] cannot be counted: {again}. Nothing was changed. "
-            "Make the database readable, or move it away by hand. Then run this command again"
+            "Make the database readable, or move it away manually, and run this command again"
         ) from again
 
 
 def _look(alias: str) -> Found:
-    """The tables of a database, without the table of migrations, which any migrated database has."""
+    """Like look(), but ignore the migrations table, which every migrated database has."""
     found = look(alias)
     return found._replace(
         tables=[(schema, name) for schema, name in found.tables if name != MigrationRecorder.Migration._meta.db_table]
@@ -114,10 +114,10 @@ def _all(alias: str, tables: list[tuple[str, str]], why: str) -> Loss:
 
 
 def _changed(settings: Settings, member: Member | None, found: Found) -> Loss:
-    """Rows that something else than the log has written."""
+    """Count the rows that were written outside the log."""
     tables = changed_by_others(settings.database, found.tables)
     if member is None:
-        return _all(settings.database, tables, "not all of them are what the log made")
+        return _all(settings.database, tables, "some of them were changed outside the log")
     return _missing(settings.database, member, tables)
 
 
@@ -125,12 +125,12 @@ def _missing(alias: str, member: Member, tables: list[tuple[str, str]]) -> Loss:
     try:
         missing = count_missing(member, alias, tables)
     except (RaftlogError, OSError) as error:
-        return _all(alias, tables, f"{member.node_id} does not say whether it has them ({error})")
+        return _all(alias, tables, f"{member.node_id} could not confirm that it has them ({error})")
     if not missing:
         return Loss()
     count = sum(missing.values())
     where = ", ".join(sorted(missing, key=lambda name: -missing[name])[:SHOWN]) + ", …" * (len(missing) > SHOWN)
-    return Loss(count, f"{count:,} row{'s' * (count != 1)} that {member.node_id} does not have (of {where})")
+    return Loss(count, f"{count:,} row{'s' * (count != 1)} that {member.node_id} does not have (in {where})")
 
 
 def _is_only_member(settings: Settings) -> bool:
@@ -151,7 +151,7 @@ def _is_of(found: Found, storage: Storage) -> bool:
 
 
 def entries_not_applied(settings: Settings) -> Loss:
-    """Writes in the log of this node that are not in its database. The node does not run.
+    """Count the writes in this node's log that are not in its database. The node must be stopped.
 
     A log that cannot be read, or is missing, counts as empty. Raises DatabaseError.
     """
@@ -162,12 +162,12 @@ def entries_not_applied(settings: Settings) -> Loss:
     with contextlib.closing(log):
         applied = look(settings.database).applied_index
         count = count_writes_after(log, applied)
-        words = f"{count:,} write{'s' * (count != 1)} of the log, after entry {applied}, not applied to the database"
-        return Loss(count, words) if count else Loss()
+        text = f"{count:,} write{'s' * (count != 1)} in the log, after entry {applied}, not applied to the database"
+        return Loss(count, text) if count else Loss()
 
 
 def count_writes_after(log: LogSource, index: int) -> int:
-    """The writes that follow entry `index`. An entry that was compacted away may have been one, so it counts."""
+    """Count the writes after entry `index`. Compacted entries are included because they may have been writes."""
     last_index = log.last_index
     count = max(log.first_index - 1 - index, 0)
     index += count

@@ -1,6 +1,6 @@
-"""Makes and verifies a backup: a snapshot of the database in a file or a storage, made while the database is in use.
+"""Creates and verifies backups. A backup is a snapshot of the live database, saved to a file or a Django storage.
 
-A backup is made on the main thread of a verb, or on a thread of schedule.py.
+This code runs on a subcommand's main thread, or on one of the threads in schedule.py.
 """
 
 from __future__ import annotations
@@ -29,27 +29,27 @@ from raftlog.storage.raft_log import load_raft_log
 
 # The request by which another process asks a node for an entry: {"index"} -> LogBase as plain data.
 DESCRIBE_ENTRY: Final = "describe_entry"
-OUTGOING: Final = "outgoing"  # folder in DATA_DIR for snapshots on their way to a storage
-TIMEOUT: Final = 10.0  # seconds for the node's answer
+OUTGOING: Final = "outgoing"  # directory in DATA_DIR for snapshots waiting to be uploaded
+TIMEOUT: Final = 10.0  # seconds to wait for the node's response
 
 
 def describe_applied(state: ConsensusState, store: LogStore, index: int) -> LogBase:
-    """Describe an entry that this node has applied, as its log knows it.
+    """Describe an entry that this node has applied, using its log.
 
-    Raises BackupError if the log has been compacted beyond that entry. Monitor: takes it.
+    Acquires the monitor. Raises BackupError if the log has been compacted beyond that entry.
     """
     try:
         with state.monitor:
             base = state.raft.base_at(index)
     except (IndexError, ValueError) as error:
         raise BackupError(
-            f"the log does not hold entry {index}, at which the database stands: try again ({error})"
+            f"the log does not contain entry {index}, which the database applied last: try again ({error})"
         ) from error
     return _with_log_time(store, base)
 
 
 def _with_log_time(store: LogStore, base: LogBase) -> LogBase:
-    """`base` with the log time of that very entry, if the log still holds it."""
+    """Return `base` with the exact log time of its entry, if that is still in the log."""
     if base.index < store.first_index:
         return base
     run = store.read(base.index, base.index, 1).runs[0]
@@ -57,7 +57,7 @@ def _with_log_time(store: LogStore, base: LogBase) -> LogBase:
 
 
 def describe_here(settings: Settings) -> Describe:
-    """For a process beside the node: it asks the node, or reads the node's folder if the node does not run."""
+    """Return a Describe for processes other than the node. It asks the node or, if that is stopped, reads its log."""
 
     def describe(index: int, term: int) -> LogBase:
         try:
@@ -69,50 +69,50 @@ def describe_here(settings: Settings) -> Describe:
 
 
 def describe_from_directory(settings: Settings, index: int, term: int) -> LogBase:
-    """Raises BackupError if the folder cannot be read, or if its log has another entry at `index`."""
+    """Raises BackupError if the data directory cannot be read, or if its log has a different entry at `index`."""
     try:
         with closing(open_for_reading(settings.data_dir)) as store:
             log = load_raft_log(store)
             if log.term_at(index) != term:
-                raise BackupError(f"the log in {settings.data_dir} is not that of the database: see `raft check`")
+                raise BackupError(f"the log in {settings.data_dir} does not belong to the database: see `raft check`")
             return _with_log_time(store, msgspec.structs.replace(log.base_at(index), committed_in=term))
     except (StorageError, OSError, IndexError) as error:
         raise BackupError(
-            f"no node runs here, and the log in {settings.data_dir} cannot be read: start the node with `raft run` "
-            f"({error})"
+            f"no node is running here, and the log in {settings.data_dir} cannot be read: start the node with "
+            f"`raft run` ({error})"
         ) from error
 
 
 def back_up_to_file(alias: str, path: Path, describe: Describe, on_progress: Progress) -> SnapshotHeader:
     """Raises BackupError, SnapshotError, OSError."""
     if path.exists():
-        raise BackupError(f"{path} exists already: choose another name, or delete it")
+        raise BackupError(f"{path} already exists: choose another name, or delete it")
     return make_snapshot(alias, path, describe, on_progress=on_progress)
 
 
 def back_up_to_storage(
     settings: Settings, storage: Storage, describe: Describe, on_progress: Progress, keep: int | None
 ) -> tuple[SnapshotHeader, str, list[str]]:
-    """Make a snapshot in DATA_DIR, and move it to the storage. Then keep the newest `keep` backups (None: all).
+    """Create a snapshot in DATA_DIR, move it to the storage, and keep the newest `keep` backups (all if None).
 
     Returns the header, the name in the storage, and the names of the files that were deleted. Raises BackupError,
     SnapshotError, OSError.
     """
-    folder = settings.data_dir / OUTGOING
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    directory = settings.data_dir / OUTGOING
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     try:
-        lock = RealFileSystem().lock(str(folder / "lock"))
+        lock = RealFileSystem().lock(str(directory / "lock"))
     except DirectoryInUse as error:
-        raise BackupError(f"another backup is being made in {folder}: try again when it has ended") from error
-    path = folder / "snapshot-new"
+        raise BackupError(f"another backup is in progress in {directory}: try again when it has finished") from error
+    path = directory / "snapshot-new"
     with ExitStack() as stack:
         stack.callback(lock.release)
         stack.callback(path.unlink, missing_ok=True)
-        for left in folder.glob("snapshot-*"):
+        for left in directory.glob("snapshot-*"):
             left.unlink()
         header = make_snapshot(settings.database, path, describe, on_progress=on_progress)
         if not header.cluster_id:
-            raise BackupError("the database belongs to no cluster yet: start the node first")
+            raise BackupError("the database does not belong to a cluster yet: start the node first")
         name = snapshot_name(header)
         store = BackupStore(storage, settings.cluster, header.cluster_id)
         store.save(name, stack.enter_context(path.open("rb")))
@@ -130,8 +130,10 @@ def verify_file(settings: Settings, path: Path, on_progress: Progress) -> Snapsh
     return header
 
 
-def verify_storage(settings: Settings, alias: str, folder: Path, on_progress: Progress) -> tuple[SnapshotHeader, int]:
-    """Check the newest backup of all clusters of this name, and the archive after it. `folder` takes a copy.
+def verify_storage(
+    settings: Settings, alias: str, directory: Path, on_progress: Progress
+) -> tuple[SnapshotHeader, int]:
+    """Verify the newest backup of any cluster with this name, and the archive after it, using a copy in `directory`.
 
     Returns the backup's header, and the number of archived entries that follow it. Raises BackupError, PieceDamaged,
     WrongSignature.
@@ -143,8 +145,8 @@ def verify_storage(settings: Settings, alias: str, folder: Path, on_progress: Pr
             f"there is no backup of {settings.cluster} in {alias}: make one with `raft backup --storage {alias}`"
         )
     snapshot, store = max(found, key=lambda each: each[0].made_at)
-    store.fetch(snapshot.name, folder / "snapshot")
-    header = verify_file(settings, folder / "snapshot", on_progress)
+    store.fetch(snapshot.name, directory / "snapshot")
+    header = verify_file(settings, directory / "snapshot", on_progress)
     keys = signing_keys(settings.secret_keys)
     pieces = choose_pieces(store, snapshot.index, Goal(), keys)
     return header, sum(map(len, archived_entries(store, pieces, header, Goal(), keys)))

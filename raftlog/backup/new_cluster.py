@@ -1,13 +1,16 @@
-"""Turns a folder's log into that of a new cluster, which this node begins alone (`raft recover`, `raft restore`).
+"""Turns an existing log into that of a new single-node cluster (`raft recover`, `raft restore`).
 
-The log is kept. Its last entry is a configuration in a new term, with this server as the only voter and another cluster
-id. Members of the old cluster are refused for that id, so their terms do not matter.
+The log is kept, and a configuration entry is appended in a new term, with a new cluster ID and this node as the only
+voter. Members of the old cluster are rejected because of that ID, so their terms do not matter.
 
-Three steps follow each other, and each is durable before the next. (1) `metadata` gets the new id. A node whose log has
-another id than `metadata` does not start. Its error says to repeat the verb, which then uses that id.
-(2) The hard state gets the new term, and a vote for this server. (3) The log gets the entry.
+There are three steps, each durable before the next:
 
-It runs on the main thread of a verb.
+1. `metadata` gets the new ID. A node refuses to start if its log has a different ID, and tells the user to repeat the
+   subcommand, which then reuses the new ID.
+2. The hard state gets the new term and a vote for this node.
+3. The entry is appended to the log.
+
+This code runs on a subcommand's main thread.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from raftlog.storage import Storage, open_storage
 
 
 def open_directory(settings: Settings, **if_new: Any) -> closing[Storage]:
-    """Take the folder of this host, whose node does not run. See open_storage()."""
+    """Open and lock this host's data directory. The node must be stopped. See open_storage()."""
     node_id, cluster, size = settings.node_id, settings.cluster, settings.segment_bytes
     return closing(open_storage(settings.data_dir, node_id=node_id, cluster=cluster, segment_bytes=size, **if_new))
 
@@ -33,13 +36,13 @@ def open_directory(settings: Settings, **if_new: Any) -> closing[Storage]:
 def begin_new_cluster(
     storage: Storage, former_id: str, address: str, *, last_term: int, last_log_time: int
 ) -> Configuration:
-    """Append the first configuration of the new cluster, durably. Returns it.
+    """Durably append the new cluster's first configuration, and return it.
 
     Args:
-        storage: of this node. It is open, and nobody else writes to it.
-        former_id: the cluster id in the newest configuration of its log.
-        address: of this node, the only member.
-        last_term, last_log_time: of the last entry, which the log may no longer hold.
+        storage: this node's open storage, which must have no other writer.
+        former_id: the cluster ID in the newest configuration of its log.
+        address: the address of this node, the only member.
+        last_term, last_log_time: those of the last entry, which may no longer be in the log.
 
     Raises DiskFull, StorageFailed.
     """

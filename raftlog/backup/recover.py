@@ -1,9 +1,9 @@
-"""`raft recover`: after a majority is gone for good, one survivor begins a new cluster with the log that it has.
+"""`raft recover`: after the permanent loss of a majority, one survivor starts a new cluster from its own log.
 
-The survivor with the most up-to-date log becomes the only voter. All others join it with an empty folder. Several
-voters would first have to agree on the end of their logs, and for that the lost majority is missing.
+The survivor with the most up-to-date log becomes the only voter, and the others join with an empty data directory.
+Several voters would first have to agree on the end of their logs, which requires the majority that was lost.
 
-It runs on the main thread of a verb.
+This code runs on a subcommand's main thread.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ class Plan:
     """The steps of `raft recover` on the node `survivor`."""
 
     survivor: Survivor
-    others: tuple[Survivor, ...]  # they join with an empty folder
+    others: tuple[Survivor, ...]  # these join with an empty data directory
     lost: tuple[str, ...]  # members of the cluster that are not among the survivors
-    # Whether entries that were acknowledged may be missing in the survivor's log.
+    # Whether acknowledged entries may be missing from the survivor's log.
     may_lose: bool
-    # A term above that of the survivor's last entry, in which another node may have led. 0: none is known.
+    # A term after that of the survivor's last entry, in which another node may have led, or 0 if none is known.
     later_term: int
 
     @property
@@ -37,7 +37,7 @@ class Plan:
 
 
 def make_plan(local: Survivor, others: Sequence[Survivor]) -> Plan:
-    """Raises SurvivorError if a majority is left, if another survivor has more, or if they are of two clusters."""
+    """Raises SurvivorError if a majority remains, another survivor is more up to date, or their clusters differ."""
     everybody = [local, *others]
     for survivor in others:
         _check_belongs(local, survivor)
@@ -46,19 +46,19 @@ def make_plan(local: Survivor, others: Sequence[Survivor]) -> Plan:
         raise SurvivorError(f"{', '.join(repeated)} is given more than once: name each once")
     if local.is_recovering:
         raise SurvivorError(
-            f"the disk of {local.node_id} has lost some of its log, which is not there again: use another survivor. "
-            "Where there is none, its database is what is left: `raft leave --force`, then `raft init --adopt`"
+            f"the disk of {local.node_id} has lost part of its log, which has not been repaired: use another survivor. "
+            "If there is none, start from this host's database with `raft leave --force` and `raft init --adopt`"
         )
     best = max(everybody, key=lambda survivor: (not survivor.is_recovering, survivor.rank, survivor is local))
     configuration = best.configuration
     if not configuration.servers:
         raise SurvivorError(
-            f"the log of {best.node_id} is empty: this node was never in a cluster. Give the DATA_DIR of one that was, "
-            "or restore a backup with `raft restore`"
+            f"the log of {best.node_id} is empty because this node was never in a cluster. Pass the DATA_DIR of a node "
+            "that was, or restore a backup with `raft restore`"
         )
-    if unauthenticated := sorted(set(names) - configuration.servers.keys()):
+    if non_members := sorted(set(names) - configuration.servers.keys()):
         members = ", ".join(configuration.servers)
-        raise SurvivorError(f"{', '.join(unauthenticated)} is not among the last members, {members}: leave it out")
+        raise SurvivorError(f"{', '.join(non_members)} is not among the last members, {members}: leave it out")
     # A survivor whose disk has lost entries does not vote, and counts as lost.
     whole = {survivor.node_id for survivor in everybody if not survivor.is_recovering}
     lost = tuple(sorted(configuration.servers.keys() - set(names)))
@@ -70,16 +70,16 @@ def make_plan(local: Survivor, others: Sequence[Survivor]) -> Plan:
         )
     if best is not local:
         raise SurvivorError(
-            f"{best.node_id} has more than {local.node_id} (entry {best.last_index} of term {best.last_term}, here "
-            f"{local.last_index} of term {local.last_term}): run this on {best.node_id}"
+            f"{best.node_id} is more up to date than {local.node_id} (entry {best.last_index} of term "
+            f"{best.last_term}, here {local.last_index} of term {local.last_term}): run this on {best.node_id}"
         )
     later = max(survivor.current_term for survivor in everybody)
     return Plan(
         best,
         tuple(others),
         lost,
-        # If the others could elect no leader, each majority has a whole survivor in it. Then the most up-to-date one
-        # has all committed entries (§5.4.1).
+        # If the others could not elect a leader, every majority includes a survivor with an intact log, so the most
+        # up-to-date one has all committed entries (§5.4.1).
         may_lose=can_elect(configuration, configuration.servers.keys() - whole),
         later_term=later if later > best.last_term else 0,
     )
@@ -90,7 +90,8 @@ def _check_belongs(local: Survivor, survivor: Survivor) -> None:
         ours, theirs = getattr(local, what), getattr(survivor, what)
         if ours != theirs:
             raise SurvivorError(
-                f"{survivor.node_id} is of {what} {theirs!r}, {local.node_id} of {ours!r}: use those of one cluster"
+                f"{survivor.node_id} has {what} {theirs!r}, but {local.node_id} has {ours!r}: use survivors of a "
+                "single cluster"
             )
 
 
@@ -104,15 +105,15 @@ def can_elect(configuration: Configuration, names: set[str]) -> bool:
 
 
 def carry_out(plan: Plan, settings: Settings) -> Configuration:
-    """Begin the new cluster in the folder of this node, which does not run. Returns its first configuration.
+    """Start the new cluster in this node's data directory and return its configuration. The node must be stopped.
 
-    Raises DirectoryInUse, StorageError, and SurvivorError if the folder has changed since the plan was made.
+    Raises DirectoryInUse, StorageError, and SurvivorError if the directory has changed since the plan was made.
     """
     with open_directory(settings) as storage:
         log = load_raft_log(storage.log)
         survivor = plan.survivor
         if (log.last_term, log.last_index) != survivor.rank or storage.metadata.incarnation != survivor.incarnation:
-            raise SurvivorError("the folder has changed since it was looked at: run it again")
+            raise SurvivorError("the data directory has changed since it was inspected: run the command again")
         return begin_new_cluster(
             storage, survivor.cluster_id, settings.address, last_term=log.last_term, last_log_time=log.last_log_time
         )

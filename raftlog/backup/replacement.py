@@ -1,7 +1,7 @@
-"""Fetches the snapshot that is to replace this host's database, before `raft repair` gives the old one up.
+"""Fetches the snapshot that will replace this host's database, before `raft repair` discards the old one.
 
-The snapshot is restored once as a test, because a host may be unable to load it: it may lack an extension, for example,
-or have an older release than its peers. The file stays where the node looks for one when it starts (snapshots/pull.py).
+The snapshot is first restored in a dry run, because the host may be unable to load it, for example if it lacks an
+extension or runs an older release. The file is left where the node looks for one at startup (snapshots/pull.py).
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError, SnapshotError
 from raftlog.runtime import clock
 from raftlog.snapshots.file import Progress
-from raftlog.snapshots.incoming import FOLDER, About, Incoming, RateLimit
+from raftlog.snapshots.incoming import DIRECTORY, About, Incoming, RateLimit
 from raftlog.snapshots.make import dry_run_snapshot
-from raftlog.snapshots.pull import LOOK, TIMEOUT
+from raftlog.snapshots.pull import POLL, TIMEOUT
 
 
 def fetch_replacement(settings: Settings, peers: Mapping[str, str], minimum_index: int, on_progress: Progress) -> None:
     """Try each of `peers` (node id -> address) in turn. Raises BackupError if none has a snapshot that works here."""
-    incoming, problems = Incoming(settings.data_dir / FOLDER), []
+    incoming, problems = Incoming(settings.data_dir / DIRECTORY), []
     incoming.load()
     for peer, address in peers.items():
         try:
@@ -41,7 +41,7 @@ def _fetch(settings: Settings, address: str, incoming: Incoming, minimum_index: 
     wanted = {"minimum_index": minimum_index, "snapshot": incoming.about.snapshot, "by": settings.node_id}
     with closing(connect(settings, address)) as peer:
         while not (answer := peer.request("snapshot_open", wanted, timeout=TIMEOUT))["snapshot"]:
-            clock.sleep(LOOK)
+            clock.sleep(POLL)
         about = About(answer["snapshot"], answer["index"], answer["bytes"])
         incoming.begin(about)
         named = {"snapshot": about.snapshot, "by": settings.node_id}

@@ -1,13 +1,13 @@
-"""`raft restore`: a snapshot, and archived entries after it, become the first node of a new cluster.
+"""`raft restore`: builds the first node of a new cluster from a snapshot and the archived entries that follow it.
 
-The folder is made as if its log had been compacted to the snapshot. Then follow the archived entries up to the goal.
-The last entry makes a cluster whose only voter is this node. That voter has committed all of them. So the node applies
-them when it starts, as it applies any log.
+The data directory is created as if its log had been compacted up to the snapshot. The archived entries are appended up
+to the goal, followed by a configuration with this node as the only voter. A sole voter commits its whole log, so the
+node applies these entries at startup like any others.
 
-The folder gets the new cluster's id first, and the log gets it last. A node does not start if the two differ. So a
-restore that was interrupted is never taken for complete.
+The new cluster ID is written to the directory's metadata first and to the log last. A node refuses to start if the two
+differ, so an interrupted restore is never mistaken for a complete one.
 
-It runs on the main thread of a verb.
+This code runs on a subcommand's main thread.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ from raftlog.snapshots.unreplicated import look
 from raftlog.storage.data_directory import LOCK, METADATA
 from raftlog.storage.filesystem import RealFileSystem
 
-Keys = Sequence[bytes] | None  # one of these keys must have signed the files; None: any may have
+Keys = Sequence[bytes] | None  # one of these keys must have signed the files; None skips the check
 Entries = Callable[[SnapshotHeader], Iterator[EntryBatch]]  # reads the entries after a snapshot
 
 
 @dataclass(frozen=True, slots=True)
 class Goal:
-    """The end of a restore: the last entry at or before both. `time`: microseconds since the epoch. None: no limit."""
+    """Where a restore stops: the last entry within both limits, if set. `time` is in microseconds since the epoch."""
 
     index: int | None = None
     time: int | None = None
@@ -69,12 +69,12 @@ class Restored:
 def choose_snapshot(store: BackupStore, goal: Goal, name: str = "") -> StoredSnapshot:
     """The newest snapshot that is not beyond the goal. Raises BackupError.
 
-    A snapshot has no entry from after its making. Its name gives that time in whole seconds, so one second is added.
+    A snapshot has no entries from after its creation. Its name gives that time in whole seconds, so a second is added.
     """
     snapshots = [snapshot for snapshot in store.snapshots() if not name or snapshot.name == name]
     if not snapshots:
         raise BackupError(
-            f"there is no backup {name or 'of this cluster'} in {store.folder}: `raft backup --list` shows those"
+            f"there is no backup {name or 'of this cluster'} in {store.directory}: see `raft backup --list`"
         )
     usable = [
         snapshot
@@ -84,13 +84,13 @@ def choose_snapshot(store: BackupStore, goal: Goal, name: str = "") -> StoredSna
     ]
     if not usable:
         raise BackupError(
-            f"the oldest backup, {snapshots[0].name}, was made after the moment that is asked for: ask for a later one"
+            f"the oldest backup, {snapshots[0].name}, was made after the requested point: choose a later one"
         )
     return usable[-1]
 
 
 def choose_pieces(store: BackupStore, snapshot_index: int, goal: Goal, keys: Keys) -> list[StoredPiece]:
-    """The pieces after a snapshot, without a gap. Raises BackupError if one is missing before the goal."""
+    """Return the contiguous pieces after a snapshot. Raises BackupError if one is missing before the goal."""
     chosen: list[StoredPiece] = []
     last_index = snapshot_index
     for piece in store.pieces():
@@ -100,14 +100,14 @@ def choose_pieces(store: BackupStore, snapshot_index: int, goal: Goal, keys: Key
             if chosen and _reaches(store, chosen[-1], goal, keys):
                 return chosen
             raise BackupError(
-                f"entries {last_index + 1}-{piece.first_index - 1} are not in the archive {store.folder}, so nothing "
-                f"after entry {last_index} can be restored from it; --to-index {last_index} can"
+                f"entries {last_index + 1}-{piece.first_index - 1} are not in the archive {store.directory}, so "
+                f"nothing after entry {last_index} can be restored from it; use --to-index {last_index}"
             )
         chosen.append(piece)
         last_index = piece.last_index
     if goal.index is not None and last_index < goal.index:
         raise BackupError(
-            f"the archive {store.folder} ends at entry {last_index}, before entry {goal.index}. Restore up to there: "
+            f"the archive {store.directory} ends at entry {last_index}, before entry {goal.index}. Restore it with "
             f"--to-index {last_index}"
         )
     return chosen
@@ -130,13 +130,13 @@ def archived_entries(
             piece = read_piece(file, name, keys)
         if piece.cluster_id != snapshot.cluster_id:
             raise BackupError(
-                f"{name} is of cluster {piece.cluster_id}, the backup of {snapshot.cluster_id}: keep each cluster's "
-                "files in a folder of their own, as `raft backup` does"
+                f"{name} belongs to cluster {piece.cluster_id}, but the backup belongs to {snapshot.cluster_id}: keep "
+                "each cluster's files in a separate directory, as `raft backup` does"
             )
         if piece.batches[0].first_index == last_index + 1 and piece.previous_term != last_term:
             raise PieceDamaged(
-                f"{name} follows an entry of term {piece.previous_term}, and entry {last_index} is of term "
-                f"{last_term}: it is of another cluster's log. Restore up to the entry before it: "
+                f"{name} follows an entry of term {piece.previous_term}, but entry {last_index} has term "
+                f"{last_term}, so it comes from another cluster's log. Restore the entries before it with "
                 f"--to-index {last_index}"
             )
         for whole in piece.batches:
@@ -145,7 +145,7 @@ def archived_entries(
             batch = whole.slice(last_index + 1, whole.last_index)
             if batch.first_index != last_index + 1 or batch.runs[0].term < last_term:
                 raise PieceDamaged(
-                    f"{name}: its entries cannot follow entry {last_index} of term {last_term}. Restore up to there: "
+                    f"{name}: its entries cannot follow entry {last_index} of term {last_term}. Stop before it with "
                     f"--to-index {last_index}"
                 )
             kept = goal.cut(batch)
@@ -157,14 +157,14 @@ def archived_entries(
 
 
 def refuse_data(settings: Settings) -> None:
-    """Raises BackupError if this host has a folder or a database already."""
+    """Raise BackupError if this host already has a data directory or a database."""
     found = []
     if (settings.data_dir / METADATA).exists():
-        found.append(f"a node's folder in {settings.data_dir}")
+        found.append(f"a node's data directory in {settings.data_dir}")
     if look(settings.database).tables:
         found.append(f"tables in DATABASES[{settings.database!r}]")
     if found:
-        raise BackupError(f"this host has {' and '.join(found)}: with --replace they are set aside first")
+        raise BackupError(f"this host has {' and '.join(found)}: pass --replace to move them aside first")
 
 
 def refuse_unusable(settings: Settings, path: Path, entries: Entries, on_progress: Progress) -> None:
@@ -172,7 +172,7 @@ def refuse_unusable(settings: Settings, path: Path, entries: Entries, on_progres
     header = verify_snapshot(path, on_progress)
     if header.cluster != settings.cluster:
         raise BackupError(
-            f"{path.name} is of the cluster {header.cluster!r}, RAFTLOG['CLUSTER'] is {settings.cluster!r}: "
+            f"{path.name} belongs to cluster {header.cluster!r}, but RAFTLOG['CLUSTER'] is {settings.cluster!r}: "
             "set it to the backup's name"
         )
     check_installable(settings.database, path, header)
@@ -189,10 +189,10 @@ def restore(
     *,
     replace: bool = False,
 ) -> Restored:
-    """Make the folder and the database of this host from the snapshot at `path` and the entries after it.
+    """Create this host's data directory and database from the snapshot at `path` and the entries after it.
 
-    With `replace` the old ones are set aside, but only when the new database is complete. `note` gets a line for each.
-    The caller has run check_signature() and refuse_unusable(). Raises BackupError, PieceDamaged, WrongSignature,
+    With `replace`, the old ones are moved aside once the new database is complete, and `note` is called for each. The
+    caller must have run check_signature() and refuse_unusable(). Raises BackupError, PieceDamaged, WrongSignature,
     SnapshotError, StorageError, OSError, DirectoryInUse.
     """
     stamp = now_stamp()

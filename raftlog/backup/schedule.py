@@ -1,10 +1,10 @@
-"""Regular backups: the leader archives committed entries, and makes a snapshot when the newest one is old.
+"""Scheduled backups. The leader archives committed entries, and takes a snapshot when the latest one is too old.
 
-Every node has the two threads, and only the leader's do the work. *archive* writes the entries that were committed
-since the last piece, every ARCHIVE_INTERVAL. So no more than that is lost with the cluster. *backup* makes a snapshot
-once the newest one is older than BACKUP_INTERVAL, and deletes those beyond BACKUP_KEEP.
+Every node runs two threads, but only the leader's do any work. Every ARCHIVE_INTERVAL, *archive* writes the newly
+committed entries, which bounds the data lost if the whole cluster is destroyed. *backup* takes a snapshot once the
+latest one is older than BACKUP_INTERVAL, and deletes those in excess of BACKUP_KEEP.
 
-A new leader may write some entries a second time. That is harmless, because committed entries are alike on all nodes.
+A new leader may archive some entries again, which is harmless because committed entries are identical on all nodes.
 """
 
 from __future__ import annotations
@@ -34,15 +34,15 @@ logger = logging.getLogger("raftlog.backup")
 
 PIECE_BYTES: Final = 16 << 20
 READ_BYTES: Final = 1 << 20
-MAX_KEPT_BYTES: Final = 4 << 30  # of log files that are kept because they are not archived yet
+MAX_KEPT_BYTES: Final = 4 << 30  # limit on log files retained only because they have not been archived
 NOTHING: Final = 1 << 62  # an index beyond every log
-LOOK_INTERVAL: Final = 60.0  # seconds between two looks whether a backup is due
+POLL_INTERVAL: Final = 60.0  # seconds between checks for whether a backup is due
 
 
 class BackupSchedule(Component):
-    """Part of a node. archive() and back_up_if_due() are one round of each thread.
+    """The node component that makes backups. archive() and back_up_if_due() are one iteration of each thread.
 
-    No lock guards the fields: each change is one assignment, and any thread may read them.
+    The fields need no lock because each update is a single assignment. Any thread may read them.
     """
 
     def __init__(
@@ -53,29 +53,29 @@ class BackupSchedule(Component):
         describe: Callable[[int], LogBase],
         on_death: Callable[[str, BaseException], None],
     ) -> None:
-        """Raises BackupError if BACKUP_STORAGE names no storage."""
+        """Raises BackupError if BACKUP_STORAGE does not name a usable storage."""
         super().__init__(settings.node_id, on_death)
         self._settings = settings
         self._state = service.state
         self._log = store
         self._describe = describe
         self._storage = open_storage_named(settings.backup_storage)
-        # Archiving goes on after this index. Earlier entries are archived, in a backup, or compacted.
-        # -1: the archive was not read yet. Changes: archive thread.
+        # Archiving continues after this index; earlier entries are archived, in a backup, or compacted. It is -1 until
+        # the archive has been read. The archive thread writes this field and the next three.
         self.archived_index = -1
-        # When this node last stored a piece, in microseconds since the epoch; 0: never. Changes: archive thread.
+        # When this node last stored a piece, in microseconds since the epoch, or 0 if it never has.
         self._archived_at = 0
-        # Whether this node led, and which cluster, when archive() ran last. Changes: archive thread.
+        # Whether this node was the leader, and of which cluster, when archive() last ran.
         self._led = False
         self._cluster_id = ""
-        # Why the last attempt of each thread failed. "": it did not. Changes: that thread, and compaction's.
+        # Why each thread's last attempt failed, if it did. Written by that thread and by the compaction thread.
         self._problems = {"archive": "", "backup": ""}
-        # The last backup that this node has made since its start. None: none. Changes: backup thread.
+        # The last backup that this node has made since it started, if any. Written by the backup thread.
         self._newest_backup: dict[str, Any] | None = None
         if settings.archive_interval:
             self.add_thread("archive", partial(self._repeat, "archive", settings.archive_interval, self.archive))
         if settings.backup_interval:
-            interval = min(LOOK_INTERVAL, settings.backup_interval)
+            interval = min(POLL_INTERVAL, settings.backup_interval)
             self.add_thread("backup", partial(self._repeat, "backup", interval, self.back_up_if_due))
 
     def status(self) -> dict[str, Any]:
@@ -90,9 +90,9 @@ class BackupSchedule(Component):
         }
 
     def log_must_keep_after(self) -> int:
-        """Compaction must keep the entries after this index, since they are not archived yet.
+        """Return the index after which compaction must keep entries because they have not been archived.
 
-        If the log files grow beyond MAX_KEPT_BYTES, compaction may remove them all the same, and a warning says so.
+        If the log files grow beyond MAX_KEPT_BYTES, compaction may remove them anyway, and a warning is logged.
         """
         if not self._settings.archive_interval:
             return NOTHING
@@ -100,8 +100,8 @@ class BackupSchedule(Component):
         if size > MAX_KEPT_BYTES:
             self._failed(
                 "archive",
-                f"the log files hold more than {MAX_KEPT_BYTES >> 20} MiB, so entries may be removed that are not "
-                "archived. A restore cannot go through them. Mend the storage, then make a new backup",
+                f"the log files exceed {MAX_KEPT_BYTES >> 20} MiB, so entries may be removed before they are "
+                "archived. A restore cannot get past such a gap. Fix the storage, then make a new backup",
             )
             return NOTHING
         return max(self.archived_index, 0)
@@ -109,7 +109,7 @@ class BackupSchedule(Component):
     # The archive
 
     def archive(self) -> None:
-        """Write the entries that were committed since the last time to the storage. Raises RaftlogError, OSError."""
+        """Write newly committed entries to the storage. Raises RaftlogError, OSError."""
         is_leader, commit_index, cluster_id = self._standing()
         if not cluster_id:
             return
@@ -131,7 +131,7 @@ class BackupSchedule(Component):
         base = self._log.base
         if self.archived_index < base.index:
             logger.warning(
-                "entries %d-%d were compacted before they were archived: a restore cannot go through them. Make a new "
+                "entries %d-%d were compacted before they were archived: a restore cannot get past them. Make a new "
                 "backup (raft backup --storage %s)",
                 self.archived_index + 1, base.index, self._settings.backup_storage,
                 extra=log_fields("archive_gap", index=self.archived_index + 1),
@@ -158,12 +158,12 @@ class BackupSchedule(Component):
         return batches
 
     def _term_before(self, first_index: int) -> int:
-        """Raises BackupError if the log no longer holds the entry before."""
+        """Raises BackupError if the preceding entry is no longer in the log."""
         try:
             with self._state.monitor:
                 return self._state.raft.log.term_at(first_index - 1)
         except IndexError as error:
-            text = f"the log does not begin before entry {first_index} any more, so the next try goes on later: {error}"
+            text = f"the entry before {first_index} has been compacted, so the next attempt will skip ahead: {error}"
             raise BackupError(text) from error
 
     # Backups
@@ -190,9 +190,9 @@ class BackupSchedule(Component):
 
     def _stop_if_asked(self, done: int, total: int) -> None:
         if self.stopping.is_set():
-            raise BackupError("the node stopped before the backup was complete; the next leader makes another")
+            raise BackupError("the node stopped before the backup was complete; the next leader will make another")
 
-    # Both
+    # Shared by both threads
 
     def _standing(self) -> tuple[bool, int, str]:
         with self._state.monitor:
@@ -203,7 +203,7 @@ class BackupSchedule(Component):
         """Body of both threads."""
         set_status(f"waiting for the next {what}")
         while not self.stopping.wait(interval):
-            set_status(f"looking whether the {what} is up to date")
+            set_status(f"checking whether the {what} is up to date")
             try:
                 work()
                 self._problems[what] = ""
@@ -214,7 +214,7 @@ class BackupSchedule(Component):
     def _failed(self, what: str, text: str) -> None:
         if self._problems[what] != text:
             logger.warning(
-                "%s: %s. The leader tries again by itself",
+                "%s: %s. The leader will retry automatically",
                 what,
                 text,
                 extra=log_fields("backup_failed", about=what, reason=text),

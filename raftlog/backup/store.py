@@ -1,12 +1,12 @@
-"""Keeps backups in one of Django's STORAGES, for the leader's schedule and the verbs: snapshots and pieces of the log.
+"""Stores snapshots and archived log pieces in one of Django's STORAGES, for scheduled backups and subcommands.
 
     <cluster>/<cluster id>/snapshot-<index>-<when>.raftlog
     <cluster>/<cluster id>/log-<first index>-<last index>.entries
 
-The names say all that a listing must tell, because object stores list only names. A cluster that was recovered or
-restored has another id, and so a folder of its own.
+File names carry everything a listing needs, because object stores list only names. A recovered or restored cluster has
+a new ID, and therefore its own directory.
 
-It runs on the main thread of a verb, or on a thread of schedule.py. No lock keeps them apart.
+This code runs on a subcommand's main thread or on the threads in schedule.py, with no locking between them.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ COPY_BYTES: Final = 1 << 20
 
 
 class BackupError(RaftlogError):
-    """A backup could not be made, found or read; the text says why."""
+    """A backup could not be created, found or read."""
 
 
 class StoredSnapshot(NamedTuple):
-    name: str  # within the cluster's folder
+    name: str  # within the cluster's directory
     index: int  # type: ignore[assignment]  # hides tuple.index
     made_at: datetime
 
@@ -48,11 +48,11 @@ class StoredPiece(NamedTuple):
 
 
 class BackupStore:
-    """The folder of one cluster in a storage. All methods raise BackupError in place of the storage's own errors."""
+    """One cluster's directory in a storage. All methods convert the storage's own exceptions to BackupError."""
 
     def __init__(self, storage: Storage, cluster: str, cluster_id: str) -> None:
         self.storage = storage
-        self.folder = f"{cluster}/{cluster_id}"
+        self.directory = f"{cluster}/{cluster_id}"
         self.cluster_id = cluster_id
 
     def snapshots(self) -> list[StoredSnapshot]:
@@ -64,41 +64,41 @@ class BackupStore:
         return [StoredPiece(m[0], int(m[1]), int(m[2])) for m in self._named(_PIECE)]
 
     def _named(self, pattern: re.Pattern[str]) -> list[re.Match[str]]:
-        """The numbers in names have a fixed width. So the order of the names is that of the indices."""
-        return [match for name in _listing(self.storage, self.folder)[1] if (match := pattern.fullmatch(name))]
+        """Return the matching names in index order, which is name order because the numbers have a fixed width."""
+        return [match for name in _listing(self.storage, self.directory)[1] if (match := pattern.fullmatch(name))]
 
     def save(self, name: str, source: BinaryIO) -> None:
-        """Store all of `source` under `name`. This replaces a file of that name, which may be incomplete.
+        """Store all of `source` under `name`, replacing any existing (possibly incomplete) file.
 
-        An object store shows a file only when it is whole. A file system gets it under another name first.
+        An object store shows a file only once it is complete. On a file system, it is written under a temporary name.
         """
-        whole, size = f"{self.folder}/{name}", source.seek(0, os.SEEK_END)
+        whole, size = f"{self.directory}/{name}", source.seek(0, os.SEEK_END)
         target = f"{whole}.part" if isinstance(self.storage, FileSystemStorage) else whole
         source.seek(0)
-        with _errors(self.folder):
+        with _errors(self.directory):
             if self.storage.exists(target):  # else Django would store it under another name
                 self.storage.delete(target)
             saved = target
             try:
                 saved = self.storage.save(target, File(source, name=target))
                 if saved != target or self.storage.size(target) != size:
-                    raise BackupError(f"{target} was stored incomplete, or as {saved}. Make room there, and try again")
+                    raise BackupError(f"{target} was stored incompletely, or as {saved}. Free up space and try again")
                 if target != whole:
                     rename_durably(Path(self.storage.path(target)), Path(self.storage.path(whole)))
             except BaseException:
-                with contextlib.suppress(Exception):  # by its name alone, a part would pass for the whole file
+                with contextlib.suppress(Exception):  # a partial file could be mistaken for a complete one
                     self.storage.delete(saved)
                 raise
 
     def opened(self, name: str) -> BinaryIO:
         """The caller closes the file."""
-        with _errors(self.folder):
-            return cast(BinaryIO, self.storage.open(f"{self.folder}/{name}", "rb"))
+        with _errors(self.directory):
+            return cast(BinaryIO, self.storage.open(f"{self.directory}/{name}", "rb"))
 
     def fetch(self, name: str, path: Path, on_progress: Progress = ignore_progress) -> None:
         """Copy a stored file to `path`."""
-        with _errors(self.folder):
-            total = self.storage.size(f"{self.folder}/{name}")
+        with _errors(self.directory):
+            total = self.storage.size(f"{self.directory}/{name}")
             path.touch(mode=0o600)
             with self.opened(name) as source, path.open("wb") as target:
                 while block := source.read(COPY_BYTES):
@@ -115,33 +115,33 @@ class BackupStore:
         names = [snapshot.name for snapshot in old]
         names += [piece.name for piece in self.pieces() if piece.last_index <= oldest]
         names += [part[0] for part in self._named(_PART) if int(part[1]) <= oldest]  # left by a kill
-        with _errors(self.folder):
+        with _errors(self.directory):
             for name in names:
-                self.storage.delete(f"{self.folder}/{name}")
+                self.storage.delete(f"{self.directory}/{name}")
         return names
 
 
 @contextlib.contextmanager
-def _errors(folder: str) -> Iterator[None]:
+def _errors(directory: str) -> Iterator[None]:
     try:
         yield
     except BackupError:
         raise
-    except Exception as error:  # each storage has errors of its own
+    except Exception as error:  # each storage backend has its own exceptions
         raise BackupError(
-            f"storage {folder}: {type(error).__name__}: {error}. Look whether the storage can be reached and "
-            "written, and try again"
+            f"storage {directory}: {type(error).__name__}: {error}. Check that the storage is reachable and "
+            "writable, and try again"
         ) from error
 
 
-def _listing(storage: Storage, folder: str) -> tuple[list[str], list[str]]:
-    """The folders and the files in `folder`, sorted by name."""
-    with _errors(folder):
+def _listing(storage: Storage, directory: str) -> tuple[list[str], list[str]]:
+    """The directories and the files in `directory`, sorted by name."""
+    with _errors(directory):
         try:
-            folders, files = storage.listdir(folder)
-        except FileNotFoundError:  # a file system has no folder yet
+            directories, files = storage.listdir(directory)
+        except FileNotFoundError:  # on a file system, the directory may not exist yet
             return [], []
-    return sorted(folders), sorted(files)
+    return sorted(directories), sorted(files)
 
 
 def open_storage_named(alias: str) -> Storage:

@@ -1,6 +1,6 @@
-"""Recognizes what an interrupted `raft restore` has left, so that the same command can be run again.
+"""Recognizes the leftovers of an interrupted `raft restore`, so that the same command can be run again.
 
-A restore installs the database, sets the old directory aside, and makes a new one (rule: repeatable subcommands).
+A restore installs the database, moves the old directory aside, and creates a new one (rule: repeatable subcommands).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from raftlog.storage.filesystem import RealFileSystem
 
 
 def is_installed(settings: Settings, header: SnapshotHeader) -> bool:
-    """Whether the database is this very snapshot, unchanged, so that replacing it loses no row."""
+    """Return whether the database is an unmodified copy of this snapshot, so that replacing it loses nothing."""
     alias = settings.database
     try:
         found = look(alias)
@@ -30,9 +30,9 @@ def is_installed(settings: Settings, header: SnapshotHeader) -> bool:
 
 
 def has_restored_log(settings: Settings, header: SnapshotHeader) -> bool:
-    """Whether a restore made DATA_DIR, which then has a cluster id and an incarnation that the snapshot does not know.
+    """Return whether a restore created DATA_DIR, in which case its cluster ID and incarnation are not in the snapshot.
 
-    If is_installed() too, no node has run with it, because the database would have moved on.
+    If is_installed() is also true, no node has run with it, because the database would have advanced.
     """
     try:
         metadata = load_metadata(RealFileSystem(), str(settings.data_dir))

@@ -56,7 +56,7 @@ def confirm_loss(output: Output, question: str, loss: Loss, options: dict[str, A
         # --move-aside is an answer too, and an interrupted run may have set the rows aside already.
         confirm(output, question, options | {"noinput": options["noinput"] or options["move_aside"] is not None})
         return
-    question = f"{question} That sets aside {loss.words}."
+    question = f"{question} That sets aside {loss.description}."
     if options["move_aside"] is not None or options["noinput"] or output.as_json:
         if options["move_aside"] != loss.count:
             raise CommandError(f"{question} Nothing was changed. To do it all the same, say --move-aside {loss.count}")

@@ -80,9 +80,9 @@ def test_an_adopted_database_is_the_state_at_entry_one(databases, settings):
         assert sorted(Item.objects.values_list("name", flat=True)) == ["four", "one", "two"]
         connection.close()
         assert "up to entry 1" in earlier_log(settings, 4)
-        with pytest.raises(AdoptError, match="is replicated already"):
+        with pytest.raises(AdoptError, match="is already replicated"):
             adopt(settings)
-        assert any("tables are gone" in text for text in leave(settings, "before"))
+        assert any("tables were removed" in text for text in leave(settings, "before"))
     assert not settings.data_dir.exists()
     with default_database(stock):
         tables = connection.introspection.table_names()
@@ -121,7 +121,7 @@ def test_a_folder_or_a_database_of_a_cluster_is_refused(databases, settings, tmp
     storage.log.append(EntryBatch(1, [Run(count=1, term=1, log_time=1)], [b"\0"]))
     storage.log.sync()
     storage.close()
-    with default_database(ours), pytest.raises(AdoptError, match="has a log already, up to entry 1"):
+    with default_database(ours), pytest.raises(AdoptError, match="already has a log, up to entry 1"):
         adopt(settings)
 
 
@@ -141,7 +141,7 @@ def test_a_node_does_not_begin_on_a_database_that_no_log_holds(databases, settin
     stock, ours = databases
     with default_database(ours):
         for _ in range(2):
-            with pytest.raises(DatabaseNotAdopted, match=r"with 2 rows .* raft init --adopt$"):
+            with pytest.raises(DatabaseNotAdopted, match=r"with 2 rows\).* raft init --adopt$"):
                 Node(settings).start()
         assert not settings.data_dir.exists()
     with default_database(stock), connection.cursor() as cursor:
@@ -158,7 +158,7 @@ def test_a_node_does_not_replace_a_database_that_its_log_never_held(databases, s
     storage.log.sync()
     storage.close()
     with default_database(ours):
-        with pytest.raises(DatabaseNotAdopted, match=r"with 2 rows .*raft repair --database.* raft init --adopt$"):
+        with pytest.raises(DatabaseNotAdopted, match=r"with 2 rows\).*raft repair --database.* raft init --adopt$"):
             Node(settings).start()
         assert Item.objects.count() == 2
         assert look("default").applied_index == 0

@@ -108,16 +108,16 @@ def test_a_restore_takes_each_entry_once_up_to_its_goal(store, archived):
 
 
 def test_entries_before_a_gap_can_be_restored(store, archived):
-    store.storage.delete(f"{store.folder}/{piece_name(11, 15)}")
+    store.storage.delete(f"{store.directory}/{piece_name(11, 15)}")
     assert restored(store, Goal(index=9)) == [(6, 9)]
     assert restored(store, Goal(time=9 * SECOND)) == [(6, 9)]
     for goal in (Goal(), Goal(index=17), Goal(time=17 * SECOND)):
-        with pytest.raises(BackupError, match=r"entries 11-15 are not in the archive .*--to-index 10 can"):
+        with pytest.raises(BackupError, match=r"entries 11-15 are not in the archive .*use --to-index 10"):
             restored(store, goal)
 
 
 def test_a_piece_of_another_history_is_refused(store, archived):
-    with pytest.raises(PieceDamaged, match="of another cluster's log"):
+    with pytest.raises(PieceDamaged, match="from another cluster's log"):
         restored(store, Goal(), term=3)
 
 
@@ -140,7 +140,7 @@ def test_the_newest_backup_before_the_goal_is_taken(store, save):
     made_at = round(second.made_at.timestamp() * SECOND)
     assert choose_snapshot(store, Goal(time=made_at)) == first  # a backup's name has whole seconds only
     assert choose_snapshot(store, Goal(time=made_at + SECOND)) == second
-    with pytest.raises(BackupError, match="was made after the moment"):
+    with pytest.raises(BackupError, match="was made after the requested point"):
         choose_snapshot(store, Goal(index=9))
     with pytest.raises(BackupError, match="there is no backup"):
         choose_snapshot(BackupStore(store.storage, "shop", "d" * 32), Goal())
@@ -179,12 +179,12 @@ def test_a_kill_during_a_save_leaves_no_backup_and_pruning_removes_the_rest(name
         BackupStore(FileSystemStorage(tmp_path / each), "shop", CLUSTER_ID) for each in ("saved", "killed")
     )
     saved.save(name, Killed(b"whole"))
-    assert saved.storage.listdir(saved.folder)[1] == [name]
+    assert saved.storage.listdir(saved.directory)[1] == [name]
     assert killed.snapshots() + killed.pieces() == []
     for index in (11, 12):
         killed.save(newest := f"snapshot-{index:020d}-20260301T12{index}00Z.raftlog", io.BytesIO(b"whole"))
     killed.prune(1)
-    assert killed.storage.listdir(killed.folder)[1] == [newest]
+    assert killed.storage.listdir(killed.directory)[1] == [newest]
 
 
 def test_an_error_of_a_storage_names_the_storage(store):

@@ -20,5 +20,5 @@ def test_a_linked_folder_stays_on_its_disk(tmp_path):
 
 def test_a_folder_that_cannot_be_renamed_names_a_way_out(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "rename", Mock(side_effect=OSError("Device or resource busy")))
-    with pytest.raises(OSError, match=r"busy\. Move it away by hand"):
+    with pytest.raises(OSError, match=r"busy\. Move it manually"):
         move_directory(SimpleNamespace(data_dir=tmp_path), "noon")

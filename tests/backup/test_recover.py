@@ -80,7 +80,7 @@ def test_only_the_most_up_to_date_survivor_can_begin_the_new_cluster():
     [
         ([survivor("b")], "nothing to recover: a, b are a majority"),
         ([survivor("a")], "a is given more than once"),
-        ([msgspec.structs.replace(survivor("b"), cluster_id="d" * 32)], "b is of cluster_id"),
+        ([msgspec.structs.replace(survivor("b"), cluster_id="d" * 32)], "b has cluster_id"),
         ([survivor("x")], "x is not among the last members, a, b, c: leave it out"),
     ],
 )
@@ -95,9 +95,7 @@ def test_a_survivor_with_a_cut_log_counts_as_lost():
     cut = msgspec.structs.replace(cut, is_recovering=True)
     assert not make_plan(whole, [survivor("b", configuration=configuration)]).may_lose
     assert make_plan(whole, [cut]).may_lose
-    with pytest.raises(
-        SurvivorError, match=r"has lost some of its log.* `raft leave --force`, then `raft init --adopt`"
-    ):
+    with pytest.raises(SurvivorError, match=r"has lost part of its log.* `raft leave --force` and `raft init --adopt`"):
         make_plan(cut, [whole])
 
 

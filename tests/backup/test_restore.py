@@ -57,7 +57,7 @@ def backup(replicated, tmp_path):
         lambda done, total: None,
     )
     assert (header.index, header.cluster_id) == (4, CLUSTER)
-    with pytest.raises(BackupError, match="exists already"):
+    with pytest.raises(BackupError, match="already exists"):
         back_up_to_file("default", path, lambda index, term: LogBase(), lambda done, total: None)
     apply_all(machine, log.payloads[4:])
     machine.close()
@@ -157,20 +157,20 @@ def test_a_restored_database_that_was_edited_is_no_leftover(backup, settings):
         else:
             with postgresql.connect(connection.settings_dict) as raw:
                 raw.execute("SET session_replication_role = replica; UPDATE warehouse_item SET stock = 77")
-        with pytest.raises(CommandError, match="with --replace"):
+        with pytest.raises(CommandError, match="pass --replace"):
             call_command(*arguments)
         with pytest.raises(CommandError, match="say --move-aside 1"):
             call_command(*arguments, "--replace")
 
 
 def test_a_host_that_has_data_is_refused(backup, settings):
-    with pytest.raises(BackupError, match=r"this host has tables in DATABASES\['default'\]: with --replace"):
+    with pytest.raises(BackupError, match=r"this host has tables in DATABASES\['default'\]: pass --replace"):
         refuse_data(settings)
     connection.close()
     empty_database(settings, "before")
     refuse_data(settings)
     restore(settings, backup[0], lambda header: iter(()), lambda done, total: None)
-    with pytest.raises(BackupError, match=r"a node's folder in .* and tables in"):
+    with pytest.raises(BackupError, match=r"a node's data directory in .* and tables in"):
         refuse_data(settings)
 
 
@@ -184,7 +184,7 @@ def test_a_backup_without_a_node_describes_its_entry_from_the_folder(settings, t
     base = describe_from_directory(settings, index=2, term=1)
     assert (base.index, base.term, base.log_time) == (2, 1, START + 1)
     assert base.configuration.cluster_id == CLUSTER
-    with pytest.raises(BackupError, match="is not that of the database"):
+    with pytest.raises(BackupError, match="does not belong to the database"):
         describe_from_directory(settings, index=2, term=7)
     with pytest.raises(BackupError, match="cannot be read"):
         describe_from_directory(settings, index=9, term=1)

@@ -143,7 +143,7 @@ def test_the_log_is_kept_until_it_is_archived_but_not_for_ever(make, log, monkey
     (tmp_path / "log-0000000001-00000000000000000001.segment").write_bytes(b"x" * 100)
     monkeypatch.setattr(module, "MAX_KEPT_BYTES", 99)
     assert schedule.log_must_keep_after() > log.last_index
-    assert "entries may be removed that are not archived" in schedule.status()["warnings"][0]
+    assert "entries may be removed before they are archived" in schedule.status()["warnings"][0]
 
 
 def test_a_storage_that_fails_shows_in_the_status_until_it_works_again(make, storage, monkeypatch):
@@ -183,11 +183,11 @@ def test_entries_that_are_compacted_meanwhile_raise_a_backup_error(make, storage
     )
     schedule._state.raft.term_at = lambda index: [][index]
     schedule.archived_index = 6
-    with pytest.raises(BackupError, match="does not begin before entry 7 any more"):
+    with pytest.raises(BackupError, match="the entry before 7 has been compacted"):
         schedule._archive_piece(BackupStore(storage, "shop", CLUSTER_ID), 7)
     service = Service(log)
     service.raft.base_at = lambda index: [][index]
-    with pytest.raises(BackupError, match="does not hold entry 3"):
+    with pytest.raises(BackupError, match="does not contain entry 3"):
         describe_applied(service, log, 3)
 
 

@@ -56,7 +56,7 @@ def test_a_backup_is_made_shown_and_verified(applied, tmp_path):
     assert "whole: " in raft("backup", "--verify", str(path))
     answer = json.loads(raft("backup", "--show", "--json", str(path)))
     assert (answer["index"], answer["tables"]["warehouse_item"]) == (4, 1)
-    with pytest.raises(CommandError, match="exists already"):
+    with pytest.raises(CommandError, match="already exists"):
         raft("backup", str(path))
 
 
@@ -67,9 +67,9 @@ def test_a_damaged_backup_is_refused_by_its_chunk(applied, tmp_path):
     content[300] ^= 1
     path.write_bytes(content)
     raft("backup", "--show", str(path))
-    with pytest.raises(CommandError, match="is not what was written"):
+    with pytest.raises(CommandError, match="does not match its checksum"):
         raft("backup", "--verify", str(path))
-    with pytest.raises(CommandError, match="is no snapshot of raftlog"):
+    with pytest.raises(CommandError, match="is not a raftlog snapshot"):
         raft("backup", "--show", __file__)
 
 
@@ -89,7 +89,11 @@ def test_the_newest_backup_in_a_storage_is_verified_listed_and_restored_by_name(
 
 @pytest.mark.parametrize(
     ("fault", "text"),
-    [("content", "is not what was written"), ("piece", "no file of archived"), ("name", "set it to the backup's name")],
+    [
+        ("content", "does not match its checksum"),
+        ("piece", "not a file of archived"),
+        ("name", "set it to the backup's name"),
+    ],
 )
 def test_a_restore_sets_nothing_aside_for_a_backup_that_it_cannot_use(applied, tmp_path, settings, fault, text):
     location = {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": tmp_path / "store"}}

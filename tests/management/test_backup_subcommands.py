@@ -104,7 +104,7 @@ def test_recover_chooses_the_survivor_with_the_newest_log(tmp_path):
     for name in "ab":
         with settings(name):
             (tmp_path / f"{name}.json").write_text(raft("recover", "--report")[1])
-    with settings("b"), pytest.raises(CommandError, match=r"a has more than b .* run this on a"):
+    with settings("b"), pytest.raises(CommandError, match=r"a is more up to date than b .* run this on a"):
         raft("recover", "--survivor", str(tmp_path / "a.json"))
     with settings("a"):
         _, shown = raft("recover", "--survivor", str(tmp_path / "b.json"))
@@ -113,7 +113,7 @@ def test_recover_chooses_the_survivor_with_the_newest_log(tmp_path):
         code, output = raft("recover", "--survivor", str(tmp_path / "b.json"), "--execute", "--noinput", "--json")
         answer = json.loads(output)
         assert (code, answer["done"], answer["lost"], answer["may_lose"]) == (0, True, ["c", "d", "e"], True)
-        with pytest.raises(CommandError, match="b is of cluster_id"):
+        with pytest.raises(CommandError, match="b has cluster_id"):
             raft("recover", "--survivor", str(tmp_path / "b.json"))
 
 

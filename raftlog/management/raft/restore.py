@@ -98,7 +98,7 @@ def source(
     store = choose_store(settings, options)
     snapshot = choose_snapshot(store, goal, options["snapshot"])
     pieces = choose_pieces(store, snapshot.index, goal, keys)
-    output.line(f"{snapshot.name} of {store.folder}, and {len(pieces)} archived pieces of the log")
+    output.line(f"{snapshot.name} of {store.directory}, and {len(pieces)} archived pieces of the log")
 
     folder = settings.data_dir.absolute().parent
     folder.mkdir(parents=True, exist_ok=True)
