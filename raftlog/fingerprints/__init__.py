@@ -1,1 +1,1 @@
-"""Do all nodes hold the same rows? Comparing them in passing and on demand, and naming what differs."""
+"""Divergence detection: checks that all nodes hold the same rows, continuously and on demand."""

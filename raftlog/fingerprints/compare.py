@@ -1,13 +1,13 @@
-"""Does this node's database hold what its log made, and what others have? Two threads of the node (rule: fingerprints).
+"""Two threads that check this node's database against its own log and against its peers (rule: fingerprints).
 
-The *compare* thread asks each peer once a second for its running hash, and compares it with this node's own at the same
-index. Where the two differ, the thread counts the values of all voters. The node that lacks the value of the majority
-has diverged. The thread also judges entries that apply holds (state_machine/held.py).
+Once a second, the *compare* thread asks each peer for its running hash and compares it with the local one at the same
+index. If they differ, it collects the hashes of all voters, and a node that disagrees with the majority has diverged.
+This thread also decides the outcome of entries that the apply thread is holding (state_machine/held.py).
 
-The *scan* thread compares tables with their sums: after a start, after a change from elsewhere, and every hour.
+The *scan* thread compares tables with their checksums at startup, after an outside change, and every hour.
 
-A node that has diverged withdraws: it serves no linearizable reads, takes no proposals and does not lead. It finds out
-since which entry and in which rows it differs, reports that, and applies nothing more, also after a restart.
+A diverged node stops serving: it refuses linearizable reads and proposals, and does not lead. It reports the first
+entry and the rows that differ, and applies no further entries, even after a restart.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from raftlog.exceptions import RaftlogError, SnapshotError
 from raftlog.fingerprints.differences import (
     ANSWERS,
     BY_HAND,
+    Diagnoser,
     Divergence,
-    Namer,
     ScanEnded,
     TableReader,
     differing_tables,
@@ -47,18 +47,18 @@ from raftlog.state_machine.port import port_of
 
 logger = logging.getLogger("raftlog.divergence")
 
-INTERVAL: Final = 1.0  # seconds between two comparisons
-HELD_INTERVAL: Final = 0.05  # the same while an entry waits for the result
-SCRUB_INTERVAL: Final = 3600.0  # seconds between two scans without a reason
-LONELY_SCAN: Final = 60.0  # seconds until the first scan of a node that has no peers
-NAMING_TIME: Final = 3.0  # seconds for finding the rows that differ
-# A scan rests so many times as long as it works: after a change from elsewhere, and otherwise.
+INTERVAL: Final = 1.0  # seconds between comparisons
+HELD_INTERVAL: Final = 0.05  # the same, while an entry is waiting for the result
+SCRUB_INTERVAL: Final = 3600.0  # seconds between routine scans
+LONELY_SCAN: Final = 60.0  # seconds until the first scan on a node that has no peers
+DIAGNOSIS_TIME: Final = 3.0  # seconds allowed for finding the rows that differ
+# The ratio of a scan's idle time to its working time: after an outside change, and for routine scans.
 REST_SUSPICIOUS: Final = 1.0
 REST_ROUTINE: Final = 9.0
 MAX_REST: Final = 0.5  # seconds
 
-WAY_OUT: Final = (
-    "Stop the node, run `manage.py raft repair --database` on its host, and start it again: its database is made anew"
+REPAIR_ADVICE: Final = (
+    "Stop the node, run `manage.py raft repair --database` on its host, and start it again to rebuild its database"
     " from the log"
 )
 
@@ -67,7 +67,7 @@ AskPeer = Callable[[str, str, dict[str, Any]], Any]
 
 
 class Comparison(Component):
-    """The two threads of one node. Other threads read the public fields, without a lock."""
+    """The node component that runs both threads. Other threads read the public fields without a lock."""
 
     def __init__(
         self,
@@ -78,29 +78,29 @@ class Comparison(Component):
         on_death: Callable[[str, BaseException], None],
     ) -> None:
         super().__init__(service.state.raft.node_id, on_death)
-        # How this node's database differs. None: nothing was found since the start. Set once, by _declare().
+        # How this node's database differs, if a divergence has been found since startup. Set once, by _declare().
         self.divergence: Divergence | None = None
-        # Peers that differ from this node and the majority, each with the reason. Changes: the compare thread.
+        # Peers that differ from this node and the majority, each with the reason. Written by the compare thread.
         self.differing: dict[str, str] = {}
-        # Peer -> the last index at which it had the same running hash. Changes: the compare thread.
-        self.alike: dict[str, int] = {}
-        # Why no majority is known to agree, although nodes differ; "": none differ, or a majority is known.
-        self.undecided = ""  # Changes: the compare thread
+        # Peer -> the last index at which it had the same running hash. Written by the compare thread.
+        self.in_sync: dict[str, int] = {}
+        # If nodes differ and no majority is known to agree, a description of that. Written by the compare thread.
+        self.undecided = ""
         # Saves acknowledged writes that the majority has rejected. The node sets it before the threads start.
         self.save_lost_writes: SaveLostWrites = lambda indexes, rows, reason: None
-        # (history, index, peer): from that entry on, this database differs from the majority's. Changes: _diverged().
+        # (history, index, peer): this database differs from the majority's from that entry on. Set by _diverged().
         self._overruled: tuple[History, int, str] | None = None
-        self._saved: History | None = None  # of the database whose lost writes are saved. Changes: find_edits()
-        # Table -> how an index of it is out of date, as the last routine scan has found. Changes: the scan thread.
+        self._saved: History | None = None  # of the database whose lost writes have been saved; set by find_edits()
+        # Table -> how one of its indexes is stale, according to the last routine scan. Written by the scan thread.
         self._stale: dict[str, str] = {}
-        self._has_found = False  # whether a scan has found an edit, even if its rows could not be named
+        self._has_found = False  # whether a scan has found an edit, even if its rows could not be identified
         self._failed_index = 0  # the last entry that _note_failure() has reported
         self._service = service
         self._machine = machine
         self._watch = machine.watch
         self._ask_peer = ask_peer
         self._on_divergence = on_divergence
-        # Guards `divergence`: only the first finding counts, of the two threads or of a caller of find_edits().
+        # Guards `divergence`. Only the first finding counts, whether from either thread or from find_edits().
         self._declaring = threading.Lock()
         self.add_thread("compare", self._compare_main)
         self.add_thread("scan", self._scan_main)
@@ -118,8 +118,8 @@ class Comparison(Component):
             warnings.append(self.undecided)
         for table, text in sorted(self._stale.items()):
             warnings.append(
-                f"an index of {table} is not what this host computes now ({text}), so queries may miss rows. "
-                f"That happens when SQLite or a function changes. {WAY_OUT}"
+                f"an index of {table} differs from what this host now computes ({text}), so queries may miss rows. "
+                f"This can happen when SQLite or a function changes. {REPAIR_ADVICE}"
             )
         problems = []
         if self.divergence is not None and not self._watch.diverged:
@@ -129,7 +129,7 @@ class Comparison(Component):
                 "index": index,
                 "value": (history.value_at(index) or b"").hex(),
                 "since": self._machine.fingerprint_since,
-                "alike": dict(self.alike),
+                "alike": dict(self.in_sync),
             },
             "divergence": msgspec.to_builtins(self.divergence) if self.divergence is not None else None,
             "differing_peers": dict(self.differing),
@@ -162,14 +162,14 @@ class Comparison(Component):
         reader = self.open_reader()
         if reader is None:
             raise RaftlogError(
-                f"the ENGINE of {self._node_id} is none of raftlog's, so its rows cannot be compared. "
-                "Set an ENGINE of raftlog.backends there"
+                f"{self._node_id} does not use a raftlog ENGINE, so its rows cannot be compared. "
+                "Set its ENGINE to one from raftlog.backends"
             )
         with closing(reader):
             return ANSWERS[name](reader, arguments)
 
     def open_reader(self) -> TableReader | None:
-        """None: the database has an ENGINE of Django's own."""
+        """Open a table reader, or return None if the database uses a stock Django ENGINE."""
         reader: TableReader | None = port_of(connections[self._machine.alias]).table_reader()
         return reader
 
@@ -186,7 +186,7 @@ class Comparison(Component):
             self._watch.wait(HELD_INTERVAL if is_awaited else INTERVAL)
 
     def compare(self) -> None:
-        """One round: judge the entry that is held or unconfirmed. Without one, look at each peer."""
+        """Run one round: decide the held or unconfirmed entry if there is one, and otherwise check each peer."""
         history = self._watch.history
         if (held := self._watch.held) is not None:
             (self._judge_held if self._machine.captures else self._judge_without_hashes)(history, held)
@@ -207,7 +207,7 @@ class Comparison(Component):
             if mine is None or theirs is None:
                 continue  # one of the two does not remember this index any more
             if mine == theirs:
-                self.alike[peer] = index
+                self.in_sync[peer] = index
                 self._note(peer, answer["diverged"])
             else:
                 suspicious = index if suspicious is None else suspicious
@@ -222,7 +222,7 @@ class Comparison(Component):
         if not watch.must_hold(held.index):
             self._note_failure(held, sorted(set(self._peers()) - answers.keys()))
             return
-        # A host that comes late, after restarts or many entries, finds nobody who remembers the result.
+        # A host that arrives late, after restarts or many more entries, finds no peer that remembers the result.
         passed = [
             answer
             for peer, answer in answers.items()
@@ -230,10 +230,10 @@ class Comparison(Component):
         ]
         if len(passed) > len(voters) // 2 and any(answer["at"] is None for answer in passed):
             reason = f"entry {held.index} fails here, and the other hosts no longer remember its result"
-            watch.want_snapshot(history, held.index, f"{reason}: this host takes a snapshot of a peer")
+            watch.want_snapshot(history, held.index, f"{reason}: this host will fetch a snapshot from a peer")
 
     def _judge_without_hashes(self, history: History, held: Held) -> None:
-        """On Django's own engines nothing would notice a host that applied the entry, so every voter must fail."""
+        """With a stock ENGINE, a host that applied the entry would go unnoticed, so it must fail on every voter."""
         answers = self._ask_all(held.index)
         others = self._service.state.raft.configuration.all_voters - {self._node_id}
         if missing := sorted(peer for peer in others if not answers.get(peer, {}).get("failed")):
@@ -243,7 +243,7 @@ class Comparison(Component):
             self._note_failure(held, [])
 
     def _note_failure(self, held: Held, silent: list[str]) -> None:
-        """The failure of a held entry stands. A peer that is `silent` may have applied and acknowledged the entry."""
+        """Report that a held entry's failure is final. A `silent` peer may have applied and acknowledged it."""
         if self._failed_index == held.index or not held.cause.is_refusal:
             return
         self._failed_index = held.index
@@ -282,17 +282,17 @@ class Comparison(Component):
                 if value != best:
                     self._note(peer, answers[peer]["diverged"] or f"differs from the majority at entry {index}")
         elif held is not None and held.cause.is_refusal:
-            here = f"not on {self._node_id}, which tries again: {held.cause.reason}"
+            here = f"but not on {self._node_id}, which is retrying: {held.cause.reason}"
             self.undecided = f"entry {index} is applied on the other hosts, {here}"
         else:
             self._diverged(history, index, next(node for node in sorted(values) if values[node] == best))
 
     def _note(self, peer: str, text: str) -> None:
-        """Note how a peer differs from the majority; "": it does not."""
+        """Record how a peer differs from the majority. An empty `text` means that it does not."""
         if text and peer not in self.differing:
             fields = log_fields("divergence_found", node=self._node_id, peer=peer, reason=text)
             logger.error(
-                "%s: the database of %s has diverged: %s. `manage.py raft status` says how to mend it",
+                "%s: the database of %s has diverged: %s. Run `manage.py raft status` to see how to repair it",
                 self._node_id,
                 peer,
                 text,
@@ -307,7 +307,7 @@ class Comparison(Component):
         return sorted(self._service.state.raft.configuration.servers.keys() - {self._node_id})
 
     def _ask(self, peer: str, index: int) -> dict[str, Any] | None:
-        """None: the peer does not answer."""
+        """Return the peer's fingerprint at `index`, or None if it does not respond."""
         try:
             answer: dict[str, Any] = self._ask_peer(peer, "fingerprint", {"index": index})
         except (RaftlogError, OSError):
@@ -318,7 +318,7 @@ class Comparison(Component):
 
     def _scan_main(self, set_status: Callable[[str], None]) -> None:
         """Body of the thread."""
-        # `migrate` and `shell` are the node of a cluster of one for a moment. They do not read every row for it.
+        # `migrate` and `shell` briefly act as the node of a single-node cluster, and should not scan every row.
         seen, next_scrub = 0, clock.monotonic() + (LONELY_SCAN if self._is_alone() else 0.0)
         while not self.stopping.is_set():
             changes = self._watch.changes
@@ -332,7 +332,7 @@ class Comparison(Component):
             self._watch.wait(INTERVAL)
 
     def scan(self, rest: float, *, before_snapshot: bool = False) -> bool:
-        """Compare every table with its sum. Rest for `rest` times as long as it works. False: it did not finish."""
+        """Compare every table with its checksum, idling `rest` times as long as it works. Return True if completed."""
         changed_at = self._watch.take_changed_at()
         try:
             if (reader := self.open_reader()) is not None:
@@ -346,21 +346,21 @@ class Comparison(Component):
             return False
         except self._driver_error as error:
             if before_snapshot and not is_damage(error):
-                raise SnapshotError(f"the scan for edits has failed: {error}. If that stays: {WAY_OUT}") from error
-            self._log_unreadable("the tables could not be scanned, which is tried again", error)
+                raise SnapshotError(f"the scan for edits failed: {error}. If this persists: {REPAIR_ADVICE}") from error
+            self._log_unreadable("the tables could not be scanned; the node will retry", error)
             return False
         return True
 
     def find_edits(self) -> str:
-        """Scan now, and return the rows that no entry has written; "": none. Any thread. Raises SnapshotError."""
+        """Scan now and describe any rows that no entry wrote, or return "". Thread-safe. Raises SnapshotError."""
         self._save_overruled_writes()
         self.scan(rest=0.0, before_snapshot=True)
         found = self.divergence
         is_edited = found and (found.cause == BY_HAND or self._has_found)
-        return f"rows that no log holds would be lost: {found}" if is_edited else ""
+        return f"rows that are not in any log would be lost: {found}" if is_edited else ""
 
     def _save_overruled_writes(self) -> None:
-        """Before a snapshot replaces this database: save what only this host has applied. Raises SnapshotError."""
+        """Save the writes that only this host applied, before a snapshot replaces them. Raises SnapshotError."""
         if (
             self._overruled is None
             or self._overruled[0] is not self._watch.history
@@ -385,36 +385,36 @@ class Comparison(Component):
         return voters == {self._node_id}
 
     def _found(self, table: str, index: int) -> None:
-        """The rows of a table are not those that the log made. So this node has diverged, whatever others have."""
+        """Handle a table that differs from what the log produced. This node has diverged, whatever its peers hold."""
         self._has_found = True
-        self._declare(lambda namer: namer.changed_by_hand(table, index), stop_serving=not self._is_alone())
+        self._declare(lambda diagnoser: diagnoser.changed_by_hand(table, index), stop_serving=not self._is_alone())
 
-    # Diverged
+    # After a divergence
 
     def _diverged(self, history: History, index: int, peer: str) -> None:
-        """The majority, `peer` among it, has another running hash at `index`."""
+        """Handle a majority, which includes `peer`, having a different running hash at `index`."""
         held = self._watch.held
         if held is not None and held.index == index:
-            self._declare(lambda namer: namer.refused(held, peer), stop_serving=True)
-        elif overruled := self._namer(None).overruled_entry(index, peer):
+            self._declare(lambda diagnoser: diagnoser.refused(held, peer), stop_serving=True)
+        elif overruled := self._diagnoser(None).overruled_entry(index, peer):
             self._overruled = history, overruled, peer
-            reason = f"this host did not do what the majority did at entry {overruled}"
-            self._watch.want_snapshot(history, overruled, f"{reason}: it takes a snapshot of a peer")
+            reason = f"this host's result for entry {overruled} differs from the majority's"
+            self._watch.want_snapshot(history, overruled, f"{reason}: it will fetch a snapshot from a peer")
         else:
-            self._declare(lambda namer: namer.since(index, peer), stop_serving=True)
+            self._declare(lambda diagnoser: diagnoser.since(index, peer), stop_serving=True)
 
-    def _declare(self, name: Callable[[Namer], Divergence], *, stop_serving: bool) -> None:
+    def _declare(self, name: Callable[[Diagnoser], Divergence], *, stop_serving: bool) -> None:
         with self._declaring:
             if self.divergence is not None:
                 return
             if stop_serving:
                 self._service.stop_serving(
-                    "this node's database has diverged from the majority's; what differs is looked for"
+                    "this node's database has diverged from the majority's; searching for the differences"
                 )
-            divergence = self._named(name)
+            divergence = self._diagnose(name)
             text = f"this node's database has diverged {divergence}"
             if stop_serving:
-                text = f"{text}. It serves no linearizable reads and takes no proposals. {WAY_OUT}"
+                text = f"{text}. It refuses linearizable reads and proposals. {REPAIR_ADVICE}"
                 self._service.state.stop_serving(text)
                 self._watch.diverge(text)
             self.divergence = divergence
@@ -422,20 +422,20 @@ class Comparison(Component):
             logger.critical("%s: %s", self._node_id, text, extra=fields)
         self._on_divergence(divergence)
 
-    def _namer(self, reader: TableReader | None) -> Namer:
-        deadline = clock.monotonic() + NAMING_TIME
+    def _diagnoser(self, reader: TableReader | None) -> Diagnoser:
+        deadline = clock.monotonic() + DIAGNOSIS_TIME
         history, read_entry = self._watch.history, self._service.read_entry
 
         def is_late() -> bool:
             return self.stopping.is_set() or clock.monotonic() > deadline
 
-        return Namer(self._node_id, history, reader, self._ask_peer, self._peers(), read_entry, is_late)
+        return Diagnoser(self._node_id, history, reader, self._ask_peer, self._peers(), read_entry, is_late)
 
-    def _named(self, name: Callable[[Namer], Divergence]) -> Divergence:
+    def _diagnose(self, name: Callable[[Diagnoser], Divergence]) -> Divergence:
         try:
             reader = self.open_reader()
             with closing(reader) if reader is not None else nullcontext():
-                return name(self._namer(reader))
+                return name(self._diagnoser(reader))
         except self._driver_error as error:
             self._log_unreadable("the rows that differ cannot be read", error)
             return Divergence(self._node_id, self._watch.history.last_index, False, "unknown", "", 0, [], [], "")

@@ -1,10 +1,10 @@
-"""Where and how two databases differ: for the node's compare thread, `raft digest`, and verbs that set one aside.
+"""Finds where and how two databases differ, for the compare thread, `raft digest`, and subcommands that move one aside.
 
-A table is compared with its sum, then the rows of two nodes, key by key. No node has to stand still. A table's sum and
-its rows are read in one snapshot, so a scan is exact. Two nodes may stand at different indices while their rows are
-compared. Then a difference counts only if no entry after the lower index has written the row on either node.
+A table is first compared with its checksum, and then with another node's rows, key by key. Neither node has to pause.
+A table's checksum and rows are read in one snapshot, so a scan is exact. Two nodes may be at different indices during
+a comparison, in which case a difference counts only if neither has written the row since the lower index.
 
-Vendors implement TableReader. Rows are hashed alike for all. Rule: fingerprints.
+Each vendor implements TableReader, and rows are hashed identically for all of them (rule: fingerprints).
 Everything here runs on the caller's thread, with the caller's reader, and takes no lock.
 """
 
@@ -31,9 +31,9 @@ from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.write_set import row_hash
 
 CHUNK: Final = 2_048  # rows that are hashed and compared at a time
-MAX_ROWS: Final = 10  # differing rows that are named
-SHOWN: Final = 200  # characters or bytes of a value that are shown
-COMPUTED: Final = " (computed)"  # after a table's name: its rows with the values that a host computes from them
+MAX_ROWS: Final = 10  # maximum number of differing rows to report
+SHOWN: Final = 200  # maximum number of characters or bytes to show of a value
+COMPUTED: Final = " (computed)"  # table name suffix that selects its rows along with the values each host computes
 
 
 class Row(NamedTuple):
@@ -44,14 +44,14 @@ class Row(NamedTuple):
 
 
 class Snapshot(Protocol):
-    """One state of the database."""
+    """A consistent view of the database."""
 
     @property
     def applied_index(self) -> int:
-        """Where the database stood in this state. Raises what the driver raises: it was never replicated."""
+        """The last entry applied in this view. Raises a driver error if the database was never replicated."""
 
     def kept(self) -> dict[str, bytes]:
-        """Table -> the sum of its row hashes, as apply has kept it."""
+        """Table -> the sum of its row hashes, as maintained by the apply thread."""
 
     def tables(self) -> list[str]:
         """Tables that are replicated."""
@@ -62,12 +62,12 @@ class Snapshot(Protocol):
     def table_schema(self, table: str) -> TableSchema | None: ...
 
     def rows(self, table: str, after: list[Any] | None, upto: list[Any] | None, limit: int) -> list[Row]:
-        """The first `limit` rows in the order of their keys: above the key `after`, and not above the key `upto`."""
+        """Return the first `limit` rows with keys in the range (after, upto], in key order."""
 
     def image(self, table: str, key: list[Any]) -> list[Any] | None: ...
 
     def answers(self) -> Iterator[tuple[str, Iterator[Sequence[Any]], bool]]:
-        """Each table that hosts keep by themselves, what it holds, and whether it is whole."""
+        """Yield each table that hosts maintain locally, its contents, and whether it is intact."""
 
     def computing_tables(self) -> list[str]:
         """Tables with values that each host computes for itself. Append COMPUTED to a name to read them."""
@@ -76,11 +76,11 @@ class Snapshot(Protocol):
         """Table -> how one of its indexes differs from what this host computes now, for example after an upgrade."""
 
     def last_written(self, table: str, key: list[Any]) -> int:
-        """An index after which no entry has written this row. 0: no entry ever has."""
+        """Return an index after which no entry has written this row, or 0 if none ever has."""
 
 
 class TableReader(Protocol):
-    """A connection of its own for reading, as BackendPort.table_reader() opens it."""
+    """A dedicated read connection, as opened by BackendPort.table_reader()."""
 
     def snapshot(self) -> AbstractContextManager[Snapshot]: ...
 
@@ -92,7 +92,7 @@ Ask = Callable[[str, dict[str, Any]], Any]
 
 
 class RowDifference(msgspec.Struct, frozen=True):
-    """A row as it is here and on a peer: column -> value. None: the row is missing."""
+    """A row's values by column, here and on a peer. A side is None if the row is missing there."""
 
     table: str
     key: list[Any]
@@ -113,11 +113,11 @@ class RowDifference(msgspec.Struct, frozen=True):
 
 
 class ScanEnded(Exception):
-    """A scan is broken off: the node stops, or its time is over."""
+    """A scan was interrupted because the node is stopping or the time limit has passed."""
 
 
 def pausing(ended: threading.Event, rest: float, max_rest: float) -> Callable[[], None]:
-    """A function that rests for `rest` times as long as the work since its last call took. It raises ScanEnded."""
+    """Return a function that sleeps `rest` times as long as the work since its last call, or raises ScanEnded."""
     began = clock.monotonic()
 
     def pause() -> None:
@@ -136,9 +136,9 @@ def sum_rows(
     upto: list[Any] | None = None,
     on_chunk: Callable[[int], None] = lambda count: None,
 ) -> tuple[int, bytes]:
-    """How many rows a table has between two keys, and the sum of their hashes.
+    """Return the number of rows between two keys, and the sum of their hashes.
 
-    `on_chunk` is called with the number of rows in each chunk. It may rest, or raise to end the scan.
+    `on_chunk` is called with the number of rows in each chunk. It may sleep, or raise to end the scan.
     """
     total = count = 0
     while True:
@@ -153,13 +153,13 @@ def sum_rows(
 
 
 def differs_from_sum(snapshot: Snapshot, table: str, pause: Callable[[], None]) -> bool:
-    """Whether the rows of a table are not those that the log made. `pause` is called after each chunk."""
+    """Return whether a table's rows differ from what the log produced. `pause` is called after each chunk."""
     _, found = sum_rows(lambda: nullcontext(snapshot), table, on_chunk=lambda count: pause())
     return found != snapshot.kept().get(table, EMPTY)
 
 
 def differing_tables(reader: TableReader, pause: Callable[[], None]) -> Iterator[tuple[str, int]]:
-    """(table, applied index) for each table whose rows are not those that the log made."""
+    """Yield (table, applied index) for each table whose rows differ from what the log produced."""
     with reader.snapshot() as snapshot:
         kept = snapshot.kept()
         names = sorted({*snapshot.tables(), *kept}) if kept else []
@@ -173,7 +173,7 @@ def differing_tables(reader: TableReader, pause: Callable[[], None]) -> Iterator
 
 
 def answer_chunk(reader: TableReader, arguments: dict[str, Any]) -> dict[str, Any]:
-    """The sum of the first rows of a table after a key, and the last key of them. None: these are all rows."""
+    """Return the checksum of the next chunk after a key, and the chunk's last key (None at the end of the table)."""
     with reader.snapshot() as snapshot:
         rows = snapshot.rows(arguments["table"], arguments["after"], None, CHUNK)
     return {"last": rows[-1].key if len(rows) == CHUNK else None, "sum": sum_of(row.image for row in rows)}
@@ -192,7 +192,7 @@ def answer_sum(reader: TableReader, arguments: dict[str, Any]) -> bytes:
 
 
 def answer_row(reader: TableReader, arguments: dict[str, Any]) -> dict[str, Any]:
-    """One row and its key, both without secrets, and by which index it was written."""
+    """Return one row and its key, with secrets hidden, and an index by which it was last written."""
     table, key = arguments["table"], arguments["key"]
     with reader.snapshot() as snapshot:
         image = snapshot.image(table, key)
@@ -219,7 +219,7 @@ ANSWERS: Final[dict[str, Callable[[TableReader, dict[str, Any]], Any]]] = {
 
 
 def asking(reader: TableReader) -> Ask:
-    """Questions that this process answers by itself."""
+    """Return an Ask that answers from this process's own database."""
     return lambda name, arguments: ANSWERS[name](reader, arguments)
 
 
@@ -229,7 +229,7 @@ def asking(reader: TableReader) -> Ask:
 def row_difference(ask_here: Ask, ask_there: Ask, table: str, key: list[Any]) -> RowDifference | None:
     """How a row differs between two nodes.
 
-    None: the two are equal, or an entry that one node has not applied yet may explain the difference.
+    Returns None if they are equal, or if an entry that one node has not yet applied could explain the difference.
     """
     arguments = {"table": table, "key": key}
     here, there = ask_here("fingerprint_row", arguments), ask_there("fingerprint_row", arguments)
@@ -269,17 +269,17 @@ def _differing_keys(ours: list[tuple[list[Any], bytes]], theirs: list[tuple[list
     return [msgspec.msgpack.decode(key) for key in sorted(keys)]
 
 
-# Naming a divergence
+# Describing a divergence
 
 BY_HAND: Final = "not by an entry"
 _KINDS: Final = {COMMAND: "command", TRANSACTION: "transaction", SCHEMA: "schema"}
 
 
 class Divergence(msgspec.Struct, frozen=True):
-    """This node's database differs from the majority's. The signal divergence_found carries it too."""
+    """Describes how this node's database differs from the majority's. Also sent with the divergence_found signal."""
 
     node_id: str
-    # The first entry after which it differs. Not `is_exact`: that entry or an older one.
+    # The first entry after which it differs. Unless `is_exact` is true, an older entry may be responsible.
     index: int
     is_exact: bool
     # "command", "transaction", "schema", BY_HAND or "unknown".
@@ -289,17 +289,17 @@ class Divergence(msgspec.Struct, frozen=True):
     version: int
     tables: list[str]
     rows: list[RowDifference]
-    # The node whose rows were compared; "": none.
+    # The node whose rows were compared, or "" if there was none.
     peer: str
 
     def __str__(self) -> str:
         at = f"{'since' if self.is_exact else 'since or before'} entry {self.index}"
         if self.command:
-            by = f"the command {self.command!r} version {self.version} gave another result here"
+            by = f"the command {self.command!r} version {self.version} gave a different result here"
         elif self.cause == BY_HAND:
-            by = "something else than the log has changed it"
+            by = "it was modified outside the log"
         else:
-            by = f"a {self.cause} entry" if self.cause != "unknown" else "by an entry that is not known any more"
+            by = f"a {self.cause} entry" if self.cause != "unknown" else "by an entry that is no longer known"
         rows = "; ".join(map(str, self.rows))
         where = f"in {', '.join(self.tables)}" if self.tables else "in what it returned"
         with_peer = f", compared with {self.peer}" if self.peer else ""
@@ -307,19 +307,18 @@ class Divergence(msgspec.Struct, frozen=True):
 
 
 @dataclass(slots=True)
-class Namer:
-    """Finds out since which entry this database differs, by which command, and in which rows.
+class Diagnoser:
+    """Determines the entry, the command and the rows in which this database first differs.
 
-    The node has stopped serving before. So the search has a time limit, and may end without an answer. One thread
-    uses it.
+    The node has already stopped serving, so the search has a time limit and may be inconclusive. Not thread-safe.
     """
 
     _node_id: str
     _history: History
-    _reader: TableReader | None  # None where rows cannot be read
+    _reader: TableReader | None  # None if rows cannot be read
     _ask_peer: Callable[[str, str, dict[str, Any]], Any]  # (peer, request, arguments). Raises RaftlogError, OSError
     _peers: list[str]
-    _read_entry: Callable[[int], bytes | None]  # the payload of an entry of this node's log; None: it is gone
+    _read_entry: Callable[[int], bytes | None]  # returns an entry's payload from this node's log, or None if it is gone
     _is_late: Callable[[], bool]
 
     def _first_difference(self, index: int, peer: str) -> tuple[int, bool]:
@@ -327,9 +326,9 @@ class Namer:
         return first_difference(own.value_at, lambda at: self._fingerprint(peer, at).get("at"), index, own.first_index)
 
     def overruled_entry(self, differing: int, peer: str) -> int:
-        """The entry since which this database differs from that of `peer`, if a snapshot may repair that; else 0.
+        """Return the first entry at which this database differs from `peer`'s if a snapshot may repair it, or else 0.
 
-        That is a schema entry, or any entry that was applied here and failed there (rule: always a result).
+        That applies to schema entries, and to any entry that succeeded here but failed there (rule: always a result).
         """
         index, is_exact = self._first_difference(differing, peer)
         if not is_exact:
@@ -338,7 +337,7 @@ class Namer:
         return index if has_failed_there or self._entry(index)[0] == "schema" else 0
 
     def since(self, differing: int, peer: str) -> Divergence:
-        """At index `differing` this node's running hash is not that of `peer` and the majority."""
+        """Diagnose a running hash that differs from that of `peer` and the majority at index `differing`."""
         index, is_exact = self._first_difference(differing, peer)
         if is_exact:
             theirs, mine = self._fingerprint(peer, index).get("differences", {}), self._history.differences_at(index)
@@ -352,7 +351,7 @@ class Namer:
         return Divergence(self._node_id, index, True, *self._entry(index), tables, self._rows(tables, peer), peer)
 
     def refused(self, held: Held, peer: str) -> Divergence:
-        """This node alone refused an entry, because of a row that is not as the log made it."""
+        """Diagnose an entry that only this node refused, because of a row that differs from what the log produced."""
         before = held.index - 1
         theirs, mine = self._fingerprint(peer, before).get("at"), self._history.value_at(before)
         if theirs is not None and mine is not None and theirs != mine:
@@ -365,7 +364,7 @@ class Namer:
         return self._at_or_before(held.index, BY_HAND, tables, [row] if row else self._rows(tables, peer), peer)
 
     def changed_by_hand(self, table: str, index: int) -> Divergence:
-        """The rows of a table are not those that the log made. That was noticed at `index`."""
+        """Diagnose a table that was found, at `index`, to differ from what the log produced."""
         for peer in self._peers:
             if rows := self._rows([table], peer):
                 return self._at_or_before(index, BY_HAND, [table], rows, peer)
@@ -379,7 +378,7 @@ class Namer:
         return Divergence(self._node_id, index, False, cause, "", 0, tables, rows, peer)
 
     def _fingerprint(self, peer: str, index: int) -> dict[str, Any]:
-        """A peer's answer about its running hash at `index`. {}: it does not answer."""
+        """Return a peer's response about its running hash at `index`, or {} if it does not respond."""
         return self._asking(peer, lambda ask: ask("fingerprint", {"index": index})) or {}
 
     def _all_tables(self) -> list[str]:
@@ -398,7 +397,7 @@ class Namer:
         return _KINDS.get(payload[0], "unknown") if payload is not None else "unknown", "", 0
 
     def _is_changed_by_hand(self, tables: list[str]) -> bool:
-        """Whether the rows of one of the tables do not fit its own sum."""
+        """Return whether any of the tables fails to match its own checksum."""
         if self._reader is None:
             return False
         with suppress(ScanEnded):
@@ -424,7 +423,7 @@ class Namer:
         return found[:MAX_ROWS]
 
     def _asking(self, peer: str, question: Callable[[Ask], Any]) -> Any:
-        """The result of `question`, which asks a peer. None: the peer does not answer."""
+        """Return the result of `question`, which queries a peer, or None if the peer does not respond."""
         try:
             return question(partial(self._ask_peer, peer))
         except (RaftlogError, OSError):

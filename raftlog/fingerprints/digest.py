@@ -1,9 +1,9 @@
 """The node's side of `raft digest`: hash the rows of all replicated tables in one snapshot.
 
-Each node opens its snapshot where it stands, and hashes the rows. Then it answers questions about them until nobody
-asks any more. Apply goes on meanwhile.
+Each node opens a snapshot at its current position and hashes the rows. It then answers requests about them until it
+has been idle for a while. Entries continue to be applied in the meantime.
 
-The sums are made like those that apply keeps, but from the rows themselves.
+The checksums are the same as those that the apply thread maintains, but are computed from the rows themselves.
 """
 
 from __future__ import annotations
@@ -40,10 +40,10 @@ DONE: Final = "done"
 FAILED: Final = "failed"
 ENDED: Final = "ended"
 
-DAMAGED: Final = b"damaged"  # takes the place of the sum that a derived table should have
+DAMAGED: Final = b"damaged"  # replaces the expected checksum of a corrupt virtual table
 
-KEPT: Final = 60.0  # seconds that a snapshot is kept after the last question
-REST: Final = 0.5  # times as long as a chunk took
+KEPT: Final = 60.0  # seconds that a snapshot is kept after the last request
+REST: Final = 0.5  # idle time after each chunk, relative to the time it took
 MAX_REST: Final = 0.1  # seconds
 
 
@@ -58,7 +58,7 @@ class PinnedReader:
         self.pinned: Snapshot | None = None
 
     def pin(self) -> Snapshot:
-        """Open the snapshot. Raises what the driver raises."""
+        """Open the snapshot. Raises driver errors."""
         self.pinned = self._stack.enter_context(self._reader.snapshot())
         return self.pinned
 
@@ -77,22 +77,22 @@ class PinnedReader:
 
 
 class Digest(threading.Thread):
-    """One digest on this node. Its thread runs until somebody sets `ended`, or nobody asks any more."""
+    """One digest on this node. Its thread runs until `ended` is set or requests stop arriving."""
 
     def __init__(self, reader: PinnedReader, tables: list[str], standing: str) -> None:
         super().__init__(name="raftlog-digest", daemon=True)
         self._reader = reader
         self._tables = tables
-        self.standing = standing  # why this node had diverged or withdrawn when the digest began; "": it had not
+        self.standing = standing  # why this node had diverged or stopped serving when the digest began, if it had
         self.ended = threading.Event()  # Digests sets it to end the thread
         self._pause = pausing(self.ended, REST, MAX_REST)
         self._asked_at = clock.monotonic()  # each request sets it, from its own thread
-        # The thread changes the fields below. Any thread may read them.
+        # This thread writes the fields below. Any thread may read them.
         self.state = HASHING
-        self.error = ""  # why the digest failed; "": it did not
-        self.index = 0  # the entry of the snapshot; 0: the snapshot is not open yet
+        self.error = ""  # why the digest failed, if it did
+        self.index = 0  # the snapshot's applied index, or 0 until it is open
         self.rows = 0  # hashed so far
-        self.found: dict[str, dict[str, Any]] = {}  # table -> its rows, their sum, and the sum that apply has kept
+        self.found: dict[str, dict[str, Any]] = {}  # table -> row count, computed checksum and stored checksum
         self.computed: dict[str, dict[str, Any]] = {}  # the sums with what this host computes (rule: computed values)
         self.stale: dict[str, str] = {}  # see Snapshot.stale_indexes()
 
@@ -110,7 +110,7 @@ class Digest(threading.Thread):
         }
 
     def ask(self, name: str, arguments: dict[str, Any]) -> Any:
-        """A question about rows of the snapshot. Raises RaftlogError where the snapshot is gone."""
+        """Answer a request about the snapshot's rows. Raises RaftlogError if the snapshot has been closed."""
         self._asked_at = clock.monotonic()
         return ANSWERS[name](self._reader, arguments)
 
@@ -127,7 +127,7 @@ class Digest(threading.Thread):
         except Exception as error:  # noqa: BLE001  (of any driver; status() reports it)
             self.state, self.error = FAILED, f"{type(error).__name__}: {error}"
             logger.warning(
-                "a digest failed: %s. Mend that, and run `manage.py raft digest` again",
+                "a digest failed: %s. Fix the cause and run `manage.py raft digest` again",
                 self.error,
                 extra=log_fields("digest_failed", reason=self.error),
             )
@@ -159,13 +159,13 @@ class Digest(threading.Thread):
             self._count(0)
 
     def _count(self, rows: int) -> None:
-        """After each chunk: rest in proportion, so that the other threads of the node get the interpreter too."""
+        """Count a chunk, then sleep in proportion to its duration so that the node's other threads get the GIL."""
         self.rows += rows
         self._pause()
 
 
 class Digests(Component):
-    """The digests of one node: at most one at a time. A new one ends the last. Each has a thread of its own."""
+    """Runs a node's digests one at a time, each on its own thread. Starting a digest ends the previous one."""
 
     def __init__(
         self,
@@ -178,7 +178,7 @@ class Digests(Component):
         self._open_reader = open_reader
         self._standing = standing
         self._lock = threading.Lock()  # guards the two fields below
-        # The newest digest, which may have ended, and its random name. None: there was no digest yet.
+        # The latest digest, if any, which may have ended, and its random ID.
         self._digest: Digest | None = None
         self._id = b""
 
@@ -206,7 +206,7 @@ class Digests(Component):
         reader = self._open_reader()
         if reader is None:
             raise RaftlogError(
-                "this node's ENGINE is none of raftlog's, so its rows cannot be hashed: use one of those"
+                "this node does not use a raftlog ENGINE, so its rows cannot be hashed: use one from raftlog.backends"
             )
         with self._lock:
             if self._digest is not None:
@@ -220,7 +220,7 @@ class Digests(Component):
         with self._lock:
             digest = self._digest if arguments["digest"] == self._id else None
         if digest is None or digest.ended.is_set():
-            raise RaftlogError("this digest is gone: the node was restarted, or another one was begun. Begin a new one")
+            raise RaftlogError("this digest is gone because the node restarted or another digest began. Run it again")
         return digest
 
     def _ask(self, name: str, arguments: dict[str, Any]) -> Any:

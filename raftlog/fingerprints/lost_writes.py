@@ -1,7 +1,7 @@
 """Finds the writes that this host has applied and a majority has rejected (rule: always a result).
 
 A host acknowledges a write as soon as it has applied it. If the other hosts' databases reject that entry, the majority
-wins, and a snapshot replaces this database. The write must not vanish unnoticed, so it is saved first.
+wins and a snapshot replaces this database. The write is saved first so that it does not vanish unnoticed.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ def find_lost_writes(
 ) -> tuple[list[int], Rows]:
     """The entries from `first_index` on that succeeded here and did not change the same rows on the peer.
 
-    A transaction's entry contains its rows, but a command's does not. So the second value has the rows of the tables
-    that such commands changed, as far as the peer does not have them. Apply must have stopped.
+    A transaction's entry contains its rows, but a command's does not. The second return value therefore holds the rows
+    that the peer lacks in the tables that such commands changed. The apply thread must be stopped.
 
     Raises RaftlogError or OSError if the peer cannot answer yet.
     """
     answer = ask(RESULTS, {"index": first_index})
     if answer["applied"] < history.last_index:
-        raise SnapshotError(f"the peer has applied entry {answer['applied']}, and this host {history.last_index}")
+        raise SnapshotError(f"the peer is at entry {answer['applied']}, behind this host at {history.last_index}")
     theirs = dict(answer["changes"])
     lost = [
         link

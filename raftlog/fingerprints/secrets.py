@@ -1,7 +1,7 @@
-"""Hides secrets in rows and commands that people see: session keys, password hashes, tokens.
+"""Redacts secrets, such as session keys, password hashes and tokens, from rows and commands that are displayed.
 
-Status, the admin and the node's log show rows to people who may not log in as the users in those rows. A table, column,
-command or argument holds a secret if its name says so. Any thread may call the functions.
+The status, the admin and the node's log show rows to people who must not be able to log in as the users in them. A
+table, column, command or argument is treated as secret based on its name. The functions are thread-safe.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _LITERAL: Final = re.compile(r"'(?:[^']|'')*'")
 
 
 def hide(value: Any) -> Any:
-    """A text in place of a secret. Equal secrets give equal texts on all nodes, so that differences still show."""
+    """Return a placeholder for a secret. Equal secrets get the same one on all nodes, so differences still show."""
     if value is None:
         return None
     digest = blake2b(repr(value).encode(), key=load_settings().secret_keys[0][:64], digest_size=4)
@@ -31,12 +31,12 @@ def hide(value: Any) -> Any:
 
 
 def without_secrets(table: str, values: Mapping[str, Any]) -> dict[str, Any]:
-    """`values` of a row by column, or of a command by argument."""
+    """Redact `values`, which are a row's columns or a command's arguments."""
     return {name: hide(value) if _is_secret(table, name) else value for name, value in values.items()}
 
 
 def without_secret_literals(sql: str) -> str:
-    """A statement without its texts in quotes, if it names something secret."""
+    """Redact the string literals of a statement that mentions a secret name."""
     return _LITERAL.sub("'hidden'", sql) if SECRET.search(sql) else sql
 
 
@@ -46,6 +46,6 @@ def _is_secret(table: str, name: str) -> bool:
         return True
     if not _POSITION.fullmatch(name):
         return False
-    # An older shape of the table: any of its columns may be meant.
+    # The value comes from an older table schema, so it could belong to any column.
     models = [model for model in apps.get_models(include_auto_created=True) if model._meta.db_table == table]
     return not models or any(SECRET.search(field.column or "") for field in models[0]._meta.concrete_fields)

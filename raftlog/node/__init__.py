@@ -1,1 +1,1 @@
-"""Puts one node together from its parts, runs it for `raft run`, and answers requests about it."""
+"""Assembles a node from its components, runs it for `raft run`, and answers requests about it."""

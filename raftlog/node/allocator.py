@@ -1,8 +1,8 @@
-"""Saves memory: it limits the number of heaps of the C library's allocator.
+"""Reduces memory use by limiting the number of heaps (arenas) of the C library's allocator.
 
-glibc gives each of the first threads a heap of its own, and keeps the memory that each heap ever used. A node has some
-thirty threads, so it would keep 20 to 30 MiB for nothing. Two heaps suffice, because a thread that allocates usually
-holds Python's lock.
+glibc gives each of the first threads its own heap, and never releases the memory that a heap has used. A node has
+about thirty threads, which would waste 20 to 30 MiB. Two heaps are enough because a thread that allocates usually
+holds the GIL.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _M_ARENA_MAX: Final = -8  # of mallopt(3)
 
 
 def use_few_heaps() -> bool:
-    """`raft run` calls it before it starts threads. False: there is no glibc, or MALLOC_ARENA_MAX sets the number."""
+    """Set the limit, before any thread starts. Return False without glibc, or if MALLOC_ARENA_MAX is already set."""
     if "MALLOC_ARENA_MAX" in os.environ:
         return False
     library = ctypes.CDLL(None)

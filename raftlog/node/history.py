@@ -1,4 +1,4 @@
-"""A node's memory of its elections and applied entries since its start, for the admin's pages Elections and Log."""
+"""An in-memory record of a node's recent elections and applied entries, for the admin's Elections and Log pages."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ KINDS: Final = {
 
 
 def leader_after(event: events.Event, node_id: str) -> tuple[str, int] | None:
-    """(leader id, term) that this server knows after `event`. None: the event does not say."""
+    """Return the (leader ID, term) that this node knows after `event`, or None if the event does not reveal it."""
     if isinstance(event, events.BecameLeader):
         return node_id, event.term
     if isinstance(event, events.LeaderFound | events.BecameFollower):
@@ -52,19 +52,19 @@ class Batch(NamedTuple):
 
 
 class History:
-    """Thread-safe. The event thread notes events, and the state-machine thread notes outcomes."""
+    """Thread-safe. The event thread records events, and the state-machine thread records outcomes."""
 
     def __init__(self, node_id: str) -> None:
         # Called after each event, so that pages show it at once. run_node() sets it.
         self.on_event: Callable[[], None] = lambda: None
-        # Counts since the node's start: entries with an outcome, those of them that failed, changes of leader or term.
+        # Counters since startup: entries with an outcome, those that failed, and changes of leader or term.
         self.counts = {"applied": 0, "failed": 0, "leader_changes": 0}
         self._node_id = node_id
-        self._lock = threading.Lock()  # held for each change of the counts and of all below
+        self._lock = threading.Lock()  # guards updates to the counters and to all fields below
         self._events: deque[dict[str, Any]] = deque(maxlen=KEPT_EVENTS)
-        self._leader = ("", 0)  # the newest leader, and its term. "": none was known yet
-        self._batches: deque[Batch] = deque()  # the newest ones, in order and without a gap.
-        # The outcomes in _batches, and one more for each batch, so that batches without outcomes are forgotten too.
+        self._leader = ("", 0)  # the latest known leader, if any, and its term
+        self._batches: deque[Batch] = deque()  # the most recent ones, in order and without gaps
+        # The number of outcomes in _batches, plus one per batch so that batches without outcomes are evicted too.
         self._entries = 0
         self._bytes = 0  # of the results in _batches
 
@@ -80,7 +80,7 @@ class History:
         self.on_event()
 
     def note_applied(self, last_index: int, outcomes: Sequence[Outcome]) -> None:
-        """The entries up to `last_index` are in the database."""
+        """Record that the entries up to `last_index` have been applied."""
         size = sum([len(outcome.result) for outcome in outcomes])
         failed = sum([1 for outcome in outcomes if outcome.status])
         with self._lock:
@@ -96,16 +96,16 @@ class History:
 
     @request("elections")
     def newest_events(self, arguments: dict[str, Any]) -> list[dict[str, Any]]:
-        """{"count": int} -> the newest events, the last of them first."""
+        """Return the latest "count" events, newest first."""
         with self._lock:
             return list(self._events)[: -int(arguments.get("count", 200)) - 1 : -1]
 
     @request("applied")
     def applied_between(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """{"first": index, "last": index} -> when these entries were applied, and how they ended, if it is remembered.
+        """Return when the entries from "first" to "last" were applied and their outcomes, as far as they are recorded.
 
         {"moments": [[last index of a batch, when it was applied]], "outcomes": [[index, status, result]]}
-        The moments begin with the batch before `first`, whose end shows where the next batch begins.
+        "moments" starts with the batch before "first", whose end shows where the next batch begins.
         """
         first, last = int(arguments["first"]), int(arguments["last"])
         with self._lock:

@@ -1,8 +1,8 @@
-"""Live updates: a node sends reports on the cluster to open pages, every second, and at once after an election.
+"""Live updates. A node sends a cluster report to open admin pages every second, and immediately after an election.
 
-It does so on the event loop that serves the node. Reports go through the project's channel layer. Without
-CHANNEL_LAYERS they go through a layer in memory, which reaches the pages that the node itself serves. If the layer
-fails, pages say that live updates are off. Nothing else depends on it.
+This runs on the event loop that serves the node. Reports go through the project's channel layer or, without
+CHANNEL_LAYERS, through an in-memory layer that reaches only the pages served by the node itself. If the layer fails,
+the pages show that live updates are off; nothing else depends on it.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from raftlog.runtime.measures import BUCKETS
 logger = logging.getLogger("raftlog.live")
 
 LIVE_PATH: Final = "/raft/live/"
-INTERVAL: Final = 1.0  # seconds between two samples
-WATCHED: Final = 10.0  # seconds for which reports are made after a page has asked for them
-QUICK: Final = 0.05  # seconds between two reports while events come in quick succession
+INTERVAL: Final = 1.0  # seconds between samples
+WATCHED: Final = 10.0  # seconds for which reports are sent after a page has requested them
+QUICK: Final = 0.05  # minimum seconds between reports during a burst of events
 KEPT: Final = 300  # samples
-LOG_INTERVAL: Final = 60.0  # seconds between two lines about a layer that fails
+LOG_INTERVAL: Final = 60.0  # seconds between warnings about a failing layer
 
 
 _own_layer = cache(InMemoryChannelLayer)
@@ -44,37 +44,37 @@ def layer() -> Any:
 
 
 def group(cluster: str, node_id: str) -> str:
-    """The group of the channel layer for the pages that follow this node. Only some characters are allowed in it."""
+    """Return the channel layer group for pages that watch this node. Group names allow only certain characters."""
     text = f"{cluster}.{node_id}"
     return "raftlog." + "".join(letter if letter.isalnum() and letter.isascii() else "_" for letter in text)[:80]
 
 
 class Live:
-    """Sends the reports of one node. Any thread may call watched() and wake(). All else runs on the event loop.
+    """Sends a node's reports. watched() and wake() are thread-safe; everything else runs on the event loop.
 
     Args:
-        make_report: makes the report on the whole cluster. It may block. A thread calls it while pages are open.
-        state: of the node. Samples read it without the monitor, since the event loop must not block.
+        make_report: builds the report on the whole cluster. It may block, so it is called in a thread.
+        state: the node's state. Samples read it without the monitor because the event loop must not block.
     """
 
     def __init__(self, cluster: str, make_report: Callable[[], dict[str, Any]], state: ConsensusState) -> None:
         self._group = group(cluster, state.raft.node_id)
         self._make_report = make_report
         self._state = state
-        # The newest samples, one each second. Pages draw their curves from them.
+        # The most recent samples, one per second, from which pages draw their charts.
         self.samples: deque[dict[str, Any]] = deque(maxlen=KEPT)
-        # The last sample's time, commit index and counts of the buckets. None: there is no sample yet.
+        # The time, commit index and bucket counts of the previous sample, if there is one.
         self._last_counts: tuple[float, int, list[int]] | None = None
-        # Reports are sent until then. Changes: watched(), whenever a page asks.
+        # Reports are sent until this time, which watched() extends whenever a page asks.
         self._watched_until = float("-inf")
-        self._loop: asyncio.AbstractEventLoop | None = None  # of run(). None: run() has not begun
-        self._woken = asyncio.Event()  # ends the pause of run()
-        # A layer that fails is not logged again before this time.
+        self._loop: asyncio.AbstractEventLoop | None = None  # None until run() starts
+        self._woken = asyncio.Event()  # wakes run()
+        # A failing layer is not logged again before this time.
         self._warn_at = float("-inf")
 
     @request("watch")
     def watched(self, arguments: dict[str, Any]) -> list[dict[str, Any]]:
-        """A page is open. Returns the samples so far."""
+        """Record that a page is open, and return the samples so far."""
         self._watched_until = clock.monotonic() + WATCHED
         return list(self.samples)
 
@@ -89,7 +89,7 @@ class Live:
             await self._run()
         except Exception:
             logger.exception(
-                "live updates have ended. Reload the admin's pages by hand, or start the node again",
+                "live updates have stopped. Reload admin pages manually, or restart the node",
                 extra=log_fields("live_off"),
             )
 
@@ -113,13 +113,13 @@ class Live:
             report = await asyncio.to_thread(self._make_report)
             message = {"type": "raftlog.report", "report": report, "sample": self.samples[-1] if self.samples else None}
             await layer().group_send(self._group, message)
-        except Exception as error:  # noqa: BLE001  (of the project's layer, whose errors are not known here)
+        except Exception as error:  # noqa: BLE001  (the project's layer may raise anything)
             now = clock.monotonic()
             if now >= self._warn_at:
                 self._warn_at = now + LOG_INTERVAL
                 reason = f"{type(error).__name__}: {error}"
                 logger.warning(
-                    "live updates are off: %s. Check CHANNEL_LAYERS; the node tries again by itself",
+                    "live updates are off: %s. Check CHANNEL_LAYERS; the node will retry automatically",
                     reason,
                     extra=log_fields("live_off", reason=reason),
                 )
@@ -140,7 +140,7 @@ class Live:
 
 
 def quantiles(counts: list[int], wanted: tuple[float, ...]) -> list[float | None]:
-    """Quantiles in seconds, from the counts of the buckets. A value lies between the bounds of its bucket."""
+    """Estimate quantiles in seconds from bucket counts, interpolating linearly within a bucket."""
     total, so_far = sum(counts), list(accumulate(counts))
     if not total:
         return [None] * len(wanted)

@@ -1,6 +1,6 @@
-"""A node's status and measures as metrics of Prometheus. docs/reference/metrics.md lists all names in this file.
+"""Exposes a node's status and measurements as Prometheus metrics. docs/reference/metrics.md lists every name.
 
-They are made when somebody asks. Nothing is counted twice, and nothing is sent.
+Metrics are built on request from existing counters, so nothing is counted twice and nothing is pushed.
 """
 
 from __future__ import annotations
@@ -31,36 +31,36 @@ Refused = Mapping[str, Mapping[str, int]]
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 ROLES: Final = ("follower", "pre_candidate", "candidate", "leader")
 
-# Name -> (what it says, key of the status).
+# Name -> (help text, status key).
 _GAUGES: Final = {
     "raftlog_term": ("The current term.", "current_term"),
     "raftlog_commit_index": ("Last index known to be committed.", "commit_index"),
     "raftlog_applied_index": ("Last index whose effects are in this node's database.", "last_applied"),
     "raftlog_last_index": ("Last index of this node's log.", "last_index"),
-    "raftlog_stable_index": ("Last index that this node's disk has.", "stable_index"),
+    "raftlog_stable_index": ("Last index synced to this node's disk.", "stable_index"),
     "raftlog_first_index": ("First index that this node's log still holds.", "first_index"),
-    "raftlog_waiting_proposals": ("Proposals of this host without an outcome.", "waiting_proposals"),
-    "raftlog_uptime_seconds": ("Seconds since the node's start.", "uptime"),
+    "raftlog_waiting_proposals": ("Proposals from this host that are awaiting an outcome.", "waiting_proposals"),
+    "raftlog_uptime_seconds": ("Seconds since the node started.", "uptime"),
 }
-# The same for each peer, out of its entry in "members". If the value is None, the peer is left out.
+# The same for each peer, from its entry in "members". A peer whose value is None is omitted.
 _PEER_GAUGES: Final = {
-    "raftlog_peer_connected": ("1 where the peer is connected.", "connected"),
-    "raftlog_peer_lag": ("Entries that the peer lacks, as its leader knows.", "lag"),
-    "raftlog_peer_last_contact_seconds": ("Seconds since the peer was heard from.", "last_contact"),
-    "raftlog_peer_round_trip_seconds": ("From a message of the leader to the answer, smoothed.", "round_trip"),
+    "raftlog_peer_connected": ("1 if the peer is connected.", "connected"),
+    "raftlog_peer_lag": ("Entries that the peer lacks, according to the leader.", "lag"),
+    "raftlog_peer_last_contact_seconds": ("Seconds since the last contact with the peer.", "last_contact"),
+    "raftlog_peer_round_trip_seconds": ("Smoothed round-trip time from the leader to the peer.", "round_trip"),
 }
-# Stage of a proposal -> the part of its way that is timed.
+# Stage of a proposal -> what is timed.
 _STAGES: Final = {
-    "sync": "a write of this node's log, with its sync",
+    "sync": "writing and syncing this node's log",
     "commit": "append to commit",
     "apply": "commit to this node's database",
-    "read": "a linearizable read's confirmation",
+    "read": "confirming a linearizable read",
     "total": "proposal to outcome",
 }
 
 
 def exposition(status: Data, report: Data, stages: Data, counts: Mapping[str, int], refusals: Refused) -> str:
-    """The text that Prometheus scrapes. `report`: on the whole cluster (cluster/status.py). Any thread."""
+    """Return the text that Prometheus scrapes. `report` covers the whole cluster (cluster/status.py). Thread-safe."""
     collected = [*_of_node(status), *_histograms(stages), *_counters(status, counts, refusals), *of_cluster(report)]
     return generate_latest(cast(CollectorRegistry, SimpleNamespace(collect=lambda: collected))).decode()
 
@@ -68,15 +68,15 @@ def exposition(status: Data, report: Data, stages: Data, counts: Mapping[str, in
 def _of_node(status: Data) -> Iterator[Metric]:
     yield InfoMetricFamily(
         "raftlog_node",
-        "Who this is.",
+        "The identity of this node.",
         {name: str(status[name]) for name in ("node_id", "cluster", "cluster_id", "address", "version")},
     )
     role = status["role"]
-    yield StateSetMetricFamily("raftlog_role", "What this node is now.", {name: name == role for name in ROLES})
+    yield StateSetMetricFamily("raftlog_role", "This node's current role.", {name: name == role for name in ROLES})
     for name, (text, key) in _GAUGES.items():
         yield GaugeMetricFamily(name, text, status[key])
-    yield GaugeMetricFamily("raftlog_healthy", "1 where the node has no problem.", int(status["healthy"]))
-    yield GaugeMetricFamily("raftlog_has_leader", "1 where a leader is known.", int(bool(status["leader_id"])))
+    yield GaugeMetricFamily("raftlog_healthy", "1 if the node has no problems.", int(status["healthy"]))
+    yield GaugeMetricFamily("raftlog_has_leader", "1 if a leader is known.", int(bool(status["leader_id"])))
     yield GaugeMetricFamily(
         "raftlog_apply_backlog", "Committed entries not applied here.", status["commit_index"] - status["last_applied"]
     )
@@ -84,21 +84,19 @@ def _of_node(status: Data) -> Iterator[Metric]:
     prefix = f"raftlog-{status['node_id']}-"
     busy = {name.removeprefix(prefix): thread["busy"] for name, thread in status["threads"].items()}
     yield _counts("raftlog_thread_busy_seconds", "Seconds in which a thread was not waiting.", ["thread"], busy)
-    yield GaugeMetricFamily("raftlog_log_bytes", "Bytes that the node's folder takes.", status["disk"]["taken"])
-    yield GaugeMetricFamily("raftlog_disk_free_bytes", "Bytes that are left beside it.", status["disk"]["free"])
+    yield GaugeMetricFamily("raftlog_log_bytes", "Size of the node's data directory.", status["disk"]["taken"])
+    yield GaugeMetricFamily("raftlog_disk_free_bytes", "Free space on the data disk.", status["disk"]["free"])
 
 
 def of_cluster(report: Data) -> Iterator[Metric]:
     """The conditions of `raft status`, as this node sees them."""
-    yield GaugeMetricFamily(
-        "raftlog_voters_up", "Voters that answer, are heard and have no problem.", report["voters_up"]
-    )
+    yield GaugeMetricFamily("raftlog_voters_up", "Voters that are reachable and healthy.", report["voters_up"])
     found = {(each["name"], each["node_id"]): 1 for each in report["conditions"]}
-    yield _gauges("raftlog_condition", "1 for each thing that `raft status` names.", ["condition", "peer"], found)
+    yield _gauges("raftlog_condition", "1 for each condition that `raft status` reports.", ["condition", "peer"], found)
 
 
 def _labelled(kind: Any, name: str, text: str, labels: list[str], values: Mapping[Any, float | None]) -> Metric:
-    """`values`: by the value of the only label, or by a tuple for all labels. None is left out."""
+    """`values` is keyed by the single label's value, or by a tuple of label values. None values are omitted."""
     family = kind(name, text, labels=labels)
     for key, value in values.items():
         if value is not None:
@@ -112,14 +110,14 @@ _counts = partial(_labelled, CounterMetricFamily)
 
 def _members(status: Data) -> Iterator[Metric]:
     voters = sum(member["voter"] for member in status["members"].values())
-    yield GaugeMetricFamily("raftlog_voters", "Voters of the configuration in force.", voters)
+    yield GaugeMetricFamily("raftlog_voters", "Voters in the current configuration.", voters)
     peers = {peer: each for peer, each in status["members"].items() if peer != status["node_id"]}
     for name, (text, key) in _PEER_GAUGES.items():
         yield _gauges(name, text, ["peer"], {peer: each[key] for peer, each in peers.items()})
 
 
 def _histograms(stages: Data) -> Iterator[Metric]:
-    text = "; ".join(f"{stage}: {words}" for stage, words in _STAGES.items())
+    text = "; ".join(f"{stage}: {description}" for stage, description in _STAGES.items())
     family = HistogramMetricFamily("raftlog_stage_seconds", f"Time of each stage ({text}).", labels=["stage"])
     for stage, data in stages.items():
         buckets = list(zip([*map(str, BUCKETS), "+Inf"], accumulate(data["counts"]), strict=True))
@@ -129,10 +127,10 @@ def _histograms(stages: Data) -> Iterator[Metric]:
 
 def _counters(status: Data, counts: Mapping[str, int], refusals: Refused) -> Iterator[Metric]:
     outcomes = {"applied": counts["applied"] - counts["failed"], "failed": counts["failed"]}
-    yield _counts("raftlog_outcomes", "Client entries applied, by how they ended.", ["outcome"], outcomes)
+    yield _counts("raftlog_outcomes", "Client entries applied, by outcome.", ["outcome"], outcomes)
     yield CounterMetricFamily("raftlog_leader_changes", "Changes of leader or term seen.", counts["leader_changes"])
     yield CounterMetricFamily(
-        "raftlog_protocol_violations", "Messages that no correct server sends.", status["protocol_violations"]
+        "raftlog_protocol_violations", "Messages received that violate the protocol.", status["protocol_violations"]
     )
     yield _counts("raftlog_refused_connections", "Connections refused, by reason.", ["reason"], refusals["connections"])
     yield _counts("raftlog_refused_frames", "Frames refused, by reason.", ["reason"], refusals["frames"])
@@ -145,12 +143,12 @@ def _snapshots(snapshots: Data | None) -> Iterator[Metric]:
         return
     pulling = snapshots["pulling"] or {"bytes": 0, "total": 0}
     progress = {"received": pulling["bytes"], "total": pulling["total"]}
-    yield _gauges("raftlog_snapshot_bytes", "Of the snapshot that is being pulled.", ["what"], progress)
+    yield _gauges("raftlog_snapshot_bytes", "Progress of the snapshot being pulled.", ["what"], progress)
     yield GaugeMetricFamily("raftlog_snapshots", "Snapshots kept for peers.", len(snapshots["serving"]["snapshots"]))
     steps = snapshots["since_start"].items()
     ends = {(step, outcome): counts[outcome] for step, counts in steps for outcome in OUTCOMES}
-    text = "Snapshots made, pulled and installed, by how it went."
+    text = "Snapshots created, pulled and installed, by outcome."
     yield _counts("raftlog_snapshot_steps", text, ["step", "outcome"], ends)
     size, time = ({step: counts[unit] for step, counts in steps} for unit in ("bytes", "seconds"))
-    yield _counts("raftlog_snapshot_step_bytes", "Bytes made, received and installed.", ["step"], size)
-    yield _counts("raftlog_snapshot_step_seconds", "Seconds that it took, failures too.", ["step"], time)
+    yield _counts("raftlog_snapshot_step_bytes", "Bytes created, received and installed.", ["step"], size)
+    yield _counts("raftlog_snapshot_step_seconds", "Seconds spent, including failed attempts.", ["step"], time)

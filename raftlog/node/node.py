@@ -1,4 +1,4 @@
-"""A node, which `raft run` or one_voter.py makes from the settings: folder, Raft, threads, connections, database."""
+"""A node, as built from the settings by `raft run` or one_voter.py: storage, Raft, threads, connections, database."""
 
 from __future__ import annotations
 
@@ -62,23 +62,23 @@ from raftlog.transport.refusals import Refusals
 logger = logging.getLogger("raftlog.node")
 
 STOP_TIMEOUT = 10.0  # seconds
-POLL_INTERVAL = 0.01  # seconds between two attempts to take the folder
+POLL_INTERVAL = 0.01  # seconds between attempts to lock the data directory
 STABILIZATION_PERIOD = 10  # election timeouts: see RaftSettings.stabilization_period
 COMMIT_DELAY = 0.01  # seconds: see RaftSettings.commit_delay and batch_delay
-MESSAGE_OVERHEAD = 4 << 20  # bytes of a message beside its largest entry
+MESSAGE_OVERHEAD = 4 << 20  # bytes allowed in a message in addition to its largest entry
 
 
 class Node:
-    """One server of the cluster. One thread calls start() and stop(), once each. Any thread may call the rest.
+    """One member of the cluster. A single thread calls start() and stop(), once each. The rest is thread-safe.
 
     Args:
-        settings: of this node.
-        state_machine: what applies the log, in place of the one that the settings name.
-        channel_factory: makes connections to peers, in place of WebSockets.
-        keeps_backups: make backups and archive entries as the settings say.
+        settings: this node's settings.
+        state_machine: applies the log, instead of the state machine named in the settings.
+        channel_factory: creates connections to peers, instead of WebSockets.
+        keeps_backups: whether to make backups and archive entries as configured in the settings.
     """
 
-    # Makes the connections to peers. The demo puts a class here that can hold messages back.
+    # Creates connections to peers. The demo substitutes a class that can delay messages.
     peer_channel = WebSocketPeerChannel
 
     def __init__(
@@ -90,16 +90,16 @@ class Node:
         keeps_backups: bool = False,
     ) -> None:
         self.settings = settings
-        # start() sets these three, and `_storage`. They do not exist before that.
+        # These three, and `_storage`, do not exist until start() sets them.
         self.service: RaftServer
         self.identity: Identity
-        # Describes an applied entry, as this node's log knows it: index -> LogBase.
+        # Maps the index of an applied entry to its LogBase, according to this node's log.
         self.describe: Callable[[int], LogBase]
-        # All parts that have threads or answer requests, in the order of their start. Changes: start().
+        # All components that run threads or answer requests, in start order. Filled by start().
         self.components: list[Component] = []
         self.history = History(settings.node_id)
         self.refusals = Refusals()
-        # Set by the event thread once this node was removed from the cluster. The process then ends.
+        # Set by the event thread once this node has been removed from the cluster. The process then exits.
         self.removed = threading.Event()
         self.peer_addresses = PeerAddresses(
             settings,
@@ -115,23 +115,23 @@ class Node:
         self._started_at = clock.monotonic()
         # The commands that each member can apply. None until start(), or if the state machine has no commands.
         self._abilities: KnownCommands | None = None
-        self._count_sessions: Callable[[], int] = lambda: 0  # of the state machine. Set by start()
-        # For the event thread: Raft's events, and the members' commands to save. None ends the thread.
+        self._count_sessions: Callable[[], int] = lambda: 0  # counts the state machine's sessions; set by start()
+        # The event thread's queue: Raft events, and lists of members' commands to save. None ends the thread.
         self._events: queue.SimpleQueue[Event | MemberCommands | None] = queue.SimpleQueue()
         self._event_thread = threading.Thread(
             target=self._handle_events, name=f"raftlog-{settings.node_id}-events", daemon=True
         )
 
     def start(self, refuse: Callable[[Raft], None] = lambda raft: None) -> None:
-        """Open the folder, check that folder and database belong together, and start the threads.
+        """Open the data directory, check that it matches the database, and start the threads.
 
-        `refuse` may raise after it has seen what the folder holds. Nothing is started then. Raises StorageError
-        (DirectoryInUse, IdentityMismatch, LogDamaged, …) and DatabaseNotAdopted before anything is written. Then
-        start() may be called again.
+        `refuse` is called with the loaded Raft state and may raise to prevent the start. StorageError
+        (DirectoryInUse, IdentityMismatch, LogDamaged, …) and DatabaseNotAdopted are raised before anything is written,
+        so start() may be called again.
         """
         settings = self.settings
         if not (settings.data_dir / METADATA).exists():
-            self._refuse_unreplicated()  # before the folder is made
+            self._refuse_unreplicated()  # before the directory is created
         self._storage = open_storage(
             settings.data_dir,
             node_id=settings.node_id,
@@ -149,13 +149,13 @@ class Node:
             raise
         self._event_thread.start()
         self.service.start()
-        for part in self.components:
-            part.start()
+        for component in self.components:
+            component.start()
 
     def start_or_wait(
-        self, goes_on: Callable[[DirectoryInUse, int], bool], refuse: Callable[[Raft], None] = lambda raft: None
+        self, keep_waiting: Callable[[DirectoryInUse, int], bool], refuse: Callable[[Raft], None] = lambda raft: None
     ) -> bool:
-        """As start(), but ask another process to let go of the folder. False: `goes_on(error, attempt)` gave up."""
+        """Like start(), but ask another process to release the directory. Return False if `keep_waiting` gives up."""
         with contextlib.ExitStack() as waiting:
             attempt = 0
             while True:
@@ -164,7 +164,7 @@ class Node:
                     return True
                 except DirectoryInUse as error:
                     attempt += 1
-                    if not goes_on(error, attempt):
+                    if not keep_waiting(error, attempt):
                         return False
                 if attempt == 1:
                     waiting.enter_context(Interest(self.settings.data_dir))
@@ -175,17 +175,17 @@ class Node:
             refuse_unreplicated(self.settings)
 
     def stop(self, timeout: float = STOP_TIMEOUT) -> None:
-        """Hand leadership over, answer the waiting callers, end all threads, close the folder."""
-        for part in self.components:
-            part.ask_to_stop()
-        self._peers.close()  # so that no part waits for an answer
+        """Transfer leadership, answer waiting callers, stop all threads, and close the data directory."""
+        for component in self.components:
+            component.ask_to_stop()
+        self._peers.close()  # so that no component waits for an answer
         unfinished = self.service.stop(timeout)
-        for part in self.components:
-            unfinished += part.join(timeout)
-        self._peers.close()  # a part may have asked a peer meanwhile
+        for component in self.components:
+            unfinished += component.join(timeout)
+        self._peers.close()  # a component may have asked a peer meanwhile
         if unfinished:
             logger.error(
-                "these threads did not end within %g s: %s. If the process stays, kill it: committed entries are safe",
+                "these threads did not end within %g s: %s. If the process hangs, kill it: committed entries are safe",
                 timeout,
                 ", ".join(unfinished),
                 extra=log_fields("threads_left", about=", ".join(unfinished)),
@@ -196,7 +196,7 @@ class Node:
 
     @property
     def failed(self) -> threading.Event:
-        """Set when a thread died. `failure` then names the thread and the error. The process must end."""
+        """Set when a thread has died, after which the process must exit. `failure` names the thread and the error."""
         return self.service.failed
 
     @property
@@ -204,19 +204,19 @@ class Node:
         return self.service.failure
 
     def is_leader(self) -> bool:
-        """Whether this node leads, as far as it knows. Any thread."""
+        """Return whether this node believes that it is the leader. Thread-safe."""
         return self.service.state.raft.role is Role.LEADER
 
     def threads(self) -> list[NodeThread]:
-        return [*self.service.threads, *(thread for part in self.components for thread in part.threads)]
+        return [*self.service.threads, *(thread for component in self.components for thread in component.threads)]
 
     def status(self) -> dict[str, Any]:
         status = node_status(self.service, self.threads())
-        for part in self.components:
-            part_status = part.status()
+        for component in self.components:
+            component_status = component.status()
             for sentences in ("problems", "warnings"):
-                status[sentences] += part_status.pop(sentences, [])
-            status |= part_status
+                status[sentences] += component_status.pop(sentences, [])
+            status |= component_status
         for node_id, member in status["members"].items():
             member |= self.peer_addresses.status_of(node_id)
         return status | {
@@ -229,13 +229,13 @@ class Node:
         }
 
     def requests(self) -> dict[str, Request]:
-        """The requests that the parts answer. NodeRequests has the others."""
+        """Return the requests that the components answer. NodeRequests handles the others."""
         return requests_of(self.history) | {
-            name: each for part in self.components for name, each in part.requests().items()
+            name: each for component in self.components for name, each in component.requests().items()
         }
 
     def counts(self) -> dict[str, int]:
-        """For metrics: what was counted since the start, and the client sessions that are open."""
+        """Return the counters since startup and the number of open client sessions, for metrics."""
         return self.history.counts | {"sessions": self._count_sessions()}
 
     # Assembly
@@ -344,7 +344,7 @@ class Node:
             on_lost=partial(self.peer_addresses.lost, peer_id),
         )
 
-    # Callbacks, on the thread of the part or connection that calls them
+    # Callbacks, which run on the thread of the calling component or connection
 
     def _has_diverged(self, divergence: Divergence) -> None:
         signals.send_logged(signals.divergence_found, logger, sender=self, divergence=divergence)
@@ -374,7 +374,7 @@ class Node:
             self._abilities.hear(remote.node_id, remote.commands)
 
     def _handle_events(self) -> None:
-        """Body of the event thread. It sends Django signals, so that slow receivers hold up no other thread."""
+        """Run the event thread. Django signals are sent from here so that slow receivers block no other thread."""
         leader = ("", 0)  # the leader that the last signal named, and its term
         while (event := self._events.get()) is not None:
             if isinstance(event, dict):
@@ -392,24 +392,24 @@ class Node:
                 signals.send_logged(signals.leader_changed, logger, sender=self, leader_id=leader[0], term=leader[1])
 
     def _save_members(self, members: MemberCommands) -> None:
-        """Keep the commands of the members over a restart. Without the file, the node learns them again."""
+        """Persist the members' commands across restarts. If the file is missing, the node learns them again."""
         try:
             save_members(self._storage.filesystem, self._storage.directory, members)
         except OSError as error:
             logger.warning(
-                "the list of the members' commands could not be saved, and is asked for again after a restart: %s. "
-                "If this repeats, check the disk",
+                "the list of the members' commands could not be saved, and will be requested again after a restart: "
+                "%s. If this happens again, check the disk",
                 error,
                 extra=log_fields("write_postponed", about="members", reason=str(error)),
             )
 
     def _on_applied(self, index: int, outcomes: list[Outcome]) -> None:
-        """The entries up to `index` are in the database. Called on the state-machine thread."""
+        """Record that the entries up to `index` have been applied. Called on the state-machine thread."""
         self.history.note_applied(index, outcomes)
         self._pin_cluster_id(index)
 
     def _pin_cluster_id(self, applied_index: int) -> None:
-        """Write the cluster's id into the folder, once an entry is applied that has this folder as a member.
+        """Store the cluster ID in the data directory once a configuration that includes this incarnation is applied.
 
         Earlier entries may belong to the cluster from which this one was recovered or restored.
         """
@@ -425,7 +425,7 @@ class Node:
                 self._storage.set_cluster_id(configuration.cluster_id)
             except DiskFull as error:
                 logger.warning(
-                    "the cluster id is not in the folder yet, the next batch tries again: %s. Make room on the disk",
+                    "could not save the cluster ID; the next batch will retry: %s. Free up disk space",
                     error,
                     extra=log_fields("write_postponed", about="cluster id", reason=str(error)),
                 )
@@ -447,7 +447,7 @@ def raft_settings(settings: Settings) -> RaftSettings:
 
 
 def first_members(settings: Settings) -> Configuration:
-    """The configuration in which an empty node may take part in the first election (rule: first election)."""
+    """The configuration in which an empty node may take component in the first election (rule: first election)."""
     servers = {node_id: Server(address) for node_id, address in settings.members.items()}
     return Configuration("", servers, tuple(sorted(servers)))
 
@@ -460,12 +460,12 @@ def first_peers(settings: Settings, log: RaftLog) -> list[str]:
 
 
 def max_message_bytes(settings: Settings) -> int:
-    """The largest message between nodes: the largest entry, or many small entries, and the fields around them."""
+    """Return the maximum size of a peer message: the largest entry, or many small ones, plus overhead."""
     return settings.max_transaction_bytes + MESSAGE_OVERHEAD
 
 
 def vendor_of(settings: Settings) -> str:
-    """The kind of state machine. All nodes of a cluster have the same: one vendor cannot read the rows of another."""
+    """Return the kind of state machine. It must match on all nodes because one vendor cannot read another's rows."""
     return connections[settings.database].vendor if settings.state_machine == "database" else settings.state_machine
 
 

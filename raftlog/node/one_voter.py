@@ -1,8 +1,8 @@
-"""A cluster of one voter needs no `raft run`: a process that proposes becomes the node for a moment.
+"""A cluster with one voter needs no `raft run`, because a process that proposes can briefly act as the node itself.
 
-While a node runs on this host, the process is its client. While none runs, the process starts the node itself. It stops
-the node a moment after its last proposal, at its own end, or soon after another process shows interest in the folder.
-So `runserver` and `shell` take turns, and `raft run` takes over at the next pause.
+If a node is running on this host, the process is its client. Otherwise the process starts the node, and stops it again
+shortly after its last proposal, on exit, or soon after another process asks for the data directory. This lets
+`runserver` and `shell` take turns, and `raft run` take over at the next pause.
 """
 
 from __future__ import annotations
@@ -35,35 +35,35 @@ from raftlog.transport.client import NodeClient
 logger = logging.getLogger("raftlog.node")
 
 IDLE_TIME: Final = 0.3  # seconds after the last proposal until the node stops
-SHORTEST_STAY: Final = 0.1  # seconds for which a process with proposals stays the node though another one waits
-WRITE_LOCK_STAY: Final = 3.0  # the same for a process with the cluster's write lock, from its last renewal on
-LOOK_INTERVAL: Final = 0.05  # seconds between two checks whether another process waits
-YIELD: Final = 0.05  # seconds that a process leaves to others before it tries again
+SHORTEST_STAY: Final = 0.1  # seconds that a busy process remains the node while another one is waiting
+WRITE_LOCK_STAY: Final = 3.0  # the same for a process that holds the cluster's write lock, since its last renewal
+POLL_INTERVAL: Final = 0.05  # seconds between checks for a waiting process
+YIELD: Final = 0.05  # seconds that a process yields to others before it tries again
 SEVERAL_FOR: Final = 10.0  # seconds until a log that had several voters is read again
 DRAIN_TIMEOUT: Final = 5.0  # seconds to wait for outstanding answers before the node stops
-FORK_TIMEOUT: Final = 4.0  # seconds for which a fork waits until the node has stopped
+FORK_TIMEOUT: Final = 4.0  # seconds that a fork waits for the node to stop
 
-WHY = "`manage.py raft run` says what to do"
+WHY = "Run `manage.py raft run` to see how to fix this"
 HOW_TO_START = "start this host's node with `manage.py raft run`"
 
 Done = Callable[[list[Outcome]], None]
 
 
 class Queued(NamedTuple):
-    """A proposal that waits until the node is here. Without payloads it only waits for the node: `done` gets []."""
+    """A proposal that is waiting for the node to start. With no payloads it only waits, and `done` receives []."""
 
     payloads: list[bytes]
     deadline: float
     done: Done
-    # Called in place of `done` if the node does not come, with the reason.
+    # Called with the reason, instead of `done`, if the node cannot be started.
     refused: Callable[[str], None] | None = None
 
 
 class HostProposer:
     """Implements ports.Proposer. Thread-safe; one for each process.
 
-    Without a `_keeper`, calls go to `raft run`. With a `_node`, they go to that. With a keeper and no node, the keeper
-    starts or stops the node, and calls wait in `_queue`.
+    Calls go to `_node` if there is one, and to `raft run` if there is no `_supervisor` thread. Otherwise the supervisor
+    is starting or stopping the node, and calls wait in `_queue`.
     """
 
     def __init__(self, settings: Settings) -> None:
@@ -76,33 +76,33 @@ class HostProposer:
         return connect(self.settings, max_message_bytes=size, max_waiting=count)
 
     def _start_over(self) -> None:
-        """Called at the start, and in a forked child: the parent's node and keeper thread are not there."""
-        # Held for each change of the fields below, except the last two. Methods marked "_changed: held" expect it.
+        """Reset the state, at startup and in a forked child, which has neither the parent's node nor its threads."""
+        # Guards updates to the fields below, except the last two. Methods marked "Requires `_changed`" expect it held.
         self._changed = threading.Condition()
-        self._node: Node | None = None  # the node, while it takes calls in this process. Changes: the keeper thread
-        self._keeper: threading.Thread | None = None  # the thread that runs _keep(). None: there is none
-        self._queue: list[Queued] = []  # in the order in which the calls came
-        self._outstanding = 0  # payloads and reads that the node here has not answered yet
-        self._used_at = 0.0  # when the node here last took the queue or answered, or a write lock ended. 0: never
-        # The cluster's write locks that this process holds or asks for as the node -> time of the last renewal.
+        self._node: Node | None = None  # the in-process node, while it accepts calls; set by the supervisor
+        self._supervisor: threading.Thread | None = None  # the thread that runs _supervise(), if any
+        self._queue: list[Queued] = []  # in arrival order
+        self._outstanding = 0  # payloads and reads that the in-process node has not answered yet
+        self._used_at = 0.0  # when the node last took the queue or answered, or a write lock ended; 0 if never
+        # The cluster write locks that this process holds or has requested as the node -> time of the last renewal.
         self._write_locks: dict[bytes, float] = {}
-        self._leaving = False  # a thread waits in leave()
+        self._leaving = False  # whether a thread is waiting in leave()
         self._forks = 0  # threads that are about to fork
-        self._is_still = True  # no node starts, runs or stops here, so a fork is safe. Changes: _has_work()
-        # The error if a write of the log failed. This process must then not become the node again. "": none failed.
-        self._failure = ""  # only the keeper thread sets it.
-        # If the cluster has several voters: the time at which the log is read again, and the error until then.
-        self._several_voters: tuple[float, str] = (0.0, "")  # the keeper thread sets it, and propose() clears it
+        self._is_still = True  # no node is starting, running or stopping here, so a fork is safe; see _has_work()
+        # The error from a failed log write, after which this process must never become the node again.
+        self._failure = ""  # set only by the supervisor
+        # If the cluster has several voters: when to read the log again, and the error to raise until then.
+        self._several_voters: tuple[float, str] = (0.0, "")  # set by the supervisor and cleared by propose()
 
     # ports.Proposer
 
     def propose(self, payloads: list[bytes], timeout: float, done: Done) -> None:
-        """See ports.Proposer. Raises NodeUnavailable, Overloaded: nothing was sent."""
+        """See ports.Proposer. Raises NodeUnavailable or Overloaded, in which case nothing was sent."""
         with self._changed:
             node = self._node
             if node is not None:
                 self._admit(payloads)
-            elif self._keeper is not None:
+            elif self._supervisor is not None:
                 self._queue.append(Queued(payloads, clock.monotonic() + timeout, done))
                 return
         if node is not None:
@@ -110,14 +110,14 @@ class HostProposer:
             return
         try:
             self._client.propose(payloads, timeout, done)
-            self._several_voters = (0.0, "")  # a node runs, and may change the voters
+            self._several_voters = (0.0, "")  # a running node may change the voters
         except NodeUnavailable as error:
             self._refuse_to_become(error)
             self._become_for(Queued(payloads, clock.monotonic() + timeout, done))
 
     def may_block(self) -> bool:
         """See ports.Proposer."""
-        return self._keeper is None and self._client.may_block()
+        return self._supervisor is None and self._client.may_block()
 
     def is_being_applied(self, key: bytes, timeout: float) -> bool:
         """See ports.Proposer."""
@@ -128,7 +128,7 @@ class HostProposer:
     def read(self, timeout: float, done: ReadDone) -> None:
         """See ports.Proposer. Raises NodeUnavailable."""
         with self._changed:
-            is_moving = self._node is None and self._keeper is not None
+            is_moving = self._node is None and self._supervisor is not None
         if not is_moving:
             try:
                 self._read_here_or_away(timeout, done)
@@ -160,10 +160,10 @@ class HostProposer:
             self._client.read(timeout, done)
 
     def take_write_lock(self, key: bytes, *, is_schema_lock: bool, timeout: float) -> bool:
-        """See ports.Proposer. While this process has the lock, it stays the node, for WRITE_LOCK_STAY at most."""
+        """See ports.Proposer. While this process holds the lock it remains the node, for at most WRITE_LOCK_STAY."""
         deadline = clock.monotonic() + timeout
         with self._changed:
-            is_away = self._keeper is None
+            is_away = self._supervisor is None
         if is_away:
             try:
                 return self._client.take_write_lock(key, is_schema_lock=is_schema_lock, timeout=timeout)
@@ -214,13 +214,13 @@ class HostProposer:
         return node.status() if node is not None else self._client.status()
 
     def leave(self, timeout: float = STOP_TIMEOUT) -> None:
-        """Stop the node, if it runs in this process. Blocks until the folder is free."""
+        """Stop the node if it is running in this process. Blocks until the data directory is released."""
         with self._changed:
-            keeper = self._keeper
+            supervisor = self._supervisor
             self._leaving = True
             self._changed.notify_all()
-        if keeper is not None:
-            keeper.join(timeout)
+        if supervisor is not None:
+            supervisor.join(timeout)
         with self._changed:
             self._leaving = False
 
@@ -236,10 +236,10 @@ class HostProposer:
             self._forks += 1
             self._changed.notify_all()
             if self._outstanding and any(is_writing() for is_writing in forks.in_write_transaction):
-                return  # an outstanding proposal waits for this very thread
+                return  # an outstanding proposal is waiting for this very thread
             if not self._changed.wait_for(lambda: self._is_still, FORK_TIMEOUT):
-                text = "a fork while this process is the node: the child may find the database locked. "
-                text += "To avoid that, let `manage.py raft run` be the node"
+                text = "this process forked while acting as the node: the child may find the database locked. "
+                text += "To avoid this, run the node with `manage.py raft run`"
                 logger.warning(text, extra=log_fields("fork_beside_node"))
 
     def after_fork(self) -> None:
@@ -259,21 +259,21 @@ class HostProposer:
             )
         if not (settings.data_dir / METADATA).exists() and set(settings.members) != {settings.node_id}:
             raise NodeUnavailable(f"no node runs on this host: {HOW_TO_START} ({error})") from error
-        until, words = self._several_voters
+        until, message = self._several_voters
         if clock.monotonic() < until:
-            raise NodeUnavailable(words)
+            raise NodeUnavailable(message)
 
     def _become_for(self, queued: Queued) -> None:
         with self._changed:
             self._queue.append(queued)
             if self._node is not None:  # another thread was faster
                 self._submit_queue()
-            elif self._keeper is None:
-                self._keeper = threading.Thread(target=self._keep, name="raftlog-host", daemon=True)
-                self._keeper.start()
+            elif self._supervisor is None:
+                self._supervisor = threading.Thread(target=self._supervise, name="raftlog-host", daemon=True)
+                self._supervisor.start()
 
-    def _keep(self) -> None:
-        """Body of the keeper thread: run the node for as long as there are proposals."""
+    def _supervise(self) -> None:
+        """Run the node for as long as there are proposals. This is the body of the supervisor thread."""
         try:
             while self._has_work():
                 try:
@@ -285,12 +285,12 @@ class HostProposer:
                 except (RaftlogError, DjangoDatabaseError, OSError) as error:
                     self._refuse_queue(f"this process cannot be the node: {error}. {WHY}")
         except BaseException:
-            self._refuse_queue("the thread raftlog-host has died, its log has the error; restart this process")
+            self._refuse_queue("the thread raftlog-host has died; see the log for the error, and restart this process")
             self._has_work()
             raise
 
     def _has_work(self) -> bool:
-        """Whether proposals wait. If not, note in the same moment that the keeper thread ends."""
+        """Return whether proposals are waiting. If not, atomically record that the supervisor thread is ending."""
         with self._changed:
             self._is_still = True
             self._changed.notify_all()
@@ -298,13 +298,13 @@ class HostProposer:
             if self._queue:
                 self._is_still = False
                 return True
-            self._keeper = None
+            self._supervisor = None
             return False
 
     def _become(self) -> Node | None:
-        """The started node. None: `raft run` has taken the queue, or it has expired, or a fork comes first."""
+        """Start the node, or return None if `raft run` took over the queue, the queue expired, or a fork is pending."""
         node = Node(self.settings)
-        return node if node.start_or_wait(self._goes_on_waiting, self._refuse_several_voters) else None
+        return node if node.start_or_wait(self._keep_waiting, self._refuse_several_voters) else None
 
     def _refuse_several_voters(self, raft: Raft) -> None:
         """Raises NodeUnavailable if the log says that the cluster has other voters."""
@@ -312,24 +312,24 @@ class HostProposer:
         if voters != {raft.node_id}:
             several = f"the cluster's voters are {', '.join(sorted(voters))}"
             text = f"no node runs on this host, and {several}: {HOW_TO_START}"
-            # Opening the log reads it. That is too slow for each proposal of an application whose node is down.
+            # Opening the log reads all of it, which is too slow to repeat for every proposal while the node is down.
             self._several_voters = (clock.monotonic() + SEVERAL_FOR, text)
             raise NodeUnavailable(text)
 
-    def _goes_on_waiting(self, in_use: DirectoryInUse, attempt: int) -> bool:
-        """Whether the keeper thread still needs the folder, which another process has."""
+    def _keep_waiting(self, in_use: DirectoryInUse, attempt: int) -> bool:
+        """Return whether the supervisor still needs the data directory, which another process holds."""
         late = f"another process was this host's node for the whole time limit: {in_use}. Try again"
         self._refuse_queue(late, due_by=clock.monotonic())
         with self._changed:
             if self._forks:
-                return False  # the keeper thread tries again after the fork
+                return False  # the supervisor thread tries again after the fork
             is_leaving = self._leaving
         if is_leaving:
-            self._refuse_queue(f"this process ends before it could become the node: {in_use}. Try again")
+            self._refuse_queue(f"this process is exiting before it could become the node: {in_use}. Try again")
         return not is_leaving and not self._hand_to_client()
 
     def _hand_to_client(self) -> bool:
-        """Send the queue through the socket of `raft run`. False: no node listens there."""
+        """Send the queue through the socket of `raft run`. Return False if no node is listening there."""
         while True:
             with self._changed:
                 if not self._queue:
@@ -347,10 +347,10 @@ class HostProposer:
             with self._changed:
                 self._queue.pop(0)
 
-    # Being the node. The keeper thread runs _stay() and _must_stop().
+    # Being the node. The supervisor thread runs _stay() and _must_stop().
 
     def _stay(self, node: Node) -> None:
-        """Run the node until it is not needed here, until another process wants it, or until a thread of it dies."""
+        """Run the node until it is idle, another process asks for it, or one of its threads dies."""
         came_at = clock.monotonic()
         wanted = Interest(self.settings.data_dir)
         with self._changed:
@@ -359,12 +359,12 @@ class HostProposer:
         while not self._must_stop(node, clock.monotonic() - came_at, wanted.is_shown()):
             with self._changed:
                 if not (self._leaving or self._forks):
-                    self._changed.wait(LOOK_INTERVAL)
+                    self._changed.wait(POLL_INTERVAL)
         if node.failed.is_set():
-            if isinstance(node.service.failed_by, StorageFailed):  # this process does not know what the disk holds
+            if isinstance(node.service.failed_by, StorageFailed):  # the state of the disk is now unknown
                 self._failure = node.failure
             logger.critical(
-                "this process is no node any more: %s. Mend that, and start the process again",
+                "this process is no longer the node: %s. Fix the cause and restart the process",
                 node.failure,
                 extra=log_fields("node_stopped", reason=node.failure),
             )
@@ -373,7 +373,7 @@ class HostProposer:
             clock.sleep(YIELD)
 
     def _must_stop(self, node: Node, stay: float, is_wanted: bool) -> bool:
-        """Decide whether the node stops now. If so, hold new proposals back, and wait for outstanding answers."""
+        """Decide whether the node must stop now. If so, queue new proposals and wait for outstanding answers."""
         with self._changed:
             now = clock.monotonic()
             has_write_lock = any(now - renewed_at < WRITE_LOCK_STAY for renewed_at in self._write_locks.values())
@@ -394,7 +394,7 @@ class HostProposer:
             return False
 
     def _submit_queue(self) -> None:
-        """Give the queue to the node, in order. _changed: held. The node answers on other threads."""
+        """Submit the queue to the node, in order. Requires `_changed`. The node answers on other threads."""
         node = self._node
         assert node is not None
         queue, self._queue = self._queue, []
@@ -407,7 +407,7 @@ class HostProposer:
                 done([])
 
     def _admit(self, payloads: list[bytes]) -> None:
-        """Count payloads as outstanding. A write lock ends with the entry for which it was taken. _changed: held."""
+        """Count payloads as outstanding, and end any write lock that was taken for them. Requires `_changed`."""
         self._outstanding += len(payloads)
         if self._write_locks:
             for payload in payloads:
@@ -428,7 +428,7 @@ class HostProposer:
                 self._changed.notify_all()
 
     def _refuse_queue(self, text: str, due_by: float = float("inf")) -> None:
-        """End the queued calls whose deadline is `due_by` at the latest. _changed: not held."""
+        """Fail the queued calls whose deadline is no later than `due_by`. Call this without holding `_changed`."""
         with self._changed:
             over = [queued for queued in self._queue if queued.deadline <= due_by]
             self._queue = [queued for queued in self._queue if queued.deadline > due_by]
@@ -440,12 +440,12 @@ class HostProposer:
             queued.done([Outcome(payload[KEY], NOT_PROPOSED, 0, result) for payload in queued.payloads])
 
 
-_host: HostProposer | None = None  # made by the first local_proposer() in this process
-_guard = threading.Lock()  # protects the making of _host
+_host: HostProposer | None = None  # created by the first local_proposer() call in this process
+_guard = threading.Lock()  # guards the creation of _host
 
 
 def local_proposer() -> Proposer:
-    """The proposer of this process: its own node if it is `raft run`, else a HostProposer."""
+    """Return this process's proposer: its own node under `raft run`, and a HostProposer otherwise."""
     global _host
     current: Node | None = current_node()
     if current is not None:
@@ -459,7 +459,7 @@ def local_proposer() -> Proposer:
 
 
 def _before_fork() -> None:
-    _guard.acquire()  # without a host it stays held, so that no first write starts the node during the fork
+    _guard.acquire()  # without a host it stays held, so that a first write cannot start the node during the fork
     if _host is not None:
         _guard.release()
         _host.before_fork()

@@ -1,7 +1,7 @@
-"""The requests that a node answers: status, metrics, its log, its threads, and changes that a leader makes.
+"""The requests that a node answers: status, metrics, its log, its threads, and changes made by a leader.
 
-A client names a request, and gives its arguments as plain data. A request runs on any thread. Only "metrics" waits
-for other nodes. A change of members goes on after the answer, and the status shows how far it is.
+A client sends a request name, with arguments as plain data. A request may run on any thread, and only "metrics" waits
+for other nodes. A membership change continues after the response, and its progress is shown in the status.
 Changes raise NotLeader, ConfigurationChangeRefused, ClocksDisagree or InvalidEntry.
 """
 
@@ -30,14 +30,14 @@ from raftlog.node.metrics import exposition
 from raftlog.node.node import Node
 from raftlog.runtime.component import request
 
-MAX_READ_BYTES: Final = 4 << 20  # payload bytes of one answer. A larger entry comes alone.
+MAX_READ_BYTES: Final = 4 << 20  # payload bytes per response; a larger entry is sent on its own
 MAX_FRAMES: Final = 60  # of a stack
 MAX_NAME: Final = 200  # characters
 PEER_TIMEOUT: Final = 1.0  # seconds for a peer to connect, and to send its status
 
 
 class NodeRequests:
-    """The requests about the node as a whole. Parts of the node answer others: see runtime/component.py."""
+    """Requests about the node as a whole. Its components answer the others (see runtime/component.py)."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -56,7 +56,7 @@ class NodeRequests:
         return exposition(self.status({}), self.report(), stages, self._node.counts(), self._node.refusals.as_data())
 
     def report(self) -> dict[str, Any]:
-        """The report on all members (cluster/status.py). If one does not answer, it takes up to twice PEER_TIMEOUT."""
+        """Report on all members (cluster/status.py). Takes up to twice PEER_TIMEOUT if one does not respond."""
         settings = self._node.settings
 
         def ask(target: str | None) -> dict[str, Any]:
@@ -75,7 +75,7 @@ class NodeRequests:
 
     @request("threads")
     def _threads(self, arguments: dict[str, Any]) -> list[dict[str, Any]]:
-        """{"stacks": bool} -> each thread of the process, those of the node first."""
+        """List the threads of the process, the node's own first. Include their stacks if "stacks" is true."""
         monotonic = self._state.monitor.monotonic()
         known = {thread.name: thread for thread in self._node.threads()}
         frames = sys._current_frames() if arguments.get("stacks") else {}
@@ -103,7 +103,7 @@ class NodeRequests:
 
     @request("log_read")
     def _log_read(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """{"first": index, "last": index} -> the log's bounds, and "batch": some of those entries, or None."""
+        """Return the log's bounds and a "batch" of entries between "first" and "last", which may be partial or None."""
         state, first, last = self._state, int(arguments["first"]), int(arguments["last"])
         with state.monitor:
             log = state.raft.log
@@ -125,7 +125,7 @@ class NodeRequests:
         return self._server.is_being_applied(arguments["key"])
 
     def read_index(self, client: object, arguments: dict[str, Any], done: Callable[[Any], None]) -> None:
-        """A deferred request: `done` gets the answer later, once the leader has confirmed the index."""
+        """A deferred request: `done` is called later, once the leader has confirmed the index."""
         timeout = float(arguments.get("timeout", 5.0))
         self._server.read(timeout, lambda index, reason: done({"index": index, "reason": reason}))
 
@@ -133,7 +133,7 @@ class NodeRequests:
 
     @request("change_members")
     def _change_members(self, arguments: dict[str, Any]) -> dict[str, int]:
-        """{"target": as status shows a configuration, "based_on": its index} -> {"index"} of the first entry."""
+        """Change from the configuration at index "based_on" to "target". Return the "index" of the first entry."""
         target = configuration_from_data(arguments["target"])
         entry = self._state.call_locked(
             lambda raft, now: raft.change_configuration(target, int(arguments["based_on"]), now)
@@ -147,18 +147,18 @@ class NodeRequests:
 
     @request("set_time_back")
     def _set_time_back(self, arguments: dict[str, Any]) -> dict[str, int]:
-        """{} -> {"before": log time as it was, "by"}, in microseconds. If "by" is 0, log time was right already."""
+        """Return the log time "before" and how far it was set back ("by", 0 if it was correct), in microseconds."""
         return self._state.call_locked(
             lambda raft, now: {"before": raft.log.last_log_time, "by": raft.set_log_time_back(now)}
         )
 
     @request("transfer")
     def _transfer(self, arguments: dict[str, Any]) -> dict[str, str]:
-        """{"to": a voter, or "" for the best successor; "asked_by": a person, for the log and the page} -> {"to"}."""
+        """Transfer leadership "to" a voter (by default the best successor). "asked_by" names a person, for display."""
         to = str(arguments.get("to", "")) or self._server.best_successor()
         if not to:
             raise ConfigurationChangeRefused(
-                "no other voter is connected that could lead; `manage.py raft status` says why"
+                "no other voter is connected that could lead; run `manage.py raft status` to see why"
             )
         asked_by = str(arguments.get("asked_by", ""))[:MAX_NAME]
         reason = f"asked for by {asked_by}" if asked_by else ""
@@ -170,12 +170,12 @@ class NodeRequests:
 
 
 def disk_usage(directory: Path) -> dict[str, int]:
-    """Bytes that the folder's files take on the disk, bytes free to this user, and bytes of the whole disk."""
+    """Return the bytes used by the directory's files, the bytes available to this user, and the size of the disk."""
     taken = 0
-    for folder, _, names in os.walk(directory):
+    for parent, _, names in os.walk(directory):
         for name in names:
-            with contextlib.suppress(FileNotFoundError):  # sealed, compacted or replaced meanwhile
-                taken += os.lstat(os.path.join(folder, name)).st_blocks * 512
+            with contextlib.suppress(FileNotFoundError):  # sealed, compacted or replaced in the meantime
+                taken += os.lstat(os.path.join(parent, name)).st_blocks * 512
     disk = shutil.disk_usage(directory)
     return {"taken": taken, "free": disk.free, "total": disk.total}
 

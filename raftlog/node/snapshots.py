@@ -1,4 +1,4 @@
-"""The part of a node that makes, fetches and serves snapshots of the database, and compacts the log."""
+"""The node component that creates, fetches and serves database snapshots, and compacts the log."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ from raftlog.storage.recovery import list_segments
 
 
 class Snapshots(Component):
-    """Runs three threads: `snapshots` makes them for peers, `pull` fetches one, and `compaction` shortens the log.
+    """Runs three threads: `snapshots` creates them for peers, `pull` fetches one, and `compaction` shortens the log.
 
-    The fields never change. Make this part before the RaftServer starts: it sets `service.care`, through which the
-    thread that applies installs a snapshot.
+    The fields never change. Create this component before the RaftServer starts, because it sets `service.maintenance`,
+    through which the apply thread installs snapshots.
     """
 
     def __init__(
@@ -61,18 +61,18 @@ class Snapshots(Component):
             self.tally,
         )
         self.server = SnapshotServer(
-            settings.data_dir / serving.FOLDER,
+            settings.data_dir / serving.DIRECTORY,
             partial(make_snapshot, machine.alias),
             partial(snapshots.describe, state),
             partial(estimated_bytes, machine.alias),
             self.tally,
         )
-        folder = settings.data_dir / incoming.FOLDER
-        self.puller = Puller(state, self.healing, ask, folder, settings.snapshot_bytes_per_second, self.tally)
+        directory = settings.data_dir / incoming.DIRECTORY
+        self.puller = Puller(state, self.healing, ask, directory, settings.snapshot_bytes_per_second, self.tally)
         self.compactor = Compactor(
             state, settings, partial(log_files, storage), partial(make_durable, machine.alias), self.stopping
         )
-        if not (folder / "snapshot").exists():  # else the last start was interrupted, and this one goes on
+        if not (directory / "snapshot").exists():  # otherwise an installation was interrupted, and is resumed now
             refuse_lost(raft, machine.last_applied)
         self.add_thread("snapshots", self.server.main)
         self.add_thread("pull", self.puller.main)
@@ -93,11 +93,11 @@ class Snapshots(Component):
             "compaction": self.compactor.status(),
             "since_start": self.tally.as_data(),
         }
-        return {"snapshots": snapshots, "warnings": [words] if (words := self.puller.words()) else []}
+        return {"snapshots": snapshots, "warnings": [step] if (step := self.puller.describe()) else []}
 
 
 def log_files(storage: Storage) -> list[LogFile]:
-    """The files of the log, in order. Any thread; the log may be written meanwhile."""
+    """Return the log's files in order. Safe to call from any thread, even while the log is being written."""
     found = []
     for sequence, first_index in list_segments(storage.filesystem, storage.directory):
         try:

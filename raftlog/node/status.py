@@ -16,7 +16,7 @@ from raftlog.runtime.threads import NodeThread
 
 
 def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[str, Any]:
-    """The status before the parts add theirs. Indices are inclusive, times are seconds. Monitor: takes it."""
+    """Return the status without the components' fields. Acquires the monitor. Indices are inclusive, times seconds."""
     state, machine, peers = server.state, server.machine, server.peers
     with state.monitor:
         raft = state.raft
@@ -54,7 +54,7 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[
         if state.damaged:
             problems.append(f"{state.damaged}. Stop this node, and run `manage.py raft repair`")
         if raft.recovery_id:
-            problems.append(recovery_in_words(raft))
+            problems.append(describe_recovery(raft))
         if state.not_serving:
             problems.append(state.not_serving)
         if not raft.leader_id:
@@ -68,8 +68,8 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[
     if last_error:
         problems.append(f"apply: {last_error}")
     waits_for = getattr(machine, "waits_for", None)
-    if waits_for is not None and (words := waits_for()):
-        problems.append(f"apply: {words}")
+    if waits_for is not None and (reason := waits_for()):
+        problems.append(f"apply: {reason}")
     status["problems"] = problems
     status["warnings"] = []
     status["database"] = getattr(machine, "release", "")
@@ -85,7 +85,7 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[
 
 
 def former_members(history: list[Configuration]) -> dict[str, dict[str, Any]]:
-    """The members that have left since the log's base, as they last were. An interrupted `raft replace` needs them."""
+    """Return the last known state of members removed since the log's base. An interrupted `raft replace` needs it."""
     return {
         node_id: {"voter": node_id in {*past.all_voters, *past.goal_voters}, "priority": server.priority}
         for past in history
@@ -94,15 +94,15 @@ def former_members(history: list[Configuration]) -> dict[str, dict[str, Any]]:
     }
 
 
-def recovery_in_words(raft: Raft) -> str:
-    """The problem of a node whose folder was repaired. Monitor: held."""
+def describe_recovery(raft: Raft) -> str:
+    """Describe the state of a node whose data directory was repaired. The caller must hold the monitor."""
     barrier = raft.recovery_index if raft.recovery_term == raft.current_term else 0
     until = f"entry {barrier} is here and committed" if barrier else "a leader has said what it lacks"
     return f"repairing: does not vote or count until {until} (its log ends at {raft.log.last_index})"
 
 
 def _write_lock(state: ConsensusState, now: float) -> dict[str, Any]:
-    """The cluster's write lock, as the leader knows it. Other nodes do not know the holder. Monitor: held."""
+    """Describe the cluster's write lock, whose holder only the leader knows. The caller must hold the monitor."""
     write_locks = state.proposals.write_locks
     holder = write_locks.holder
     return {
@@ -115,12 +115,12 @@ def _write_lock(state: ConsensusState, now: float) -> dict[str, Any]:
 
 
 def _member(state: ConsensusState, peers: Mapping[str, Peer], node_id: str, now: float) -> dict[str, Any]:
-    """One member, as this node sees it. Monitor: held."""
+    """Describe one member as this node sees it. The caller must hold the monitor."""
     raft = state.raft
     server = raft.configuration.servers[node_id]
     is_own = node_id == raft.node_id
     progress = raft.progress.get(node_id) if raft.role is Role.LEADER else None
-    # Followers answer a leader; they send it nothing of their own.
+    # Followers only respond to the leader, and never send it requests.
     heard_at = max(state.arrivals.get(node_id, -math.inf), progress.acked_at if progress else -math.inf)
     clock_errors = raft.leadership.clock_errors if raft.leadership else {}
     wrong_clocks = raft.leadership.wrong_clocks if raft.leadership else ()
@@ -128,7 +128,7 @@ def _member(state: ConsensusState, peers: Mapping[str, Peer], node_id: str, now:
         "address": server.address,
         "incarnation": server.incarnation,
         "priority": server.priority,
-        # Whether leadership may be handed to it. None, here and below: only a leader knows it.
+        # Whether leadership may be transferred to it. Values that only a leader knows are None on other nodes.
         "may_lead": raft.may_lead if is_own else progress.may_lead if progress else None,
         "voter": raft.configuration.is_voter(node_id),
         "learner": node_id in raft.configuration.learners,
@@ -137,7 +137,7 @@ def _member(state: ConsensusState, peers: Mapping[str, Peer], node_id: str, now:
         "connected": is_own or (node_id in peers and peers[node_id].connected),
         "last_error": peers[node_id].last_error if node_id in peers else "",
         "last_contact": None if is_own or heard_at == -math.inf else round(now - heard_at, 3),
-        # Seconds from a leader's message to the answer, smoothed. It includes the peer's sync of new entries.
+        # The smoothed round-trip time from the leader, in seconds. It includes the peer's sync of new entries.
         "round_trip": round(progress.round_trip, 6) if progress and progress.round_trip is not None else None,
         # Seconds by which its wall clock is ahead of the median of the voters' clocks, and whether that is too much.
         "clock_error": clock_errors[node_id] / 1_000_000 if node_id in clock_errors else None,

@@ -86,12 +86,12 @@ DIVERGED = "this node's database has diverged since entry 5: "
         ({"problems": ["its log is damaged: x"]}, "log_damaged", [f"c$ {STOP}", "c$ repair --execute", "c$ run"]),
         ({"problems": ["repairing: does not vote or count until …"]}, "repairing", []),
         (
-            {"problems": [f"{DIVERGED}something else than the log has changed it", "no leader is known"]},
+            {"problems": [f"{DIVERGED}it was modified outside the log", "no leader is known"]},
             "diverged",
             [f"c$ {STOP}", "c$ repair --database", "c$ run"],
         ),
         (
-            {"problems": [f"{DIVERGED}the command 'dice' version 1 gave another result here"]},
+            {"problems": [f"{DIVERGED}the command 'dice' version 1 gave a different result here"]},
             "diverged_by_command",
             [f"c$ {STOP}", "c$ repair --database --from-peers", "c$ run"],
         ),
@@ -141,7 +141,7 @@ def test_the_exit_code_is_1_if_a_majority_writes_but_is_not_up():
 
 
 def test_a_cluster_whose_databases_have_all_diverged_begins_anew_with_one_of_them():
-    diverged = {"problems": [f"{DIVERGED}something else than the log has changed it"], "warnings": ["c: diverged, too"]}
+    diverged = {"problems": [f"{DIVERGED}it was modified outside the log"], "warnings": ["c: diverged, too"]}
     report = report_of(
         settings(), a=status("a", **diverged), b=status("b", role="leader", **diverged), c=status("c", **diverged)
     )

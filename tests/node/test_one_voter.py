@@ -112,7 +112,7 @@ def test_a_process_stays_the_node_while_it_has_the_clusters_write_lock(make, set
     proposer = make()
     assert proposer.take_write_lock(KEY, is_schema_lock=False, timeout=20)
     for _ in range(10):
-        clock.sleep(host.LOOK_INTERVAL)
+        clock.sleep(host.POLL_INTERVAL)
         assert not is_free(settings)
     proposer.release_write_lock(KEY)
     wait_until(lambda: is_free(settings))
@@ -172,7 +172,7 @@ def test_a_log_with_several_voters_is_not_opened_for_each_proposal(several_voter
             refused.append(propose(proposer).result)
         except NodeUnavailable as error:
             refused.append(str(error).encode())
-        wait_until(lambda: proposer._keeper is None)
+        wait_until(lambda: proposer._supervisor is None)
     assert all(b"voters are b, node1" in words for words in refused)
     assert len(opened) == times
 
@@ -180,7 +180,7 @@ def test_a_log_with_several_voters_is_not_opened_for_each_proposal(several_voter
 def test_the_log_is_opened_again_after_a_node_has_answered(several_voters, make, monkeypatch):
     proposer = make()
     propose(proposer)
-    wait_until(lambda: proposer._keeper is None)
+    wait_until(lambda: proposer._supervisor is None)
     monkeypatch.setattr(proposer._client, "propose", lambda payloads, timeout, done: None)
     proposer.propose([], 1.0, lambda outcomes: None)
     monkeypatch.undo()

@@ -65,7 +65,7 @@ def test_a_fresh_project_works_without_a_node_process_and_builds_a_deleted_datab
     delete_database(node)
     # A process that connects meanwhile waits until the node has filled the database from its log.
     assert "found 3 3" in node.manage("shell", "-v", "0", "-c", LOOK)
-    assert "is brought up to date" in node.output()
+    assert "bringing it up to date" in node.output()
     node.manage("shell", "-v", "0", "-c", WRITE.format(name="second", count=3))
     assert node.stop() == 0
     node.manage("shell", "-v", "0", "-c", WRITE.format(name="third", count=3))

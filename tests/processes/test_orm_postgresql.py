@@ -83,7 +83,7 @@ def test_an_unmodified_project_survives_the_loss_of_its_leader(tmp_path, server)
         # A database that is dropped under a running node is filled again.
         make_anew(server, f"{server[1]}_{leader}")
         cluster.wait_for(
-            lambda said: "it is brought up to date" in cluster[leader].log_file.read_text(), 60, "it is noticed"
+            lambda said: "bringing it up to date" in cluster[leader].log_file.read_text(), 60, "it is noticed"
         )
         cluster.wait_all_applied(timeout=90)
         assert_equal(cluster, server)

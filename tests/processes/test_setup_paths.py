@@ -113,7 +113,7 @@ def test_the_wrong_way_leads_to_three_hosts_that_have_every_row(hosts):
     for host in hosts.values():
         host.run_node()
     assert a.process.wait(60) == c.process.wait(60) == 1
-    assert "10 tables with 548 rows that no log holds. Nothing was changed" in a.output()
+    assert "has not replicated (10 tables with 548 rows). Nothing was changed" in a.output()
     assert not (a.folder / "raft").exists()
     assert steps_of(a.output()) == [("a", "raft init --adopt"), ("a", "raft run")]
     follow(hosts, carry_out(a, "raft init --adopt"))
@@ -133,7 +133,7 @@ def test_the_wrong_way_leads_to_three_hosts_that_have_every_row(hosts):
     assert "300 rows that b does not have" in refused.stdout
     assert "manage.py raft init --adopt" in refused.stdout
     told = [carry_out(a, "raft init --adopt")]
-    assert "1 write of the log, after entry" in told[0]
+    assert "1 write in the log, after entry" in told[0]
     told += follow(hosts, told[0])
     assert_well(hosts, 800)
     # The others had written a row that a does not have. raftlog names the row when it sets it aside, and keeps a file.
@@ -156,7 +156,7 @@ def test_a_laptop_needs_one_command(hosts):
     a.manage("shell", "-c", MAKE.format(name="old", count=20), STOCK="1")
     refused = a.run("migrate", ALONE="1")
     assert refused.returncode != 0
-    assert "10 tables with 68 rows that no log holds" in refused.stderr
+    assert "has not replicated (10 tables with 68 rows)" in refused.stderr
     assert "manage.py raft init --adopt" in refused.stderr
     assert not (a.folder / "raft").exists()
     assert steps_of(a.manage("raft", "init", "--adopt", answers="yes\n", ALONE="1")) == [("a", "raft run")]

@@ -83,7 +83,7 @@ def test_who_needs_entries_that_are_gone_gets_a_snapshot(cluster):
     # A running follower's database is deleted.
     remove_database(follower)
     cluster.wait_for(
-        lambda found: "the database is now a snapshot" in follower.log_file.read_text(),
+        lambda found: "replaced the database with a snapshot" in follower.log_file.read_text(),
         BOUND,
         "a snapshot was installed",
     )
