@@ -1,1 +1,1 @@
-"""Tools for the tests of a project: see docs/howto/testing.md."""
+"""Tools for testing a project that uses raftlog. See docs/howto/testing.md."""

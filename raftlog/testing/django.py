@@ -1,11 +1,11 @@
-"""Test cases for Django's own test runner, with the same objects as the fixtures raft_inline and raft_cluster.
+"""Test cases for Django's test runner, which provide the same objects as the raft_inline and raft_cluster fixtures.
 
-class BuyTest(RaftInlineTestCase):
-    def test_buy(self):
-        buy.propose(item_id=3)
-        self.assertEqual(self.raft_inline.entries[0].command, "shop.buy")
+For example:
 
-It runs on the test's thread.
+    class BuyTest(RaftInlineTestCase):
+        def test_buy(self):
+            buy.propose(item_id=3)
+            self.assertEqual(self.raft_inline.entries[0].command, "shop.buy")
 """
 
 from __future__ import annotations
@@ -21,9 +21,12 @@ from raftlog.testing.inline import Inline
 
 
 class RaftInlineMixin:
-    """Lets commands apply at once in a TestCase or TransactionTestCase, and in its setUpTestData().
+    """Applies commands immediately in a TestCase or TransactionTestCase, including in setUpTestData().
 
-    List it before Django's class. `raft_inline` is the Inline of the class.
+    List it before Django's class in the bases.
+
+    Attributes:
+        raft_inline: The Inline shared by the tests of the class. It is reset before each test.
     """
 
     raft_inline: Inline
@@ -38,7 +41,7 @@ class RaftInlineMixin:
         super().setUp()  # type: ignore[misc]
 
     def assertDeterministic(self, command: CommandFunction, /, **arguments: Any) -> None:
-        """Check that the command does the same on every node. See Determinism.check()."""
+        """Assert that `command` has the same effect on every node. See Determinism.check() for arguments and errors."""
         Determinism().check(command, **arguments)
 
 
@@ -47,14 +50,14 @@ class RaftInlineTestCase(RaftInlineMixin, TestCase):
 
 
 class RaftClusterTestCase(SimpleTestCase):
-    """A test that starts a cluster with `self.raft_cluster(nodes=3)`. The cluster ends with the test.
+    """A test case that can start a cluster with `self.raft_cluster(nodes=3)`.
 
-    The cluster has databases of its own. The test does not change Django's test database.
+    The cluster has its own databases, so Django's test database is left unchanged.
     """
 
     databases = "__all__"
 
     def raft_cluster(self, nodes: int = 3, **options: Any) -> Cluster:
-        """Start a cluster. The options are those of raftlog.testing.cluster.cluster.Cluster."""
+        """Start and return a cluster that is stopped when the test ends. See Cluster for arguments and errors."""
         cluster: Cluster = self.enterContext(Cluster(nodes, **options))
         return cluster

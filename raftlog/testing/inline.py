@@ -1,10 +1,10 @@
-"""Commands that apply at once, in the test's own transaction, without nodes or threads.
+"""Applies commands immediately, in the test's own transaction, without nodes or threads.
 
-While an `Inline` is entered, each proposed command runs in a savepoint on the connection of the calling thread.
-The caller of propose() gets the same results and errors as with a real log. This also works with Django's own backends,
-for projects that only use commands.
+Inside an `Inline` block, each proposed command runs in a savepoint on the calling thread's connection. The caller of
+propose() gets the same results and errors as with a real log. This also works with Django's stock backends, for
+projects that use only commands.
 
-A test's own transaction never commits. So `CommitWatch` takes the release of an outermost savepoint for a commit.
+A test's own transaction never commits, so `CommitWatch` treats the release of an outermost savepoint as a commit.
 """
 
 from __future__ import annotations
@@ -48,11 +48,11 @@ TERM: Final = 1
 class Proposed(NamedTuple):
     """One command that was proposed and applied."""
 
-    # Its name in the log: "<app label>.<function>".
+    # The command's name in the log: "<app label>.<function>".
     command: str
     version: int
     arguments: dict[str, Any]
-    # The value that propose() returned. None if it raised `error`.
+    # The value that propose() returned, or None if it raised `error`.
     result: Any
     error: Exception | None
     # ctx.index of the command.
@@ -61,12 +61,15 @@ class Proposed(NamedTuple):
 
 
 class Inline:
-    """A context manager around a test. A process has one at a time, used by one thread at a time.
+    """A context manager that applies commands immediately. Use one at a time, from one thread at a time.
 
-    `entries` lists the commands that were proposed. Log time (`ctx.now`) is `now`, and travel() and reset() change it.
+    Log time (`ctx.now`) stands still unless you call travel() or reset().
 
     Args:
-        alias: of the replicated database. The default is RAFTLOG["DATABASE"].
+        alias: The alias of the replicated database. Defaults to RAFTLOG["DATABASE"].
+
+    Attributes:
+        entries: The commands that have been applied, oldest first.
     """
 
     def __init__(self, alias: str = "") -> None:
@@ -75,9 +78,9 @@ class Inline:
         # Functions that are called before each command, with its arguments and its context.
         self.observers: list[Callable[[CommandFunction, dict[str, Any], CommandContext], None]] = []
         self._log_time = self._began_at = clock.wall_microseconds()
-        self._last_index = 0  # of the last command that was begun; 0: none was. reset() keeps it, and `_results`
-        self._results: dict[bytes, Outcome] = {}  # by the key of the proposal
-        # Failures for the next proposals: the exception, and whether the command is applied all the same.
+        self._last_index = 0  # of the last command started, if any; reset() keeps this and `_results`
+        self._results: dict[bytes, Outcome] = {}  # by proposal key
+        # Failures for upcoming proposals: the exception, and whether the command is applied anyway.
         self._failures: list[tuple[Exception, bool]] = []
         self._commits = CommitWatch(self.alias)
         self._lock = threading.Lock()  # held while commands are applied
@@ -101,23 +104,29 @@ class Inline:
         return _EPOCH + datetime.timedelta(microseconds=self._log_time)
 
     def travel(self, seconds: float) -> datetime.datetime:
-        """Move log time forward, and return the new `now`. Raises ValueError if `seconds` is negative."""
+        """Move log time forward by `seconds`, and return the new value of `now`.
+
+        Raises:
+            ValueError: `seconds` is negative.
+        """
         if seconds < 0:
-            raise ValueError(f"log time cannot travel by {seconds} s: it never goes back. Give 0 or more")
+            raise ValueError(f"log time cannot travel by {seconds} s: it never goes back. Pass 0 or more")
         self._log_time += round(seconds * 1_000_000)
         return self.now
 
     def fail_next(self, failure: type[Exception] | Exception, *, applied: bool = False, times: int = 1) -> None:
-        """Let the next proposals or commits fail.
+        """Make the next proposals or commits fail.
 
         Args:
-            failure: an exception or its class. `NotProposed` (NoLeader, Overloaded, …) and `OutcomeUnknown` fail the
-                next propose(). A database error (TransactionConflict, UniqueConflict, TransactionOutcomeUnknown, …)
+            failure: An exception or exception class. `NotProposed` (NoLeader, Overloaded, …) and `OutcomeUnknown` fail
+                the next propose(). A database error (TransactionConflict, UniqueConflict, TransactionOutcomeUnknown, …)
                 fails the next commit of an outermost atomic().
-            applied: with OutcomeUnknown, whether the command is applied all the same, and only the answer is lost.
-            times: how many proposals or commits fail.
+            applied: With OutcomeUnknown, whether the command is applied anyway, so that only the response is lost.
+            times: The number of proposals or commits that fail.
 
-        Raises TypeError for other exceptions. Raises ValueError if `applied` contradicts the exception.
+        Raises:
+            TypeError: `failure` is any other exception, or is a conflict on a stock Django backend.
+            ValueError: `applied` is true, but `failure` is not the OutcomeUnknown of a proposal.
         """
         made = failure if isinstance(failure, Exception) else make_failure(failure)
         is_commit = isinstance(made, DatabaseError)
@@ -127,7 +136,7 @@ class Inline:
                 "OutcomeUnknown, a commit with TransactionConflict or another database error"
             )
         if applied and (is_commit or not isinstance(made, OutcomeUnknown)):
-            raise ValueError(f"applied=True goes with OutcomeUnknown; {type(made).__name__} says that nothing was done")
+            raise ValueError(f"applied=True requires OutcomeUnknown; {type(made).__name__} means that nothing was done")
         for _ in range(times):
             if is_commit:
                 self._commits.fail_next(made)
@@ -135,7 +144,7 @@ class Inline:
                 self._failures.append((made, applied))
 
     def reset(self) -> None:
-        """Clear entries and failures, and set log time back, for another test on the same data."""
+        """Clear the entries and pending failures, and reset log time, for another test on the same data."""
         self._log_time = self._began_at
         self.entries.clear()
         self._failures.clear()
@@ -177,13 +186,13 @@ class Inline:
         return self._results.get(key)
 
     def take_write_lock(self, key: bytes, *, is_schema_lock: bool, timeout: float) -> bool:
-        return True  # a test has no rival for the lock
+        return True  # nothing competes for the lock in a test
 
     def renew_write_lock(self, key: bytes, *, is_schema_lock: bool) -> None:
-        """Does nothing: a test has no rival for the lock."""
+        """Do nothing, because nothing competes for the lock in a test."""
 
     def release_write_lock(self, key: bytes) -> None:
-        """Does nothing: a test has no rival for the lock."""
+        """Do nothing, because nothing competes for the lock in a test."""
 
     # One command
 
@@ -215,10 +224,10 @@ class Inline:
         self.entries.append(
             Proposed(command.name, command.version, body.arguments, value, error, entry.index, proposal_id)
         )
-        self._afterwards(context, command, status, hooks_before)
+        self._run_callbacks(context, command, status, hooks_before)
         return Outcome(payload[KEY], status, entry.index, result)
 
-    def _afterwards(self, context: CommandContext, command: CommandFunction, status: int, hooks_before: int) -> None:
+    def _run_callbacks(self, context: CommandContext, command: CommandFunction, status: int, hooks_before: int) -> None:
         """Run the command's on_commit() hooks, which Django would drop with the test's transaction, and its effects."""
         connection = connections[self.alias]
         run = Run(None, Applied("", context.index, TERM, context.log_time, b"", 0))
@@ -231,7 +240,7 @@ class Inline:
 
 
 class DefaultInline(Inline):
-    """Applies the commands of tests that ask for no fixture. Any thread may propose, and log time follows the clock."""
+    """Applies commands in tests that request no fixture. Any thread may propose, and log time follows the clock."""
 
     def propose(self, payloads: list[bytes], timeout: float, done: Callable[[list[Outcome]], None]) -> None:
         # A test's open transaction may hold the write lock for which another thread's command is waiting.
@@ -243,7 +252,7 @@ class DefaultInline(Inline):
 
 
 def _refuse_rows(execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
-    """A node refuses the rows of a hook at their commit. A test has no commit, so this refuses the statement."""
+    """Reject a hook's write statement. A node would reject it at commit, but a test never commits."""
     context["connection"].needs_rollback = False  # an earlier refusal must not break the test's transaction
     if sql.lstrip()[:7].upper().startswith(_CHANGES):
         raise NotReplicable("a hook or an effect cannot change rows, or hosts would differ: do it inside the command")
@@ -251,7 +260,7 @@ def _refuse_rows(execute: Callable[..., Any], sql: str, params: Any, many: bool,
 
 
 def make_failure(kind: type[Exception]) -> Exception:
-    text = "as the test asked fail_next() for"
+    text = "injected by fail_next()"
     return kind(text, proposal_id="") if issubclass(kind, OutcomeUnknown) else kind(text)
 
 
@@ -268,17 +277,16 @@ _WRITES = (*_CHANGES, "WITH")
 
 
 class CommitWatch:
-    """Watches the calling thread's connection of `alias` for commits, and lets them fail where a test asks for it.
+    """Watches the calling thread's connection to `alias` for commits, and makes them fail when a test asks for it.
 
-    It also records whether the test has written. retry_on_conflict and the middleware need to know that.
+    It also records whether the test has written anything, which retry_on_conflict and the middleware need to know.
     """
 
     def __init__(self, alias: str) -> None:
         self.alias = alias
         self.failures: list[Exception] = []  # of the next commits, in order
         self._has_written = False  # since the last release of an outermost savepoint, or the last failed commit
-        # The savepoint whose release has failed. "": none. Django rolls back to it and releases it again, which must
-        # succeed.
+        # The savepoint whose release failed, if any. Django rolls back to it and releases it again, which must succeed.
         self._failed = ""
 
     def __enter__(self) -> CommitWatch:
@@ -292,12 +300,12 @@ class CommitWatch:
         self._connection.execute_wrappers.remove(self._note)
 
     def fail_next(self, failure: Exception) -> None:
-        """Let the next commit fail. Raises TypeError for a conflict on a backend that has no conflicts."""
+        """Make the next commit fail. Raises TypeError for a conflict on a backend that has no conflicts."""
         if isinstance(failure, TransactionConflict) and not port_of(connections[self.alias]).captures:
             engine = connections[self.alias].settings_dict["ENGINE"]
             raise TypeError(
-                f"DATABASES[{self.alias!r}] has the ENGINE {engine}, whose transactions meet no "
-                f"{type(failure).__name__}: use an ENGINE of raftlog's"
+                f"DATABASES[{self.alias!r}] uses the ENGINE {engine}, whose transactions never raise "
+                f"{type(failure).__name__}: use a raftlog ENGINE"
             )
         self.failures.append(failure)
 

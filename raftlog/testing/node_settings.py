@@ -1,7 +1,7 @@
-"""Django settings of a node process that belongs to no project: what `ProcessCluster` starts by default.
+"""Django settings for a standalone node process, which `ProcessCluster` uses by default.
 
-`ProcessCluster` sets two variables for each node. RAFTLOG_OPTIONS is a JSON object with all of RAFTLOG.
-RAFTLOG_DATABASE is the path of the SQLite file.
+`ProcessCluster` sets two environment variables for each node. RAFTLOG_OPTIONS is the RAFTLOG setting as a JSON object,
+and RAFTLOG_DATABASE is the path of the SQLite file.
 """
 
 import json
@@ -9,7 +9,7 @@ import os
 
 SECRET_KEY = "protects nothing: the keys of the nodes come in RAFTLOG_OPTIONS"
 RAFTLOG = json.loads(os.environ.get("RAFTLOG_OPTIONS", "{}"))
-INSTALLED_APPS = ["raftlog", "django.contrib.sessions"]  # the sessions are a table to write rows to
+INSTALLED_APPS = ["raftlog", "django.contrib.sessions"]  # sessions provide a table to write to
 DATABASES = {
     "default": {"ENGINE": "raftlog.backends.sqlite3", "NAME": os.environ.get("RAFTLOG_DATABASE", "node.sqlite3")}
 }

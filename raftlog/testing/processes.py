@@ -5,8 +5,8 @@
         leader = cluster.wait_for_leader(timeout=10)
         cluster[leader].kill()
 
-Each node has a folder under `directory` with its log, its SQLite database, and its output (node.log). The nodes end
-with the `with` block or with this process. On Linux they end even if this process is killed (PR_SET_PDEATHSIG).
+Each node has a subdirectory of `directory` with its log, its SQLite database, and its output (node.log). The nodes stop
+when the `with` block or this process ends. On Linux, they stop even if this process is killed (PR_SET_PDEATHSIG).
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ from raftlog.runtime import clock
 from raftlog.transport.client import NodeClient
 from raftlog.transport.client_messages import RequestFailed
 
-# Linux takes the ports of outgoing connections from a higher range. A port of that range could go to a peer that tries
-# to reconnect while the node is down. The peer could even connect to itself.
+# Below Linux's ephemeral port range. An ephemeral port could be assigned to a peer that is trying to reconnect while
+# the node is down, and the peer could even connect to itself.
 PORTS = range(20_000, 32_000)
-POLL_INTERVAL = 0.02  # seconds between two requests for a node's status, in the first second
-PATIENT_INTERVAL = 0.1  # seconds between later requests, since the nodes need the processors
+POLL_INTERVAL = 0.02  # seconds between status requests during the first second
+PATIENT_INTERVAL = 0.1  # seconds between later requests, to leave CPU time for the nodes
 STATUS_TIMEOUT = 1.0  # seconds
 
-# Asks the kernel for a SIGKILL when the parent's thread dies, and then becomes the node.
+# Asks the kernel for a SIGKILL when the parent's thread dies, and then executes the node.
 LAUNCHER = """
 import ctypes, os, signal, sys
 parent, *command = sys.argv[1:]
@@ -53,11 +53,11 @@ os.execv(command[0], command)
 
 
 class ProcessTimeout(RaftlogError):
-    """A cluster of processes did not reach a state in time. The message has the last status of each node."""
+    """A process cluster did not reach the expected state in time. The message includes each node's last status."""
 
 
 def free_ports(count: int) -> list[int]:
-    """Free ports of 127.0.0.1, out of PORTS."""
+    """Return `count` free ports on 127.0.0.1 from the range PORTS. Raises OSError if there are not enough."""
     shuffled = secrets.SystemRandom().sample(PORTS, min(200 * count, len(PORTS)))
     chosen = list(itertools.islice(filter(_is_free, shuffled), count))
     if len(chosen) < count:
@@ -76,12 +76,12 @@ def _is_free(port: int) -> bool:
 
 
 def node_names(count: int) -> list[str]:
-    """The ids of the nodes of a cluster of `count`: a, b, c …, or n1 … beyond 26."""
+    """Return the node IDs for a cluster of `count` nodes: a, b, c, …, or n1, n2, … if there are more than 26."""
     return [chr(ord("a") + n) for n in range(count)] if count <= 26 else [f"n{n + 1}" for n in range(count)]
 
 
 class NodeProcess:
-    """One process of `manage.py raft run`. Not thread-safe. The node ends with the thread that calls start()."""
+    """One `manage.py raft run` process. Not thread-safe. The process is killed if the thread that started it ends."""
 
     def __init__(
         self, options: Mapping[str, Any], directory: Path, command: Sequence[str], environment: Mapping[str, str]
@@ -101,11 +101,11 @@ class NodeProcess:
             "RAFTLOG_OPTIONS": json.dumps(self.options, default=str),
             "PYTHONUNBUFFERED": "1",
         }
-        self.process: subprocess.Popen[bytes] | None = None  # None: it was never started
+        self.process: subprocess.Popen[bytes] | None = None  # None until the first start()
         self.is_paused = False  # from pause() until resume() or start()
-        # Whether the node was started, and not stopped or killed since. If its process ends then, it has failed.
+        # Whether the node has been started and not stopped or killed since. If so, an exit is a failure.
         self._should_run = False
-        self._client: NodeClient | None = None  # client() makes it, close() drops it
+        self._client: NodeClient | None = None  # created by client() and dropped by close()
 
     def __repr__(self) -> str:
         return f"<NodeProcess {self.node_id} {self.address} pid={self.pid}>"
@@ -123,9 +123,11 @@ class NodeProcess:
         return "http" + self.address.removeprefix("ws")
 
     def manage(self, *arguments: str, timeout: float = 60) -> str:
-        """Run a management command with this node's settings, and return its output.
+        """Run a management command with this node's settings, and return its combined stdout and stderr.
 
-        Raises RaftlogError with the output if the command fails, and subprocess.TimeoutExpired.
+        Raises:
+            RaftlogError: The command failed. The message includes its output.
+            subprocess.TimeoutExpired: The command did not finish within `timeout` seconds.
         """
         done = subprocess.run(
             [*self.command, *arguments],
@@ -142,9 +144,9 @@ class NodeProcess:
         return output
 
     def start(self) -> None:
-        """Start the process. Its output is appended to `log_file`."""
+        """Start the process, appending its output to `log_file`. Raises RaftlogError if it is already running."""
         if self.is_running:
-            raise RaftlogError(f"{self.node_id} is running already (pid {self.pid}): stop() or kill() it first")
+            raise RaftlogError(f"{self.node_id} is already running (pid {self.pid}): stop() or kill() it first")
         self.directory.mkdir(parents=True, exist_ok=True)
         launch = [sys.executable, "-I", "-S", "-c", LAUNCHER, str(os.getpid())]
         with self.log_file.open("ab") as output:
@@ -186,7 +188,7 @@ class NodeProcess:
         self.is_paused = False
 
     def stop(self, timeout: float = 15) -> int | None:
-        """Send SIGTERM, and SIGKILL after `timeout` seconds. Returns the exit code."""
+        """Send SIGTERM, followed by SIGKILL after `timeout` seconds. Return the exit code, or None if never started."""
         if self.is_paused:
             self.resume()
         self.send_signal(signal.SIGTERM)
@@ -195,26 +197,26 @@ class NodeProcess:
         return self.wait(None)
 
     def wait(self, timeout: float | None) -> int | None:
-        """Wait for the end of the process, and return its exit code. Returns None after `timeout` seconds."""
+        """Wait for the process to exit and return its exit code, or return None after `timeout` seconds."""
         try:
             return None if self.process is None else self.process.wait(timeout)
         except subprocess.TimeoutExpired:
             return None
 
     def close(self) -> None:
-        """Close the connection of client(). The process goes on."""
+        """Close the connection opened by client(). The process keeps running."""
         if self._client is not None:
             self._client.close()
             self._client = None
 
     def client(self) -> NodeClient:
-        """A connection to the node's local socket. It connects at its first use, and again after a restart."""
+        """Return a client for the node's local socket. It connects on first use, and reconnects after a restart."""
         if self._client is None:
             self._client = connect(self.settings)
         return self._client
 
     def status(self, timeout: float = STATUS_TIMEOUT) -> dict[str, Any] | None:
-        """The node's own status. None if it does not answer: it may be down, starting or paused."""
+        """Return the node's status, or None if it is down or paused, or does not respond within `timeout` seconds."""
         if not self.is_running or self.is_paused:
             return None
         try:
@@ -224,14 +226,14 @@ class NodeProcess:
         return answer
 
     def output(self, lines: int = 40) -> str:
-        """The last lines of its output."""
+        """Return the last `lines` lines of the node's output."""
         if not self.log_file.exists():
             return ""
         return "\n".join(self.log_file.read_text(errors="replace").splitlines()[-lines:])
 
 
 class ProcessCluster:
-    """Nodes a, b, c … (or n1 … beyond 26), each with a folder under `directory` and a free port. Not thread-safe."""
+    """A cluster of node processes, each with its own directory and port. Index it by node ID. Not thread-safe."""
 
     def __init__(
         self,
@@ -247,10 +249,17 @@ class ProcessCluster:
         """Prepare the nodes, without starting them.
 
         Args:
-            settings_module: must read RAFTLOG_OPTIONS and RAFTLOG_DATABASE, as node_settings.py does.
-            options: further keys of RAFTLOG, for all nodes.
-            environment: further variables, for all nodes.
-            node_options: node id -> keys of RAFTLOG for that node.
+            count: The number of nodes. They are named a, b, c, …, or n1, n2, … if there are more than 26.
+            directory: The parent of the nodes' directories.
+            settings_module: Django settings that read RAFTLOG_OPTIONS and RAFTLOG_DATABASE, as node_settings.py does.
+            command: The command line that takes the place of `manage.py`.
+            options: Additional RAFTLOG keys for all nodes.
+            environment: Additional environment variables for all nodes.
+            node_options: Additional RAFTLOG keys for individual nodes, by node ID.
+
+        Raises:
+            OSError: There are not enough free ports.
+            SettingsError: The options are invalid.
         """
         names = node_names(count)
         members = {name: f"ws://127.0.0.1:{port}" for name, port in zip(names, free_ports(count), strict=True)}
@@ -259,22 +268,22 @@ class ProcessCluster:
         variables = dict(os.environ) | {"DJANGO_SETTINGS_MODULE": settings_module} | dict(environment or {})
         variables["PYTHONPATH"] = os.pathsep.join(filter(None, [str(Path.cwd()), os.environ.get("PYTHONPATH")]))
         self.directory = directory
-        self.nodes: dict[str, NodeProcess] = {}  # by id, whether they run or not. new_node() adds to it
+        self.nodes: dict[str, NodeProcess] = {}  # by ID, whether running or not; new_node() adds to it
         for name in names:
-            folder = directory / name
-            raw = {**shared, "NODE_ID": name, "DATA_DIR": str(folder / "raft"), **(node_options or {}).get(name, {})}
-            self.nodes[name] = NodeProcess(raw, folder, command, variables)
+            home = directory / name
+            raw = {**shared, "NODE_ID": name, "DATA_DIR": str(home / "raft"), **(node_options or {}).get(name, {})}
+            self.nodes[name] = NodeProcess(raw, home, command, variables)
         atexit.register(self.kill_all)
 
     def new_node(self, name: str) -> NodeProcess:
-        """Prepare one more node, without starting it. It lists the others as MEMBERS, and waits for `raft add`."""
+        """Prepare and return another node, without starting it. It lists the others as MEMBERS and needs `raft add`."""
         (port,) = free_ports(1)
         any_node = next(iter(self))
-        folder = self.directory / name
+        home = self.directory / name
         raw = {key: value for key, value in any_node.options.items() if key not in ("BIND", "STATE_MACHINE")}
-        raw |= {"NODE_ID": name, "DATA_DIR": str(folder / "raft"), "ADDRESS": f"ws://127.0.0.1:{port}"}
+        raw |= {"NODE_ID": name, "DATA_DIR": str(home / "raft"), "ADDRESS": f"ws://127.0.0.1:{port}"}
         raw["MEMBERS"] = {each: node.address for each, node in self.nodes.items() if each != name}
-        self.nodes[name] = NodeProcess(raw, folder, any_node.command, any_node.environment)
+        self.nodes[name] = NodeProcess(raw, home, any_node.command, any_node.environment)
         return self.nodes[name]
 
     def __enter__(self) -> ProcessCluster:
@@ -297,7 +306,7 @@ class ProcessCluster:
         return [node for node in self if node.is_running]
 
     def migrate(self, timeout: float = 300) -> None:
-        """Run `migrate` on one node. It reaches all of them if ENGINE is one of raftlog's."""
+        """Run `migrate` on one node; a raftlog ENGINE replicates it. Allows `timeout` seconds for each step."""
         self.wait_for_leader(timeout)
         self.running[0].manage("migrate", "--verbosity=0", "--skip-checks", timeout=timeout)
 
@@ -320,7 +329,7 @@ class ProcessCluster:
                 node.close()
 
     def kill(self, node_ids: Iterable[str]) -> None:
-        """Send SIGKILL to all of these nodes, and only then wait for their ends."""
+        """Send SIGKILL to all of these nodes, and only then wait for them to exit."""
         nodes = [self[node_id] for node_id in node_ids]
         for node in nodes:
             node.send_signal(signal.SIGKILL)
@@ -336,12 +345,21 @@ class ProcessCluster:
         return {node.node_id: node.status() for node in self}
 
     def refuse_dead(self) -> None:
-        """Raise ProcessTimeout if a process has ended by itself."""
+        """Raise ProcessTimeout if a process has exited unexpectedly."""
         if dead := [node.node_id for node in self if node.has_died]:
             raise ProcessTimeout(f"{', '.join(dead)} ended without being told to\n{self.describe(self.statuses())}")
 
     def wait_for(self, reached: Callable[[dict[str, Any]], bool], timeout: float, what: str) -> dict[str, Any]:
-        """Poll {node id: status or None} until `reached` is true of it, and return it. Raises ProcessTimeout."""
+        """Poll the nodes' statuses until they satisfy a condition, and return them.
+
+        Args:
+            reached: Called with a dictionary that maps each node ID to its status, or to None if it does not respond.
+            timeout: The number of seconds to wait.
+            what: A description of the condition, for the error message.
+
+        Raises:
+            ProcessTimeout: The timeout expired, or a process exited unexpectedly.
+        """
         began = clock.monotonic()
         while True:
             statuses = self.statuses()
@@ -354,16 +372,16 @@ class ProcessCluster:
             clock.sleep(POLL_INTERVAL if waited < 1 else PATIENT_INTERVAL)
 
     def wait_for_leader(self, timeout: float = 15, *, other_than: Sequence[str] = ()) -> str:
-        """Wait for an elected leader, and return its id. Raises ProcessTimeout."""
+        """Wait up to `timeout` seconds for a leader not in `other_than`, and return its ID. Raises ProcessTimeout."""
         statuses = self.wait_for(
             lambda found: leader_of(found, other_than) is not None, timeout, "a leader that has been elected"
         )
         return str(leader_of(statuses, other_than))
 
     def wait_all_applied(self, timeout: float = 30, *, index: int | None = None) -> int:
-        """Wait until every running node has applied all committed entries, and at least `index`.
+        """Wait until every running node has applied all committed entries, and at least entry `index`.
 
-        Returns the index of the last one. Raises ProcessTimeout.
+        Returns the index of the last committed entry. Raises ProcessTimeout after `timeout` seconds.
         """
 
         def reached(statuses: dict[str, Any]) -> bool:
@@ -393,7 +411,7 @@ class ProcessCluster:
 
 
 def leader_of(statuses: Mapping[str, Any], other_than: Sequence[str] = ()) -> str | None:
-    """The leader of the newest term among {node id: status or None}. None if there is no leader."""
+    """Return the leader with the highest term in {node ID: status or None}, or None if there is no leader."""
     leaders = [
         (status["current_term"], node_id)
         for node_id, status in statuses.items()

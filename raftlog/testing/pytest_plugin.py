@@ -1,9 +1,7 @@
-"""The pytest plugin with the fixtures raft_inline, raft_cluster and raft_determinism. See docs/howto/testing.md.
+"""The pytest plugin that provides the raft_inline, raft_cluster and raft_determinism fixtures (docs/howto/testing.md).
 
-pytest finds it by itself. It imports Django only inside the fixtures, so other projects in the same environment can
-run their tests without Django.
-
-It runs on the test's thread.
+pytest loads it automatically. Django is imported only inside the fixtures, so that other projects in the same
+environment can run their tests without it.
 """
 
 from __future__ import annotations
@@ -24,13 +22,13 @@ if TYPE_CHECKING:
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.getgroup("raftlog").addoption(
         "--raft-record",
-        metavar="FOLDER",
-        help="save the commands of tests with raft_inline, for `manage.py raft determinism --cases FOLDER`",
+        metavar="DIRECTORY",
+        help="save the commands of tests that use raft_inline, for `manage.py raft determinism --cases DIRECTORY`",
     )
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "raft_cluster(nodes=3, **options): defaults of the fixture raft_cluster")
+    config.addinivalue_line("markers", "raft_cluster(nodes=3, **options): defaults for the raft_cluster fixture")
     has_django = config.pluginmanager.hasplugin("django")
     config.pluginmanager.register(PytestDjango() if has_django else NoPytestDjango(), "raftlog-database")
 
@@ -64,21 +62,21 @@ def raft_needs_app() -> None:
 
 @pytest.fixture
 def raft_inline(request: pytest.FixtureRequest, raft_needs_app: None, raft_test_database: None) -> Iterator[Inline]:
-    """Commands apply at once, on the test's connection, and are rolled back with the test."""
+    """Apply commands immediately on the test's connection, and roll them back with the test. Yields an Inline."""
     from raftlog.testing.inline import Inline
 
     with Inline() as inline:
         # The option is missing if the plugin was loaded late.
-        if folder := request.config.getoption("--raft-record", None):
+        if directory := request.config.getoption("--raft-record", None):
             from raftlog.testing.determinism.cases import record
 
-            record(inline, Path(folder))
+            record(inline, Path(directory))
         yield inline
 
 
 @pytest.fixture
 def raft_determinism(raft_needs_app: None, raft_test_database: None) -> Determinism:
-    """`raft_determinism.check(buy, item_id=3)` checks that the command does the same on every node."""
+    """Return a Determinism: `raft_determinism.check(buy, item_id=3)` checks that the command is deterministic."""
     from raftlog.testing.determinism.fixture import Determinism
 
     return Determinism()
@@ -86,9 +84,9 @@ def raft_determinism(raft_needs_app: None, raft_test_database: None) -> Determin
 
 @pytest.fixture
 def raft_cluster(request: pytest.FixtureRequest, raft_needs_app: None) -> Iterator[Callable[..., Cluster]]:
-    """A function that starts a cluster of nodes in this process. The cluster ends with the test.
+    """Yield a function that starts and returns an in-process Cluster, which is stopped when the test ends.
 
-    Its arguments are those of raftlog.testing.cluster.cluster.Cluster. The marker raft_cluster(nodes=5) sets defaults.
+    The function takes the same arguments as Cluster. A marker such as `raft_cluster(nodes=5)` sets their defaults.
     """
     from raftlog.testing.cluster.cluster import Cluster
 

@@ -67,7 +67,7 @@ def test_a_minority_commits_nothing_and_catches_up_after_the_partition(raft_clus
     with cluster.on(others[1]), raftlog.linearizable():
         assert names() == ["milk", "tea"]
     cluster.assert_equal(*others)
-    with pytest.raises(AssertionError, match=r"warehouse_item, key .*: the row is there on"):
+    with pytest.raises(AssertionError, match=r"warehouse_item, key .*: the row exists on"):
         cluster._compare([leader, others[0]])
     cluster.heal()
     cluster.assert_equal()

@@ -84,9 +84,9 @@ def test_the_check_names_the_guilty_line_of_each_command_in_the_zoo():
 def test_automatic_keys_differ_where_sequences_skip():
     code, printed, errors = determinism("--keys", "zoo.good_automatic_key")
     assert code == 1, errors
-    assert "depends on the counter of automatic keys: take ctx.index for the key" in printed
+    assert "depends on the auto-increment counter: use ctx.index for the key" in printed
     assert 'return Animal.objects.create(name="x").pk' in printed
-    assert "zoo_animal, key 1, column id: 1 at first, 1001 with a counter further on" in printed
+    assert "zoo_animal, key 1, column id: 1 at first, 1001 with a higher counter" in printed
     assert "1 cases of 1 commands: 1 of them differ" in printed
 
 
@@ -120,7 +120,7 @@ def test_a_case_is_loaded_as_it_was_saved(db, tmp_path):
     case = make_case(add_item, {"name": "tea"}, tmp_path / "one.sqlite3")
     save(case)
     assert load(tmp_path) == [case]
-    assert case.words() == "warehouse.add_item(name='tea', stock=0)"
+    assert case.describe() == "warehouse.add_item(name='tea', stock=0)"
 
 
 def test_a_command_of_the_project_is_checked_on_the_tests_data(raft_determinism):
@@ -137,14 +137,14 @@ def test_a_command_that_no_other_process_knows_is_named(db):
     def local(ctx) -> None: ...
 
     try:
-        with pytest.raises(DeterminismError, match=r"'tests\.local' version 1 is in none of this project's modules"):
+        with pytest.raises(DeterminismError, match=r"'tests\.local' version 1 is not in any of this project's"):
             Determinism().check(local)
     finally:
         registry.remove(local)
 
 
 def test_an_example_stands_above_a_command_and_fits_it():
-    with pytest.raises(TypeError, match="stands above @command"):
+    with pytest.raises(TypeError, match="must be placed above @command"):
         example(name="tea")(lambda ctx: None)
     with pytest.raises(InvalidArguments):
         example(nome="tea")(add_item)
@@ -162,5 +162,5 @@ def test_rows_that_only_one_side_has_are_paired_or_named(tmp_path):
         raw.close()
         contents.append(read_contents(tmp_path / name))
     first, second = differences(*contents)
-    assert first.words("here", "there") == "item, key 2, column id: 2 here, 7 there"
-    assert second.words("here", "there") == "item, key 8: the row is there there, and not here"
+    assert first.describe("here", "there") == "item, key 2, column id: 2 here, 7 there"
+    assert second.describe("here", "there") == "item, key 8: the row exists there, but not here"

@@ -257,7 +257,7 @@ def test_a_function_that_has_committed_something_is_not_retried(replicated_inlin
 
 
 def test_a_conflict_is_refused_for_a_backend_without_conflicts(raft_inline):
-    with pytest.raises(TypeError, match=r"backends\.sqlite3, whose transactions meet no TransactionConflict"):
+    with pytest.raises(TypeError, match=r"backends\.sqlite3, whose transactions never raise TransactionConflict"):
         raft_inline.fail_next(raftlog.TransactionConflict)
 
 

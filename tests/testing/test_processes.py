@@ -63,7 +63,7 @@ def test_nodes_are_started_paused_killed_and_started_again(cluster):
 
 def test_a_node_that_runs_is_not_started_twice(cluster):
     cluster["a"].start()
-    with pytest.raises(RaftlogError, match="running already"):
+    with pytest.raises(RaftlogError, match="already running"):
         cluster["a"].start()
 
 

@@ -65,14 +65,14 @@ def run(options: dict[str, Any], output: Output) -> int:
         {
             "cases": len(cases),
             "findings": [report.data(finding) for finding in findings],
-            "raised": [{"case": case.words(), "words": words} for case, words in raised],
+            "raised": [{"case": case.describe(), "words": words} for case, words in raised],
             "untried": [command.name for command in untried],
         }
     )
     if findings:
         output.line(report.text(findings))
     for case, words in raised:
-        output.line(f"{case.words()} raised {words}; was it given the rows that it needs?")
+        output.line(f"{case.describe()} raised {words}; was it given the rows that it needs?")
     if untried:
         output.line(f"without a case: {', '.join(command.name for command in untried)}")
     differing = len({id(finding.case) for finding in findings})

@@ -1,1 +1,1 @@
-"""A cluster in the test's own process. `Cluster` stands in cluster.py."""
+"""A cluster that runs inside the test's process. `Cluster` is defined in cluster.py."""

@@ -1,4 +1,4 @@
-"""A cluster in the test's own process: real nodes with their threads, a database for each, and faults on demand.
+"""An in-process cluster for tests: real nodes with their own threads and databases, and fault injection.
 
     with Cluster(3) as cluster:
         buy.propose(item_id=3)
@@ -7,10 +7,10 @@
             Item.objects.create(name="tea")
         cluster.assert_equal()
 
-The network is in memory, and so are the folders of the nodes, on Linux. Commands and transactions both work.
+The network is in memory, as are the nodes' data directories on Linux. Both commands and transactions work.
 
-A cluster needs no test database of Django. It cannot work inside the transaction of a TestCase, because other threads
-with other connections apply the commands.
+A cluster does not need Django's test database. It cannot run inside the transaction of a TestCase, because commands are
+applied by other threads on other connections.
 """
 
 from __future__ import annotations
@@ -38,18 +38,23 @@ START_TIMEOUT = 30.0  # seconds: the machine may be busy
 
 
 class Cluster:
-    """A context manager, to be entered once. Only the thread that entered it calls its methods.
+    """A single-use context manager that runs a cluster.
 
-    Other threads may propose commands and use the ORM.
+    Only the thread that entered it may call its methods, but other threads may propose commands and use the ORM.
+    Methods that take a node's name raise ValueError if there is no such node.
 
     Args:
-        nodes: how many. They are called a, b, c, …
-        alias: of the replicated database. The default is RAFTLOG["DATABASE"].
-        timeout: seconds for a proposal or a commit, in place of RAFTLOG["PROPOSAL_TIMEOUT"].
-        election_timeout: seconds. A new leader follows a killed one after two to three election timeouts.
-        engine: ENGINE of the databases. The default is the project's own, or raftlog's for SQLite.
+        nodes: The number of nodes, from 1 to 9. They are named a, b, c, …
+        alias: The alias of the replicated database. Defaults to RAFTLOG["DATABASE"].
+        timeout: Seconds to wait for a proposal or a commit. Overrides RAFTLOG["PROPOSAL_TIMEOUT"].
+        election_timeout: The election timeout in seconds. Replacing a killed leader takes two to three times as long.
+        engine: The ENGINE of the nodes' databases, which are always SQLite. Defaults to Django's stock backend if the
+            project uses that, and to raftlog's otherwise.
 
-    Raises ValueError. Entering it raises SettingsError if a timeout is outside the limits of its key in RAFTLOG.
+    Raises:
+        ValueError: `nodes` or `engine` is invalid.
+        SettingsError: On entering, a timeout is outside the limits of the corresponding RAFTLOG key.
+        AssertionError: On leaving, a thread of one of the nodes has failed.
     """
 
     def __init__(
@@ -69,17 +74,17 @@ class Cluster:
 
     def __enter__(self) -> Cluster:
         with ExitStack() as entering:
-            folder = entering.enter_context(temporary_directory())
+            directory = entering.enter_context(temporary_directory())
             own = {**getattr(django_settings, "RAFTLOG", {}), "DATABASE": self.alias, "PROPOSAL_TIMEOUT": self._timeout}
             entering.enter_context(override_settings(RAFTLOG=own))
-            self._databases.open(folder)
+            self._databases.open(directory)
             entering.callback(self._databases.close)
             logs = {name: NodeLog() for name in self.names}
             log: Any = OfThisThread(lambda: logs[self._databases.node_here()])
             entering.enter_context(log_replaced(self.alias, log))
             entering.callback(self.network.close)
-            self._nodes = {name: ClusterNode(self._settings_of(name, folder), self.network) for name in self.names}
-            for node in reversed(self._nodes.values()):  # they stop from a on, which needs the fewest hand-overs
+            self._nodes = {name: ClusterNode(self._settings_of(name, directory), self.network) for name in self.names}
+            for node in reversed(self._nodes.values()):  # they stop starting with a, which needs the fewest transfers
                 entering.callback(node.stop)
                 node.start()
             proposer: Any = OfThisThread(lambda: self._node_here().server)
@@ -94,12 +99,12 @@ class Cluster:
         if failures and kind is None:
             raise AssertionError("; ".join(failures) + ". See the logged traceback")
 
-    def _settings_of(self, name: str, folder: Path) -> Settings:
+    def _settings_of(self, name: str, directory: Path) -> Settings:
         return load_settings(
             {
                 "NODE_ID": name,
                 "MEMBERS": {each: f"ws://{each}.invalid:1" for each in self.names},  # the network needs no address
-                "DATA_DIR": folder / name,
+                "DATA_DIR": directory / name,
                 "DATABASE": self.alias,
                 "ELECTION_TIMEOUT": self._election_timeout,
                 "SEGMENT_BYTES": 1 << 20,
@@ -110,6 +115,7 @@ class Cluster:
 
     @property
     def running(self) -> list[str]:
+        """The names of the nodes that are running, including paused ones."""
         return [name for name, node in self._nodes.items() if node.is_running]
 
     @property
@@ -117,39 +123,44 @@ class Cluster:
         return [name for name in self.running if not self._nodes[name].gate.is_set()]
 
     def leader(self, *among: str, timeout: float = 10.0) -> str:
-        """Wait for a leader (one of `among`, if given), and return its name. Raises TimeoutError."""
+        """Wait for a leader (one of `among`, if given) and return its name.
+
+        Raises:
+            TimeoutError: There is no such leader after `timeout` seconds.
+        """
         found: str = self._wait(
             lambda: next((name for name in among or self.running if self._node(name).leads), ""), "a leader", timeout
         )
         return found
 
     def followers(self) -> list[str]:
+        """Wait for a leader as leader() does, and return the names of the other running nodes."""
         leader = self.leader()
         return [name for name in self.running if name != leader]
 
     def on(self, name: str) -> AbstractContextManager[None]:
-        """Inside the block, this thread uses the database of that node, and proposes through that node.
+        """Return a context manager in which this thread uses the named node's database and proposes through that node.
 
-        Outside of such a block it uses the first node that runs.
+        Outside such a block, the thread uses the first running node.
         """
         return self._databases.on(self._node(name).name)
 
     # Faults
 
     def kill(self, name: str) -> None:
-        """End a node at once. It keeps its folder and its database."""
+        """Stop the named node abruptly. It keeps its data directory and its database."""
         self._node(name).kill()
         if self.running:
             self._databases.leave(name, self.running[0])
 
     def kill_leader(self) -> str:
-        """Kill the leader, and return its name."""
+        """Wait for a leader as leader() does, kill it, and return its name."""
         leader = self.leader()
         self.kill(leader)
         return leader
 
     def restart(self, name: str) -> None:
-        """Start a node. If it runs, it is killed first."""
+        """Start the named node, killing it first if it is running."""
         if self._node(name).is_running:
             self.kill(name)
         self._node(name).start()
@@ -168,11 +179,12 @@ class Cluster:
         self._connect()
 
     def pause(self, name: str) -> None:
-        """Until resume(), the node receives, sends and applies nothing. Its election timer runs on."""
+        """Stop the named node from receiving, sending and applying until resume(). Its election timer keeps running."""
         self._node(name).gate.clear()
         self._connect()
 
     def resume(self, name: str) -> None:
+        """Resume a node that was paused by pause()."""
         self._node(name).gate.set()
         self._connect()
 
@@ -182,26 +194,33 @@ class Cluster:
     # Comparing
 
     def wait_applied(self, *names: str, timeout: float = 10.0) -> int:
-        """Wait until these nodes have applied all committed entries, and return the index of the last one.
+        """Wait until the nodes have applied all committed entries, and return the index of the last one.
 
-        The default is all nodes that run and are not paused. In a partition, name the nodes of one side.
-        Raises TimeoutError, whose message has the progress of each node.
+        Args:
+            *names: The nodes to wait for. Defaults to all that are running and not paused. During a partition, name
+                the nodes on one side.
+            timeout: Seconds to wait for a leader, and again for the entries to be applied.
+
+        Raises:
+            TimeoutError: The timeout expired. The message shows the progress of each node.
         """
         nodes = [self._node(name) for name in names or self.running if name not in self._paused]
         leader = self._node(self.leader(*(node.name for node in nodes), timeout=timeout))
         index = leader.server.state.raft.commit_index
 
-        def words() -> str:
+        def progress() -> str:
             reached = ", ".join(f"{node.name} (at {node.machine.last_applied})" for node in nodes)
             return f"entry {index} applied on {reached}"
 
-        self._wait(lambda: all(node.machine.last_applied >= index for node in nodes), words, timeout)
+        self._wait(lambda: all(node.machine.last_applied >= index for node in nodes), progress, timeout)
         return index
 
     def assert_equal(self, *names: str, timeout: float = 10.0) -> None:
-        """Wait as wait_applied() does, and compare the databases of these nodes.
+        """Call wait_applied() with the same arguments, and then compare the databases of those nodes.
 
-        Raises AssertionError if they differ. The message names the table, key, column and both values.
+        Raises:
+            AssertionError: The databases differ. The message names the table, key, column and both values.
+            TimeoutError: The nodes did not catch up within `timeout` seconds.
         """
         self.wait_applied(*names, timeout=timeout)
         self._compare([name for name in names or self.running if name not in self._paused])
@@ -212,13 +231,13 @@ class Cluster:
         problems: list[str] = []
         for other in others:
             found = differences(expected, read_contents(self.path(other)))
-            problems += [difference.words(f"on {first}", f"on {other}") for difference in found]
+            problems += [difference.describe(f"on {first}", f"on {other}") for difference in found]
         if problems:
             more = [f"and {len(problems) - MAX_SHOWN} more"] if len(problems) > MAX_SHOWN else []
             raise AssertionError("the databases differ:\n  " + "\n  ".join(problems[:MAX_SHOWN] + more))
 
     def path(self, name: str) -> Path:
-        """The path of a node's SQLite file."""
+        """Return the path of the named node's SQLite file."""
         return self._databases.paths[self._node(name).name]
 
     def _node(self, name: str) -> ClusterNode:
@@ -232,13 +251,13 @@ class Cluster:
             if clock.monotonic() >= deadline:
                 raise TimeoutError(
                     f"not within {timeout:g} s: {what if isinstance(what, str) else what()}. "
-                    "Check that a majority runs and is connected, or raise the timeout"
+                    "Check that a majority is running and connected, or increase the timeout"
                 )
             clock.sleep(0.002)
         return result
 
     def _node_here(self) -> ClusterNode:
-        """The node of the calling thread's host. Raises NodeUnavailable if it is down."""
+        """Return the node on the calling thread's host. Raises NodeUnavailable if it is down."""
         node = self._nodes[self._databases.node_here()]
         if not node.is_running:
             others = ", ".join(self.running) or "none"
@@ -250,7 +269,7 @@ class Cluster:
 
 
 class OfThisThread:
-    """Stands for one object on each host, and passes each call on to that of the calling thread's host."""
+    """A proxy for a per-host object, which forwards each call to the instance on the calling thread's host."""
 
     def __init__(self, choose: Callable[[], Any]) -> None:
         self._choose = choose

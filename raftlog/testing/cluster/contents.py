@@ -1,7 +1,4 @@
-"""Read all rows of a SQLite database, and name the differences between two databases.
-
-It runs on the test's thread.
-"""
+"""Reads all rows of a SQLite database, and lists the differences between two databases."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ from typing import Any, NamedTuple
 from raftlog.state_machine.transactions.table_schema import Schema, quoted
 from raftlog.state_machine.transactions.virtual_contents import answers
 
-MAX_SHOWN = 20  # differences that a message names
+MAX_SHOWN = 20  # maximum number of differences in a message
 
 
 class Table(NamedTuple):
@@ -32,12 +29,12 @@ class Difference(NamedTuple):
     left: Any
     right: Any
 
-    def words(self, left: str, right: str) -> str:
+    def describe(self, left: str, right: str) -> str:
         """The difference as text. `left` and `right` name the two databases, as in "on a"."""
         key = ", ".join(map(repr, self.key))
         if not self.column:
             here, there = (left, right) if self.right is None else (right, left)
-            return f"{self.table}, key {key}: the row is there {here}, and not {there}"
+            return f"{self.table}, key {key}: the row exists {here}, but not {there}"
         return f"{self.table}, key {key}, column {self.column}: {self.left!r} {left}, {self.right!r} {right}"
 
 

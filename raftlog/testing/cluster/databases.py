@@ -1,7 +1,7 @@
-"""One alias of DATABASES stands for the databases of all nodes. The thread decides which one it connects to.
+"""Routes one DATABASES alias to the databases of all nodes, depending on the calling thread.
 
-A thread of a node connects to the database of that node. Any other thread works on the host that `on()` chooses, and
-connects to its database. All databases start as copies of one migrated file.
+A node's threads connect to that node's database. Any other thread connects to the database of the host selected with
+`on()`. All databases start as copies of a single migrated file.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from django.db.utils import load_backend
 
 STOCK: Final = "django.db.backends.sqlite3"
 REPLICATED: Final = "raftlog.backends.sqlite3"
-MEMORY: Final = Path("/dev/shm")  # a folder in memory, on Linux: tests do not wait for a disk
+MEMORY: Final = Path("/dev/shm")  # an in-memory directory on Linux, so that tests do not wait for a disk
 
 _NODE_THREAD = re.compile(r"raftlog-(\w+)-")
 
@@ -31,8 +31,8 @@ _NODE_THREAD = re.compile(r"raftlog-(\w+)-")
 @contextmanager
 def temporary_directory() -> Iterator[Path]:
     parent = MEMORY if MEMORY.is_dir() else None
-    with tempfile.TemporaryDirectory(prefix="raftlog-", dir=parent, ignore_cleanup_errors=True) as folder:
-        yield Path(folder)
+    with tempfile.TemporaryDirectory(prefix="raftlog-", dir=parent, ignore_cleanup_errors=True) as directory:
+        yield Path(directory)
 
 
 class _OfThread(threading.local):
@@ -42,10 +42,10 @@ class _OfThread(threading.local):
 
 
 class NodeDatabases:
-    """Redirects `alias` between open() and close(). Any thread may call the other methods; none takes a lock.
+    """Redirects `alias` between open() and close(). Any thread may call the other methods, which take no lock.
 
     Args:
-        engine: ENGINE of the databases. By default it is the project's own if that is for SQLite, else raftlog's.
+        engine: The ENGINE of the databases. Defaults to the project's if that is for SQLite, and otherwise raftlog's.
     """
 
     def __init__(self, alias: str, nodes: list[str], engine: str = "") -> None:
@@ -54,18 +54,18 @@ class NodeDatabases:
         own = connections.settings[alias]["ENGINE"]
         self.engine = engine or (STOCK if own == STOCK else REPLICATED)
         if self.engine not in (STOCK, REPLICATED):
-            raise ValueError(f"engine is {engine!r}; a cluster in one process has {REPLICATED!r} or {STOCK!r}")
-        # Threads that have not chosen a host with on() work on this one. Changes: leave().
+            raise ValueError(f"engine is {engine!r}; an in-process cluster requires {REPLICATED!r} or {STOCK!r}")
+        # The host used by threads that have not selected one with on(). Updated by leave().
         self.default = nodes[0]
         self._here = _OfThread()
         # Connections of threads that belong to no node. Each such thread appends its own, and close() closes them.
         self._made: list[BaseDatabaseWrapper] = []
 
-    def open(self, folder: Path) -> None:
-        self.paths = {node: folder / f"{node}.sqlite3" for node in self._nodes}
+    def open(self, directory: Path) -> None:
+        self.paths = {node: directory / f"{node}.sqlite3" for node in self._nodes}
         for path in self.paths.values():
             path.write_bytes(migrated(self.alias))
-        # close() puts these two back.
+        # close() restores these two.
         self._before = connections[self.alias]
         del connections[self.alias]
         self._create = connections.create_connection
@@ -105,9 +105,9 @@ class NodeDatabases:
         connections[self.alias] = kept[node]
 
     def leave(self, node: str, to: str) -> None:
-        """`node` has ended. Threads that did not choose it with on() now work on `to`.
+        """Switch the threads that use the stopped `node` by default, rather than through on(), to the node `to`.
 
-        Of the connections that are open, only this thread's is changed.
+        Of the connections that are already open, only this thread's is switched.
         """
         if self.default == node:
             self.default = to
@@ -152,7 +152,7 @@ def forget_content_types() -> None:
 
 @contextmanager
 def redirected(alias: str, path: Path) -> Iterator[Any]:
-    """Inside the block, `alias` is the plain SQLite file at `path` for this thread. Gives the connection."""
+    """Temporarily point this thread's `alias` at the plain SQLite file at `path`. Yields the connection."""
     before = connections[alias]
     wrapper = connections[alias] = make_wrapper(alias, STOCK, path)
     forget_content_types()
@@ -167,7 +167,7 @@ def redirected(alias: str, path: Path) -> Iterator[Any]:
 @cache
 def migrated(alias: str) -> bytes:
     """The content of a SQLite file with the project's migrated tables."""
-    with temporary_directory() as folder:
-        with redirected(alias, folder / "template"):
+    with temporary_directory() as directory:
+        with redirected(alias, directory / "template"):
             call_command("migrate", database=alias, run_syncdb=True, interactive=False, verbosity=0)
-        return (folder / "template").read_bytes()
+        return (directory / "template").read_bytes()

@@ -1,9 +1,9 @@
-"""A network inside one process, for tests with real threads. It can cut links.
+"""An in-process network whose links can be cut, for tests with real threads.
 
-Every message goes through the codec of the real wire, which refuses a message that it cannot encode. Each connection
-has a thread on the peer that serves it. So messages of one connection never overtake each other.
+Every message goes through the real wire codec, which rejects anything that it cannot encode. Each connection is served
+by a single thread on the peer, so its messages are never reordered.
 
-A TransportError here stands for a broken link: the node connects again by itself.
+A TransportError here represents a broken link, after which the node reconnects automatically.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ class MemoryNetwork:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()  # protects all fields below
-        self._nodes: dict[str, RaftServer] = {}  # those that are registered, and have not crashed since
-        self._cut: set[frozenset[str]] = set()  # pairs of nodes that do not reach each other
-        # Each connected channel -> the peer, and the requests on their way to it. None ends them.
+        self._nodes: dict[str, RaftServer] = {}  # those that are registered and have not crashed since
+        self._cut: set[frozenset[str]] = set()  # pairs of nodes that cannot reach each other
+        # Each connected channel -> the peer, and the queue of requests in flight to it, which None terminates.
         self._connections: dict[MemoryChannel, tuple[RaftServer, Requests]] = {}
 
     def register(self, node_id: str, service: RaftServer) -> None:
@@ -39,11 +39,11 @@ class MemoryNetwork:
             self._nodes[node_id] = service
 
     def channel_factory(self, node_id: str) -> ChannelFactory:
-        """The factory that the node makes its channels with. register() may come later."""
+        """Return the factory for this node's channels. It may be called before register()."""
         return partial(MemoryChannel, self, node_id)
 
     def cut(self, pairs: Iterable[tuple[str, str]]) -> None:
-        """Lose all messages within each of these pairs, and refuse their new connections. All other links work."""
+        """Drop all messages and refuse new connections within each of these pairs. All other links are restored."""
         with self._lock:
             self._cut = set(map(frozenset, pairs))
 
@@ -67,7 +67,7 @@ class MemoryChannel:
         self.node_id = node_id
         self.peer_id = peer_id
         self._network = network
-        # The answers on the newest connection, and at last the reason for its end. Changes: connect().
+        # The responses on the latest connection, followed by the reason it ended. Replaced by connect().
         self._answers: SimpleQueue[PeerMessage | str] = SimpleQueue()
 
     def connect(self) -> None:
@@ -95,7 +95,7 @@ class MemoryChannel:
         peer.start_thread(f"service-{self.node_id}", serve, partial(requests.put, None))
 
     def _carry(self, message: PeerMessage) -> Sequence[PeerMessage]:
-        """The message as it arrives on the other side. Empty: the link is cut."""
+        """Return the message as it arrives on the other side, or nothing if the link is cut."""
         data = PEER_CODEC.encode([message])
         with self._network._lock:
             return () if {self.node_id, self.peer_id} in self._network._cut else PEER_CODEC.decode(data)

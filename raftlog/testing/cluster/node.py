@@ -1,4 +1,4 @@
-"""One node of a cluster in the test's process, with a folder and a database of its own."""
+"""One node of an in-process cluster, with its own data directory and database."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Maintenance(NoMaintenance):
 
 
 class BareNode(Node):
-    """A node without snapshots and without comparisons of databases. Those parts would ask peers over real sockets."""
+    """A node without the snapshot and comparison components, which would contact peers over real sockets."""
 
     def _make_components(self, service: RaftServer, storage: Storage, machine: Any) -> Iterator[Component]:
         service.maintenance = Maintenance(machine)
@@ -59,7 +59,7 @@ class ClusterNode:
         self._network = network
         self.gate = threading.Event()  # clear before the first start, and while the node is paused
         self.is_running = False  # from start() to stop(), even if a thread of the node has failed
-        # Each start() makes these three anew.
+        # Each start() recreates these three.
         self.server: RaftServer
         self.machine: GatedMachine
         self._node: Node
@@ -78,7 +78,7 @@ class ClusterNode:
         return raft.role is Role.LEADER and raft.log.term_at(raft.commit_index) == raft.current_term
 
     def start(self) -> None:
-        """Start the node in a thread with its name, because the calling thread is connected to another database."""
+        """Start the node in a thread named after it, because the calling thread is connected to another database."""
         with ThreadPoolExecutor(thread_name_prefix=f"raftlog-{self.name}-start") as pool:
             pool.submit(self._start).result()
 

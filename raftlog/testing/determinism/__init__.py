@@ -1,4 +1,4 @@
-"""Does a project's command do the same on every node? This package runs it twice, under different conditions.
+"""Checks that a project's commands have the same effect on every node, by running them under different conditions.
 
     @example(item_id=3)              # what `manage.py raft determinism` tries
     @command
@@ -6,11 +6,11 @@
 
     raft_determinism.check(buy, item_id=3)      # in a test, on the test's data
 
-- cases.py has the calls to try, and conditions.py has the conditions that may differ between nodes.
-- worker.py runs the calls in a process of its own. sources.py replaces the clock, chance and the host's name there.
-- checker.py compares the runs and finds the guilty line.
+- cases.py defines the calls to try, and conditions.py the conditions that may differ between nodes.
+- worker.py runs the calls in a separate process, where sources.py replaces the clock, randomness and the host name.
+- checker.py compares the runs and finds the line responsible for a difference.
 
-This module imports no Django, so a project's own modules can import `example` from it.
+This module does not import Django, so a project's own modules can import `example` from it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ __all__ = ["example"]
 
 
 class Example(NamedTuple):
-    """Arguments with which a command can be tried, and a function that makes the rows it needs."""
+    """Arguments with which to try a command, and a function that creates the rows it needs."""
 
     command: Any
     arguments: dict[str, Any]
@@ -33,18 +33,23 @@ examples: list[Example] = []  # of the modules that have been imported so far; @
 
 
 def example(given: Callable[[], object] | None = None, /, **arguments: Any) -> Callable[[Any], Any]:
-    """Say how a command can be tried. It stands above @command, and may be repeated.
+    """Declare an example call for `manage.py raft determinism`. Place it above @command, as many times as you need.
 
     Args:
-        given: makes the rows that the command needs. It is called on an empty migrated database, or on the fixtures.
-        arguments: of the command.
+        given: A function that creates the rows that the command needs. It is called on a freshly migrated database,
+            after any fixtures have been loaded.
+        **arguments: The command's arguments.
 
-    Raises TypeError if it stands below @command, or if the arguments do not fit the command.
+    Returns:
+        A decorator that records the example and returns the command unchanged.
+
+    Raises:
+        TypeError: The decorator is below @command, or the arguments do not match the command.
     """
 
     def note(command: Any) -> Any:
         if not hasattr(command, "propose"):
-            raise TypeError(f"@example stands above @command, not below it: {command!r}")
+            raise TypeError(f"@example must be placed above @command, not below it: {command!r}")
         command.arguments.check(getattr(command, "__qualname__", "the command"), arguments)
         examples.append(Example(command, arguments, given))
         return command

@@ -1,6 +1,6 @@
-"""Cases: calls of commands to try, each with a copy of the database as the command finds it.
+"""Test cases for the determinism check: command calls, each with a copy of the database as it was before the call.
 
-A case comes from an @example, or from a test that ran with `pytest --raft-record FOLDER`.
+A case comes from an @example, or from a test that ran with `pytest --raft-record DIRECTORY`.
 The functions use the calling thread's connection, and take no lock.
 """
 
@@ -37,13 +37,13 @@ class Case(NamedTuple):
 
     command: CommandFunction
     arguments: dict[str, Any]
-    # A SQLite file with the database as the command finds it.
+    # A SQLite file with the database as it was before the call.
     database: Path
     entry_index: int = 1
     term: int = 1
     log_time: int = LOG_TIME
 
-    def words(self) -> str:
+    def describe(self) -> str:
         given = ", ".join(f"{name}={value!r}" for name, value in self.arguments.items())
         return f"{self.command.name}({given})"
 
@@ -59,7 +59,7 @@ class Case(NamedTuple):
 
 
 def make_case(command: CommandFunction, arguments: dict[str, Any], path: Path, alias: str = "") -> Case:
-    """A case on a copy of the database, written to `path`. Rows of this thread's open transaction are part of it."""
+    """Create a case with a copy of the database at `path`, including the rows of this thread's open transaction."""
     copy_database(alias or limits().alias, path)
     return Case(command, command.arguments.check(command.name, arguments), path)
 
@@ -84,21 +84,21 @@ def copy_database(alias: str, path: Path) -> None:
     text = serializers.serialize("json", rows)
     path.write_bytes(migrated(alias))
     with redirected(alias, path) as here, here.constraint_checks_disabled(), transaction.atomic(using=alias):
-        for model in models:  # rows of migrations, which the project may have changed or deleted
+        for model in models:  # remove rows created by migrations, which the project may have changed or deleted
             model._base_manager.using(alias).all()._raw_delete(alias)
         for row in serializers.deserialize("json", text, using=alias):
             row.save(using=alias)
 
 
-# Cases of tests, in a folder
+# Cases recorded by tests
 
 
-def record(inline: Inline, folder: Path) -> None:
-    """Save a case for each command that is proposed from now on. Several processes may share the folder."""
-    folder.mkdir(parents=True, exist_ok=True)
+def record(inline: Inline, directory: Path) -> None:
+    """Save a case for each command that is proposed from now on. Several processes may share the directory."""
+    directory.mkdir(parents=True, exist_ok=True)
 
     def keep(command: CommandFunction, arguments: dict[str, Any], context: CommandContext) -> None:
-        path = folder / f"{os.getpid()}-{next(_numbers):06}.sqlite3"
+        path = directory / f"{os.getpid()}-{next(_numbers):06}.sqlite3"
         case = make_case(command, arguments, path, inline.alias)
         save(case._replace(entry_index=context.index, term=context.term, log_time=context.log_time))
 
@@ -110,10 +110,10 @@ def save(case: Case) -> None:
     case.database.with_suffix(".json").write_text(json.dumps(case.as_data(), indent=1))
 
 
-def load(folder: Path) -> list[Case]:
-    """Read the cases of a folder. Raises OSError, and LookupError if the project no longer has a command."""
+def load(directory: Path) -> list[Case]:
+    """Read the cases in a directory. Raises OSError, or LookupError if the project no longer has a command."""
     cases = []
-    for path in sorted(folder.glob("*.json")):
+    for path in sorted(directory.glob("*.json")):
         about = json.loads(path.read_text())
         body = codec.decode_command(bytes.fromhex(about["body"]))
         if registry.get(body.name, body.version) is None:
@@ -147,9 +147,9 @@ def _app_of(command: CommandFunction) -> str:
 
 
 def cases_of(
-    wanted: Iterable[CommandFunction], fixtures: Sequence[str], recorded: Path | None, folder: Path
+    wanted: Iterable[CommandFunction], fixtures: Sequence[str], recorded: Path | None, directory: Path
 ) -> list[Case]:
-    """Cases of these commands: from the folder `recorded`, and from @example. Copies of databases go into `folder`.
+    """Collect these commands' cases from the `recorded` directory and @example, copying databases to `directory`.
 
     Raises OSError, LookupError, and any error of a fixture or a `given` function.
     """
@@ -159,7 +159,7 @@ def cases_of(
     if not chosen:
         return found
     alias = limits().alias
-    base, given_to = folder / "base.sqlite3", folder / "given.sqlite3"
+    base, given_to = directory / "base.sqlite3", directory / "given.sqlite3"
     base.write_bytes(migrated(alias))
     if fixtures:
         with redirected(alias, base):
@@ -169,5 +169,5 @@ def cases_of(
         with redirected(alias, given_to):
             if one.given is not None:
                 one.given()
-            found.append(make_case(one.command, one.arguments, folder / f"example-{number}.sqlite3"))
+            found.append(make_case(one.command, one.arguments, directory / f"example-{number}.sqlite3"))
     return found

@@ -1,7 +1,7 @@
-"""Run cases twice, and find out why two runs of a case differ.
+"""Runs each case twice and, if the runs differ, finds out why.
 
-The second run has every condition changed. If a case then does something else, it runs again with one condition changed
-at a time. Some conditions can hold for a single line of the project, and further runs find the guilty line that way.
+In the second run, every condition is changed. A case that then behaves differently is rerun with one condition changed
+at a time. Some conditions can be limited to a single line of the project, so further runs find the responsible line.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ from raftlog.testing.determinism.conditions import BASE_ENVIRONMENT, BY_NAME, NO
 
 WORKERS: Final = 2
 TIMEOUT: Final = 600.0  # seconds for one process
-MAX_SITES: Final = 12  # lines that are tried one by one
-Variables = tuple[tuple[str, str], ...]  # of the environment
+MAX_SITES: Final = 12  # maximum number of lines to try individually
+Variables = tuple[tuple[str, str], ...]  # environment variables
 
 
 class DeterminismError(RaftlogError):
-    """Commands could not be checked. The text has the output of the process that should run them."""
+    """The commands could not be checked. The message includes the output of the worker process."""
 
 
 class Finding(NamedTuple):
@@ -45,12 +45,12 @@ class Finding(NamedTuple):
     # file:line, most likely first.
     lines: list[str]
     rows: list[Difference]
-    # How the command ended in the first run, and under the condition. Both are alike if only rows differ.
+    # How the command ended in the first run and under the condition. The two are equal if only rows differ.
     ended: tuple[str, str]
 
 
 class Run(NamedTuple):
-    """One run of the case with this number. With a `site` (file:line) the conditions hold for that line only."""
+    """One run of the case with this number. If `site` (file:line) is set, the conditions apply only to that line."""
 
     case: int
     conditions: tuple[str, ...] = ()
@@ -61,8 +61,8 @@ class Answer(NamedTuple):
     """The result of one run, as worker.py writes it."""
 
     # "returned …" with the value, or "raised …" with the error.
-    words: str
-    # Two runs are compared by this: the encoded value, or the error.
+    summary: str
+    # The value by which runs are compared: the encoded result, or the error.
     ended: str
     # file:line at which the command returned or raised.
     line: str
@@ -76,7 +76,7 @@ class Answer(NamedTuple):
 class Checked(NamedTuple):
     """The result of check(), in the order of the cases."""
 
-    # Empty if every case does the same under all conditions.
+    # Empty if every case behaves identically under all conditions.
     findings: list[Finding]
     # Cases whose first run raised an error that the command does not declare, with the error. They prove little.
     raised: list[tuple[Case, str]]
@@ -86,15 +86,17 @@ def check(cases: Sequence[Case], *, keys: bool | None = None) -> Checked:
     """Run all cases under all conditions.
 
     Args:
-        keys: whether automatic keys may differ. By default they may on PostgreSQL, which skips numbers after a
-            rollback. SQLite counts alike on every node.
+        cases: The calls to check.
+        keys: Whether auto-increment primary keys may differ between nodes. By default they may on PostgreSQL, which
+            skips numbers after a rollback, but not on SQLite, whose counters are deterministic.
 
-    Raises DeterminismError if a process could not run the cases.
+    Raises:
+        DeterminismError: A worker process could not run the cases.
     """
     if keys is None:
         keys = connections[limits().alias].vendor == "postgresql"
-    with temporary_directory() as folder:
-        checker = _Checker(cases, folder)
+    with temporary_directory() as directory:
+        checker = _Checker(cases, directory)
         return Checked(checker.findings([name for name in BY_NAME if keys or name != "keys"]), checker.raised())
 
 
@@ -103,14 +105,14 @@ class _Checker:
     """One call of check(). `findings()` comes first, because `raised()` reads the answers of the first run."""
 
     _cases: Sequence[Case]
-    _folder: Path
-    _answers: dict[Run, Answer] = field(default_factory=dict)  # Changes: _differing(), in the caller's thread
+    _directory: Path
+    _answers: dict[Run, Answer] = field(default_factory=dict)  # written by _differing(), on the caller's thread
 
     def findings(self, conditions: list[str]) -> list[Finding]:
         """Three rounds: all conditions at once, one at a time, and one line at a time."""
         suspects = self._differing(Run(case, of) for case in range(len(self._cases)) for of in ((), tuple(conditions)))
         found = self._differing(Run(run.case, (name,)) for run in suspects for name in conditions)
-        # A run tells nothing if it differs in the same places as one in which nothing but the process was different.
+        # Ignore a run that differs only in the same places as one in which nothing but the process was changed.
         for noise in (Run(run.case, (name,)) for run in suspects for name in NOISE):
             if noise in found:
                 where = self._where(noise)
@@ -125,10 +127,10 @@ class _Checker:
     def raised(self) -> list[tuple[Case, str]]:
         undeclared = []
         for number, case in enumerate(self._cases):
-            kind, words = self._answers[Run(number)].words.split(" ", 1)
+            kind, summary = self._answers[Run(number)].summary.split(" ", 1)
             declared = {one.__name__ for one in (*case.command.raises, IntegrityError)}
-            if kind == "raised" and words.partition(":")[0] not in declared:
-                undeclared.append((case, words))
+            if kind == "raised" and summary.partition(":")[0] not in declared:
+                undeclared.append((case, summary))
         return undeclared
 
     def _rows(self, run: Run) -> list[Difference]:
@@ -143,10 +145,10 @@ class _Checker:
     def _finding(self, run: Run, sites: list[str]) -> Finding:
         first, answer, rows = self._answers[Run(run.case)], self._answers[run], self._rows(run)
         lines = sites or _lines_of_writing(first, answer, rows)
-        return Finding(self._cases[run.case], BY_NAME[run.conditions[0]], lines, rows, (first.words, answer.words))
+        return Finding(self._cases[run.case], BY_NAME[run.conditions[0]], lines, rows, (first.summary, answer.summary))
 
     def _differing(self, runs: Iterable[Run]) -> list[Run]:
-        """Do the runs, in a new process for each environment. Returns those that differ from their case's first."""
+        """Execute the runs, one process per environment, and return those that differ from their case's first run."""
         runs = list(runs)
         groups: dict[Variables, list[Run]] = {}
         for run in runs:
@@ -158,8 +160,8 @@ class _Checker:
         return [run for run in runs if run.conditions and self._where(run)]
 
     def _in_process(self, variables: Variables, runs: list[Run]) -> dict[Run, Answer]:
-        """A thread of the pool calls this. Raises DeterminismError."""
-        surroundings, folder = BASE_ENVIRONMENT | dict(variables), Path(tempfile.mkdtemp(dir=self._folder))
+        """Execute the runs in a worker process. Called on a pool thread. Raises DeterminismError."""
+        surroundings, directory = BASE_ENVIRONMENT | dict(variables), Path(tempfile.mkdtemp(dir=self._directory))
         sys_path = [entry or os.getcwd() for entry in sys.path]
         task = {
             "alias": limits().alias,
@@ -168,19 +170,19 @@ class _Checker:
             "cases": [{"database": str(case.database), **case.as_data()} for case in self._cases],
             "runs": runs,
         }
-        (folder / "task.json").write_text(json.dumps(task))
+        (directory / "task.json").write_text(json.dumps(task))
         module = os.environ.get("DJANGO_SETTINGS_MODULE") or getattr(django_settings, "SETTINGS_MODULE", "")
         if not module:
-            raise DeterminismError("set DJANGO_SETTINGS_MODULE: commands are run in processes of their own")
-        arguments = [sys.executable, "-m", "raftlog.testing.determinism.worker", str(folder)]
+            raise DeterminismError("set DJANGO_SETTINGS_MODULE: commands are run in separate processes")
+        arguments = [sys.executable, "-m", "raftlog.testing.determinism.worker", str(directory)]
         env = os.environ | surroundings | {"DJANGO_SETTINGS_MODULE": module, "PYTHONPATH": os.pathsep.join(sys_path)}
         try:
             ran = subprocess.run(arguments, env=env, capture_output=True, text=True, timeout=TIMEOUT, check=False)
         except subprocess.TimeoutExpired as error:
             raise DeterminismError(f"{len(runs)} runs did not end within {TIMEOUT:g} s: name fewer commands") from error
         if ran.returncode:
-            raise DeterminismError(f"the process that runs the commands failed. Mend this:\n{ran.stderr.strip()}")
-        answers = json.loads((folder / "answers.json").read_text())
+            raise DeterminismError(f"the process that runs the commands failed. Fix this:\n{ran.stderr.strip()}")
+        answers = json.loads((directory / "answers.json").read_text())
         return {run: Answer(**answer) for run, answer in zip(runs, answers, strict=True)}
 
 
@@ -195,9 +197,9 @@ def _lines_of_writing(first: Answer, answer: Answer, rows: list[Difference]) -> 
     if not rows:
         return _known([first.line, answer.line])
     tables = {row.table for row in rows}
-    words = [f'"{table}"' for table in tables] + [f" {table} " for table in tables]
+    names = [f'"{table}"' for table in tables] + [f" {table} " for table in tables]
     writes = [one for one in answer.statements if not one[0].lstrip().upper().startswith("SELECT")]
-    written = [lines for sql, _, lines in writes if any(word in f"{sql} " for word in words)]
+    written = [lines for sql, _, lines in writes if any(name in f"{sql} " for name in names)]
     return _known(line for lines in written for line in lines)
 
 

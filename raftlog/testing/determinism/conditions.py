@@ -6,22 +6,22 @@ from typing import Final, NamedTuple
 
 
 class Condition(NamedTuple):
-    """One difference to the first run."""
+    """One way in which a run differs from the first."""
 
     name: str
     # Completes the sentence "the command depends on …".
-    words: str
+    description: str
     # Names the run in which this condition was different: "at another time".
     there: str
     advice: str
-    # Variables of the process that make the difference. Without any, worker.py and sources.py make it.
+    # Environment variables that produce the condition. If there are none, worker.py and sources.py produce it.
     environment: dict[str, str] = {}
 
 
 BASE_ENVIRONMENT: Final = {"PYTHONHASHSEED": "1", "TZ": "UTC", "LANG": "C.UTF-8", "LC_ALL": "C.UTF-8"}
 OTHER_LOCALE: Final = {"LANG": "POSIX", "LC_ALL": "POSIX"}
 
-# These two concern a process as a whole. A difference that they cause appears under all other conditions too.
+# These two affect a whole process, so a difference that they cause also appears under every other condition.
 NOISE: Final = ("again", "memory")
 CONDITIONS: Final = (
     Condition(
@@ -33,18 +33,18 @@ CONDITIONS: Final = (
     Condition(
         "memory",
         "what its process has run before",
-        "where it had been run before",
+        "after an earlier run in the same process",
         "keep nothing in memory from one command to the next",
     ),
-    Condition("clock", "the clock", "at another time", "take ctx.now"),
-    Condition("random", "chance", "by other chance", "take ctx.random, or ctx.uuid()"),
-    Condition("host", "its host's name or process id", "on another host", "give it as an argument"),
-    Condition("rows", "the order of rows that no order_by() asks for", "with rows in another order", "add order_by()"),
-    Condition("keys", "the counter of automatic keys", "with a counter further on", "take ctx.index for the key"),
+    Condition("clock", "the clock", "at another time", "use ctx.now"),
+    Condition("random", "randomness", "with another random seed", "use ctx.random or ctx.uuid()"),
+    Condition("host", "its host's name or process id", "on another host", "pass it as an argument"),
+    Condition("rows", "the order of rows without order_by()", "with rows in another order", "add order_by()"),
+    Condition("keys", "the auto-increment counter", "with a higher counter", "use ctx.index for the key"),
     Condition("hash", "the order of a set, or hash()", "with another hash seed", "sort it", {"PYTHONHASHSEED": "2"}),
     Condition("zone", "its process's time zone", "in another time zone", "use ctx.now", {"TZ": "Pacific/Kiritimati"}),
     Condition(
-        "locale", "its process's locale or environment", "in another locale", "give it as an argument", OTHER_LOCALE
+        "locale", "its process's locale or environment", "in another locale", "pass it as an argument", OTHER_LOCALE
     ),
 )
 BY_NAME: Final = {condition.name: condition for condition in CONDITIONS}

@@ -1,7 +1,4 @@
-"""The fixture raft_determinism: check one command inside a test, on the rows of the test's database.
-
-It runs on the test's thread.
-"""
+"""The raft_determinism fixture, which checks one command within a test, against the rows of the test's database."""
 
 from __future__ import annotations
 
@@ -15,20 +12,24 @@ from raftlog.testing.determinism.report import text
 
 
 class Determinism:
-    """Checks commands on RAFTLOG["DATABASE"]."""
+    """Checks that commands are deterministic, using the data in RAFTLOG["DATABASE"]."""
 
     def check(self, command: CommandFunction, /, **arguments: Any) -> None:
-        """Run the command in other processes, on copies of the test's database, which does not change.
+        """Run a command in other processes under varying conditions, and compare the results.
 
-        Those processes must be able to import the command. So it cannot be defined inside a test function.
+        The command runs on copies of the test's database, which is left unchanged.
+
+        Args:
+            command: The command. Other processes must be able to import it, so it cannot be defined inside a test.
+            **arguments: The command's arguments.
 
         Raises:
-            AssertionError: the command depends on a condition. The message names the lines and the different values.
-            DeterminismError: the command could not be run.
-            InvalidArguments: the arguments do not fit the command.
+            AssertionError: The command depends on a condition. The message names the lines and the differing values.
+            DeterminismError: The command could not be run.
+            InvalidArguments: The arguments do not match the command.
         """
-        with temporary_directory() as folder:
-            case = make_case(command, arguments, folder / "case.sqlite3")
+        with temporary_directory() as directory:
+            case = make_case(command, arguments, directory / "case.sqlite3")
             findings = check([case]).findings
         if findings:
             raise AssertionError(text(findings))

@@ -1,4 +1,4 @@
-"""Findings of checker.py, as text for people, and as data for scripts."""
+"""Formats the findings of checker.py as human-readable text, or as data for scripts."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ def text(findings: Iterable[Finding]) -> str:
 
 def _paragraph(finding: Finding) -> str:
     condition = finding.condition
-    lines = [f"{finding.case.words()} depends on {condition.words}: {condition.advice}"]
+    lines = [f"{finding.case.describe()} depends on {condition.description}: {condition.advice}"]
     for line in finding.lines:
         lines.append(f"    {shown(line)}: {source(line)}")
     if finding.ended[0] != finding.ended[1]:
         lines.append(f"  it {finding.ended[0]} at first, and {finding.ended[1]} {condition.there}")
     for row in finding.rows[:MAX_ROWS]:
-        lines.append(f"  {row.words('at first', condition.there)}")
+        lines.append(f"  {row.describe('at first', condition.there)}")
     if len(finding.rows) > MAX_ROWS:
         lines.append(f"  and {len(finding.rows) - MAX_ROWS} more values")
     return "\n".join(lines)

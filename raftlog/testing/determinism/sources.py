@@ -1,9 +1,9 @@
-"""Replaces the functions that read the clock, chance and the host's name. Only worker.py uses it.
+"""Replaces the functions that read the clock, random numbers and the host name. Only worker.py uses this module.
 
-While a `Run` is active, the functions answer from fixed values. Under a condition they answer from other values. They
-also note the line of the project that called them. Without a `Run`, and in other threads, they work as usual.
+While a `Run` is active, the functions return fixed values, or different fixed values under a condition, and record the
+project line that called them. Without a `Run`, and in other threads, they behave as usual.
 
-This module imports no Django. It is installed first, before other modules import the real functions by name.
+This module does not import Django, because it must be installed before other modules import the real functions by name.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _local = threading.local()  # `run`: the Run that this thread has entered
 
 @functools.cache
 def is_project(filename: str) -> bool:
-    """Whether a file belongs to the project or to a battery, and not to Python, Django or the rest of raftlog."""
+    """Return whether a file belongs to the project or a contrib app, rather than Python, Django or raftlog's core."""
     path = os.path.realpath(filename)
     if path.startswith(_RAFTLOG):
         return path.startswith(_CONTRIB)
@@ -58,9 +58,9 @@ def sites_here() -> Iterator[str]:
 
 
 class Run:
-    """The clock and the chance of one run. The command's thread enters it, and alone changes it.
+    """The clock and random generators of one run. Only the command's thread enters and modifies it.
 
-    `conditions` are names of conditions.py. With a `site` they hold for calls of that line only.
+    `conditions` are names from conditions.py. If `site` is set, they apply only to calls from that line.
     """
 
     def __init__(self, conditions: list[str], site: str) -> None:
@@ -79,13 +79,13 @@ class Run:
         _local.run = None
 
     def holds(self, condition: str) -> bool:
-        """Whether the condition holds for the line that calls now. Notes the line."""
+        """Record the calling line, and return whether the condition applies to it."""
         site = next(sites_here(), "")
         self.sites.setdefault(condition, set()).add(site)
         return condition in self.conditions and self.site in ("", site)
 
     def stopwatch(self) -> float:
-        """A duration needs two readings. So a condition for a single line leaves the stopwatch alone."""
+        """Read the monotonic clock. A duration needs two readings, so a single-line condition does not affect it."""
         self._calls += 1
         is_shifted = "clock" in self.conditions and not self.site
         return MOMENT / 1_000 + self._calls * TICK + (SHIFT if is_shifted else 0.0)
@@ -126,7 +126,7 @@ def replace(module: Any, name: str, instead: Callable[[Run, Any], Any]) -> None:
 
 
 def replace_classmethod(kind: type, name: str, instead: Callable[..., Any]) -> None:
-    """Replace a class method of a class written in C. Python does not let us set its attributes."""
+    """Replace a class method of a class implemented in C, whose attributes cannot be set normally."""
     real = kind.__dict__[name]
 
     def either(cls: type, *arguments: Any, **keywords: Any) -> Any:
@@ -141,9 +141,9 @@ def replace_classmethod(kind: type, name: str, instead: Callable[..., Any]) -> N
 
 
 def install() -> None:
-    """Once, at the start of a worker process."""
+    """Install the replacements. Call this once, at the start of a worker process."""
     _install_clock()
-    _install_chance()
+    _install_random()
     for module, name, values in (
         (socket, "gethostname", ("host-1", "host-2")),
         (platform, "node", ("host-1", "host-2")),
@@ -171,7 +171,7 @@ def _strftime(run: Run, real: Callable[..., str]) -> Callable[..., str]:
     return lambda text, moment=None: real(text, time.localtime() if moment is None else moment)
 
 
-def _install_chance() -> None:
+def _install_random() -> None:
     for name, value in list(vars(random).items()):
         if getattr(value, "__self__", None) is random._inst and name not in ("seed", "getstate", "setstate"):
             replace(random, name, lambda run, real, name=name: getattr(run.generator("random"), name))  # type: ignore[misc]

@@ -1,8 +1,8 @@
-"""A process that runs recorded commands with another clock, chance or host, to see whether their results change.
+"""A process that runs recorded commands with a different clock, random seed or host, to see if their results change.
 
-checker.py starts it with a folder for task.json and answers.json. Each run has a fresh copy of its case's database.
+checker.py starts it with a directory for task.json and answers.json. Each run gets a fresh copy of its case's database.
 
-The main thread of that process runs the commands, and owns all fields.
+The commands run on the main thread of the process, which owns all state.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from typing import Any, Final
 from raftlog.testing.determinism import sources
 
 MAX_STATEMENTS: Final = 5_000
-KEYS_AHEAD: Final = 1_000  # added to the counters of automatic keys under the condition "keys"
+KEYS_AHEAD: Final = 1_000  # added to the auto-increment counters under the condition "keys"
 _READS: Final = ("SELECT", "WITH")
 
 
-def main(folder: Path) -> None:
-    task = json.loads((folder / "task.json").read_text())
+def main(directory: Path) -> None:
+    task = json.loads((directory / "task.json").read_text())
     sources.install()
     sys.path[:] = task["sys_path"]
     import django
@@ -42,15 +42,15 @@ def main(folder: Path) -> None:
         importlib.import_module(case["module"])
     answers = []
     for number, (case, conditions, site) in enumerate(task["runs"]):
-        of_case, path = task["cases"][case], folder / f"{number}.sqlite3"
+        of_case, path = task["cases"][case], directory / f"{number}.sqlite3"
         if "memory" in conditions:
             run(task["alias"], of_case, path, [], "")
         answers.append(run(task["alias"], of_case, path, conditions, site))
-    (folder / "answers.json").write_text(json.dumps(answers))
+    (directory / "answers.json").write_text(json.dumps(answers))
 
 
 def run(alias: str, of_case: dict[str, Any], path: Path, conditions: list[str], site: str) -> dict[str, Any]:
-    """Do one run of one case. Returns a checker.Answer as plain data."""
+    """Execute one run of one case, and return a checker.Answer as plain data."""
     from django.db import transaction
 
     from raftlog.state_machine.commands import call as calling
@@ -65,7 +65,7 @@ def run(alias: str, of_case: dict[str, Any], path: Path, conditions: list[str], 
     command = registry.get(name, version)
     if command is None:
         raise LookupError(
-            f"the command {name!r} version {version} is in none of this project's modules `commands`; "
+            f"the command {name!r} version {version} is not in any of this project's `commands` modules; "
             "move it into commands.py of an installed app"
         )
     context = CommandContext(index=of_case["index"], term=of_case["term"], log_time=of_case["log_time"], command=name)
@@ -83,12 +83,12 @@ def run(alias: str, of_case: dict[str, Any], path: Path, conditions: list[str], 
                 install_functions(wrapper.connection, under)
                 with returned:
                     result = calling.run(alias, command, context, body).result
-                end = {"words": f"returned {codec.decode(result)!r}", "ended": result.hex(), "line": returned.site}
+                end = {"summary": f"returned {codec.decode(result)!r}", "ended": result.hex(), "line": returned.site}
                 check_whole(alias)
-                wrapper.run_on_commit = []  # only the database is compared, no effects outside
-        except Exception as error:  # noqa: BLE001  (how a command ends is what is compared)
-            words = f"raised {type(error).__name__}: {error}"
-            end = {"words": words, "ended": words, "line": raised_at(error)}
+                wrapper.run_on_commit = []  # only the database is compared, not external effects
+        except Exception as error:  # noqa: BLE001  (the exception is part of what is compared)
+            summary = f"raised {type(error).__name__}: {error}"
+            end = {"summary": summary, "ended": summary, "line": raised_at(error)}
         finally:
             applying.command = None
     sites = {condition: sorted(filter(None, found)) for condition, found in under.sites.items()}
@@ -96,7 +96,7 @@ def run(alias: str, of_case: dict[str, Any], path: Path, conditions: list[str], 
 
 
 class Returned:
-    """Notes the line at which the command's function returns."""
+    """Records the line at which the command's function returns."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self._code = inspect.unwrap(function).__code__
@@ -120,7 +120,7 @@ def raised_at(error: BaseException) -> str:
 
 
 def traced(under: sources.Run, wrapper: Any, statements: list[list[Any]]) -> Callable[..., Any]:
-    """Note each statement with its line. Under the condition "rows", reverse rows that have no ORDER BY."""
+    """Record each statement with its line. Under the condition "rows", reverse results that have no ORDER BY."""
 
     def trace(execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
         if len(statements) < MAX_STATEMENTS:
@@ -142,7 +142,7 @@ def set_keys_ahead(connection: sqlite3.Connection) -> None:
 
 
 def install_functions(connection: sqlite3.Connection, under: sources.Run) -> None:
-    """Let the date and random functions of SQL answer from sources.py too."""
+    """Make SQL's date and random functions use sources.py too."""
     plain = sqlite3.connect(":memory:")
 
     def moment() -> str:
@@ -154,8 +154,8 @@ def install_functions(connection: sqlite3.Connection, under: sources.Run) -> Non
             implied = not arguments if function != "strftime" else len(arguments) == 1
             given = [moment() if now else value for now, value in zip(is_now, arguments, strict=True)]
             given += [moment()] if implied else []
-            marks = ", ".join("?" * len(given))
-            return plain.execute(f"SELECT {function}({marks})", given).fetchone()[0]
+            placeholders = ", ".join("?" * len(given))
+            return plain.execute(f"SELECT {function}({placeholders})", given).fetchone()[0]
 
         return call
 
