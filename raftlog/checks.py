@@ -1,8 +1,7 @@
-"""Django's system checks of raftlog: E… for mistakes that stop the project, W… for what may not work as wanted.
+"""raftlog's system checks. Errors (E…) stop the project; warnings (W…) flag what may not work as intended.
 
-Each is explained in docs/reference/checks.md. `conf` finds the mistakes inside RAFTLOG (E001 to E010).
-
-Checks run on the thread that asks Django for them, usually the main thread of a command.
+Each is explained in docs/reference/checks.md, but a hint must be enough by itself, because the documentation is not
+installed with the package. conf.py validates the RAFTLOG setting (E001 to E010).
 """
 
 from __future__ import annotations
@@ -40,10 +39,10 @@ from raftlog.state_machine.transactions.virtual_tables import read_virtual_table
 from raftlog.transport.certificates import HOW_TO_MAKE
 
 TAG: Final = "raftlog"
-# Commands that show raftlog's warnings. Before every `migrate` and `shell` they would hide more important lines.
+# Commands that show raftlog's warnings. On every `migrate` and `shell`, they would bury more important output.
 WARNING_COMMANDS: Final = frozenset({"check", "runserver", "raft run", "raft check"})
 
-# Django's own ENGINE -> raftlog's.
+# Stock ENGINE -> its raftlog equivalent.
 ENGINES: Final = {
     "django.db.backends.sqlite3": "raftlog.backends.sqlite3",
     "django.db.backends.postgresql": "raftlog.backends.postgresql",
@@ -63,21 +62,26 @@ PRAGMA_SETTING: Final = re.compile(r"""\bPRAGMA\s+(?:\w+\.)?(\w+)\s*[=(]\s*['"]?
 # A single migration may switch these, but init_command would also switch them for the node's connection.
 CONNECTION_DEFAULTS: Final = {"foreign_keys": pragmas.ON, "legacy_alter_table": pragmas.OFF}
 
-# A function that finds mistakes. It gets the settings of raftlog, which have no mistakes themselves.
+# A check's implementation. It is only called with valid raftlog settings.
 Finder = Callable[[Settings], Iterator[CheckMessage]]
 Check = Callable[..., list[CheckMessage]]
 
 
 def check(
-    *, tag: str = TAG, deploy: bool = False, ours: bool = False, several: bool = False, shown_by: str = "check"
+    *,
+    tag: str = TAG,
+    deploy: bool = False,
+    raftlog_engine: bool = False,
+    multi_node: bool = False,
+    shown_by: str = "check",
 ) -> Callable[[Finder], Check]:
-    """Make a function a system check.
+    """Register a function as a system check.
 
     Args:
-        tag, deploy: as Django's register().
-        ours: skip it unless the replicated alias has an ENGINE of raftlog's and is one of those that are checked.
-        several: skip it unless the cluster has several members.
-        shown_by: one more command that shows its warnings.
+        tag, deploy: Passed to Django's register().
+        raftlog_engine: Run it only if the replicated alias has a raftlog ENGINE and is among those being checked.
+        multi_node: Run it only if the cluster has more than one member.
+        shown_by: An additional command that shows its warnings.
     """
 
     def declare(find: Finder) -> Check:
@@ -89,8 +93,10 @@ def check(
             if settings.state_machine != "database":
                 return []
             alias = settings.database
-            is_asked = tag != checks.Tags.database if databases is None else alias in databases
-            if (ours and not (is_asked and _is_ours(alias))) or (several and len(settings.members) < 2):
+            is_requested = tag != checks.Tags.database if databases is None else alias in databases
+            if raftlog_engine and not (is_requested and _has_raftlog_engine(alias)):
+                return []
+            if multi_node and len(settings.members) < 2:
                 return []
             return [message for message in find(settings) if message.is_serious() or _shows_warnings(shown_by)]
 
@@ -102,24 +108,20 @@ def check(
 
 
 def _shows_warnings(shown_by: str) -> bool:
-    """Whether the current command shows warnings. Code outside of any command does."""
+    """Return whether the current command shows warnings. Outside a management command, they are always shown."""
     command = "".join(sys.argv[1:2])
     return command not in get_commands() or bool({command, " ".join(sys.argv[1:3])} & {*WARNING_COMMANDS, shown_by})
 
 
 def error(code: str, message: str, hint: str) -> CheckMessage:
-    return checks.Error(message, hint=_with_anchor(code, hint), id=f"raftlog.{code}")
+    return checks.Error(message, hint=hint, id=f"raftlog.{code}")
 
 
 def warning(code: str, message: str, hint: str) -> CheckMessage:
-    return checks.Warning(message, hint=_with_anchor(code, hint), id=f"raftlog.{code}")
+    return checks.Warning(message, hint=hint, id=f"raftlog.{code}")
 
 
-def _with_anchor(code: str, hint: str) -> str:
-    return f"{hint} See docs/reference/checks.md#{code.lower()}"
-
-
-def _is_ours(alias: str) -> bool:
+def _has_raftlog_engine(alias: str) -> bool:
     return alias in connections.settings and connections.settings[alias]["ENGINE"] in ENGINES.values()
 
 
@@ -134,7 +136,7 @@ def check_settings(app_configs: Any = None, **kwargs: Any) -> list[CheckMessage]
 
 @check()
 def check_certificates(settings: Settings) -> Iterator[CheckMessage]:
-    """E010: a wss:// address has no certificate. conf.py allows that, or `raft certificates` could not make one."""
+    """E010: a wss:// address has no certificate. conf.py must allow this so that `raft certificates` can run."""
     has_own = settings.tls_certificate and settings.tls_key
     if settings.uses_tls and not has_own and not made_certificates(settings):
         yield error("E010", f"{settings.address} needs a certificate.", f"{HOW_TO_MAKE[0].upper()}{HOW_TO_MAKE[1:]}.")
@@ -142,7 +144,7 @@ def check_certificates(settings: Settings) -> Iterator[CheckMessage]:
 
 @check()
 def check_backups(settings: Settings) -> Iterator[CheckMessage]:
-    """E004: BACKUP_STORAGE names none of Django's STORAGES."""
+    """E004: BACKUP_STORAGE is not an alias in STORAGES."""
     known = django_settings.STORAGES
     if settings.backup_storage and settings.backup_storage not in known:
         message = f"RAFTLOG['BACKUP_STORAGE'] is {settings.backup_storage!r}, which is not in STORAGES."
@@ -151,9 +153,12 @@ def check_backups(settings: Settings) -> Iterator[CheckMessage]:
 
 @check(deploy=True)
 def check_wire(settings: Settings) -> Iterator[CheckMessage]:
-    """W012: others can read what one host sends to another."""
+    """W012: traffic between hosts is not encrypted."""
     if addresses := readable_on_the_wire(settings.members.values()):
-        message = f"Anybody who sees the network can read every row that is written ({', '.join(addresses)})."
+        message = (
+            "Traffic is not encrypted, so anyone on the network can read every row that is written "
+            f"({', '.join(addresses)})."
+        )
         yield warning(READABLE, message, f"{HOW_TO_ENCRYPT} {HOW_TO_SILENCE}")
 
 
@@ -173,22 +178,22 @@ def check_database(settings: Settings) -> Iterator[CheckMessage]:
     if vendor not in ("sqlite", "postgresql"):
         message = f"DATABASES[{alias!r}] is {vendor}, which cannot be replicated."
         yield error("E013", message, "Use SQLite or PostgreSQL for it, or set RAFTLOG['DATABASE'] to such an alias.")
-    if vendor == "sqlite" and _is_no_path(str(options["NAME"])) and not is_test_database(alias):
+    if vendor == "sqlite" and _is_memory_or_uri(str(options["NAME"])) and not is_test_database(alias):
         message = f"DATABASES[{alias!r}] is in memory or a file: URI, so the node cannot sync it to disk."
-        yield error("E012", message, f"Give DATABASES[{alias!r}]['NAME'] the path of a file.")
+        yield error("E012", message, f"Set DATABASES[{alias!r}]['NAME'] to a file path.")
     if not options["AUTOCOMMIT"]:
         message = f"DATABASES[{alias!r}]['AUTOCOMMIT'] is False, so every proposal is made inside a transaction."
-        yield error("E014", message, "Remove it: a proposal inside an open transaction would wait for itself.")
-    # With an ENGINE of raftlog's, the option harms only a project that has commands.
-    if options["ATOMIC_REQUESTS"] and (not _is_ours(alias) or registry.known()):
+        yield error("E014", message, "Remove the option. A proposal inside an open transaction would wait for itself.")
+    # With a raftlog ENGINE, this option is only a problem in a project that has commands.
+    if options["ATOMIC_REQUESTS"] and (not _has_raftlog_engine(alias) or registry.known()):
         message = f"DATABASES[{alias!r}]['ATOMIC_REQUESTS'] is on, so a view cannot propose a command."
         yield warning(
             "W003", message, "Turn it off, or mark the views that propose with @transaction.non_atomic_requests."
         )
 
 
-def _is_no_path(name: str) -> bool:
-    # Django's test runner uses this name. It is no mistake of the settings.
+def _is_memory_or_uri(name: str) -> bool:
+    # Django's test runner uses this name, so it is not a mistake in the settings.
     if name.startswith("file:memorydb_"):
         return False
     return name == ":memory:" or name.startswith("file:")
@@ -196,13 +201,13 @@ def _is_no_path(name: str) -> bool:
 
 @check(deploy=True)
 def check_database_mode(settings: Settings) -> Iterator[CheckMessage]:
-    """W013: a SQLite file that all users of the host may open."""
+    """W013: the SQLite file is accessible to every user on the host."""
     if settings.database not in connections.settings or connections[settings.database].vendor != "sqlite":
         return
     name = Path(str(connections[settings.database].settings_dict["NAME"]))
     if name.is_file() and name.stat().st_mode & 0o007:
-        message = f"Every user of this host may open {name}, and so can hold its locks and stop all writes."
-        yield warning("W013", message, f"chmod o= {name}*")
+        message = f"Every user on this host can open {name}, and could block all writes by holding its locks."
+        yield warning("W013", message, f"Restrict access with: chmod o= {name}*")
 
 
 @check()
@@ -210,23 +215,21 @@ def check_engine(settings: Settings) -> Iterator[CheckMessage]:
     """W004, E015: which aliases have a raftlog ENGINE, and whether that is the replicated one."""
     replicated = settings.database
     for alias in connections.settings:
-        if alias != replicated and _is_ours(alias):
+        if alias != replicated and _has_raftlog_engine(alias):
             message = f"DATABASES[{alias!r}] has a raftlog ENGINE, but RAFTLOG['DATABASE'] is {replicated!r}."
-            hint = (
-                "One alias is replicated: give this one an ENGINE of Django's own, or name it in RAFTLOG['DATABASE']."
-            )
+            hint = "Only one alias is replicated. Give this one a stock ENGINE, or set RAFTLOG['DATABASE'] to it."
             yield error("E015", message, hint)
-    if replicated in connections.settings and not _is_ours(replicated) and len(settings.members) > 1:
+    if replicated in connections.settings and not _has_raftlog_engine(replicated) and len(settings.members) > 1:
         connection = connections[replicated]
         message = (
-            f"DATABASES[{replicated!r}] has ENGINE {connection.settings_dict['ENGINE']}: commands are replicated, and "
-            "whatever else is written changes this host alone."
+            f"DATABASES[{replicated!r}] has ENGINE {connection.settings_dict['ENGINE']}, so only commands are "
+            "replicated. Any other write changes only this host."
         )
         ours = ENGINES.get(connection.settings_dict["ENGINE"], ENGINES["django.db.backends.sqlite3"])
         yield warning("W004", message, f"Set its ENGINE to {ours!r}, or silence raftlog.W004 if only commands write.")
 
 
-@check(ours=True)
+@check(raftlog_engine=True)
 def check_options(settings: Settings) -> Iterator[CheckMessage]:
     """E016, E017, W005: OPTIONS of the replicated alias, and the version of SQLite."""
     alias = settings.database
@@ -243,17 +246,17 @@ def check_options(settings: Settings) -> Iterator[CheckMessage]:
             yield error("E016", message, "Remove that statement, because replication depends on this setting.")
     if options.get("transaction_mode"):
         message = f"DATABASES[{alias!r}]['OPTIONS']['transaction_mode'] has no effect."
-        hint = "Take it out: transactions begin deferred, and take a write lock at their first write."
+        hint = "Remove the option. Transactions always begin deferred and take the write lock at their first write."
         yield warning("W005", message, hint)
     if sqlite3.sqlite_version_info < OLDEST_SQLITE:
         needed = ".".join(map(str, OLDEST_SQLITE))
-        message = f"This Python has SQLite {sqlite3.sqlite_version}; the backend needs {needed} or newer."
+        message = f"This Python uses SQLite {sqlite3.sqlite_version}, but raftlog requires {needed} or newer."
         yield error("E017", message, "Use a Python that is linked to a newer SQLite.")
 
 
 @check()
 def check_references(settings: Settings) -> Iterator[CheckMessage]:
-    """E018: relations between the replicated alias and another one, which no database can hold."""
+    """E018: relations between the replicated alias and another one, which no database can enforce."""
 
     def is_replicated(model: type[models.Model]) -> bool:
         return router.db_for_write(model) == settings.database
@@ -271,30 +274,30 @@ def check_references(settings: Settings) -> Iterator[CheckMessage]:
     )
     if across:
         message = f"{', '.join(across)}: one side is in DATABASES[{settings.database!r}], the other is not."
-        yield error("E018", message, "Put both models on one side, or keep the other's key in a plain field.")
+        yield error("E018", message, "Put both models in the same database, or store the key in a plain field.")
 
 
 @check()
 def check_snapshots(settings: Settings) -> Iterator[CheckMessage]:
-    """E020, W008: what snapshots of the database need."""
+    """E020, W008: requirements of database snapshots."""
     try:
         load_hooks()
     except SnapshotError as problem:
-        yield error("E020", f"{problem}.", "Name an object or a class with pack(stream) and unpack(stream).")
+        yield error("E020", f"{problem}.", "Use the dotted path of an object with pack(stream) and unpack(stream).")
     alias = settings.database
     is_postgresql = alias in connections.settings and connections[alias].vendor == "postgresql"
     if is_postgresql and shutil.which("pg_dump") is None:
-        message = f"pg_dump cannot be found, so no snapshots of DATABASES[{alias!r}] can be made."
-        hint = "Install the client package of PostgreSQL (Debian: postgresql-client) in the server's version or newer."
+        message = f"pg_dump was not found, so DATABASES[{alias!r}] cannot be backed up or sent to new members."
+        hint = "Install the PostgreSQL client (Debian: postgresql-client), in the server's version or newer."
         yield warning("W008", message, hint)
 
 
-@check(tag=checks.Tags.database, ours=True)
+@check(tag=checks.Tags.database, raftlog_engine=True)
 def check_schema(settings: Settings) -> Iterator[CheckMessage]:
     """E019: tables and triggers that cannot be replicated."""
     alias = settings.database
     connection = connections[alias]
-    # Without a file, the node has yet to make the database from the log.
+    # If the file is missing, the node has yet to create the database from the log.
     if connection.vendor != "sqlite" or not os.path.exists(str(connection.settings_dict["NAME"])):
         return
     with connection.cursor() as cursor:
@@ -307,27 +310,27 @@ def check_schema(settings: Settings) -> Iterator[CheckMessage]:
     for kind, name in found:
         if (lack := cannot_replay_virtual()) and (kind == "table" or not can_switch_triggers_off()):
             message = f"DATABASES[{alias!r}] has the {kind.replace('table', 'virtual table')} {name}, which {lack}."
-            yield error("E019", message, "Or drop it, and do its work in the application.")
+            yield error("E019", message, "Alternatively, drop it and do its work in the application.")
     for reason in virtual_tables.refused.values():
-        yield error("E019", f"In DATABASES[{alias!r}], {reason}. Other hosts cannot follow it.", FILL_OTHERWISE)
+        yield error("E019", f"In DATABASES[{alias!r}], {reason}. It cannot be replicated.", FILL_OTHERWISE)
 
 
-@check(tag=checks.Tags.database, ours=True)
+@check(tag=checks.Tags.database, raftlog_engine=True)
 def check_adopted(settings: Settings) -> Iterator[CheckMessage]:
-    """E021: rows that no log holds, so that nothing can be written."""
+    """E021: the database has unreplicated rows, so it cannot be written to."""
     if is_test_database(settings.database):
         return
     try:
         refuse_unreplicated(settings)
     except DatabaseNotAdopted as refused:
         hint = (
-            "Make them the first state of the cluster: manage.py raft init --adopt. Where another host has begun it, "
-            "`manage.py raft run` says how to join."
+            "To create a cluster from this data, run `manage.py raft init --adopt`. If another host has already "
+            "created the cluster, `manage.py raft run` explains how to join it."
         )
         yield error("E021", f"{refused.found}.", hint)
 
 
-@check(ours=True, several=True, shown_by="migrate")
+@check(raftlog_engine=True, multi_node=True, shown_by="migrate")
 def check_migrations(settings: Settings) -> Iterator[CheckMessage]:
     """W010, W011: migrations that break the code that other hosts still run."""
     if _shows_warnings("migrate"):
@@ -336,38 +339,38 @@ def check_migrations(settings: Settings) -> Iterator[CheckMessage]:
         yield from (warning(*found) for found in find_breaking(settings.database))
 
 
-# The project around it
+# The rest of the project
 
 
-@check(ours=True)
+@check(raftlog_engine=True)
 def check_middleware(settings: Settings) -> Iterator[CheckMessage]:
-    """W006: whether requests run again after a conflict."""
+    """W006: whether requests are retried after a conflict."""
     middleware = list(django_settings.MIDDLEWARE)
     if not middleware or middleware[0] == RETRY_CONFLICTS:
         return
     if RETRY_CONFLICTS in middleware:
-        message = f"{RETRY_CONFLICTS} is not first in MIDDLEWARE: middleware before it does not run again."
+        message = f"{RETRY_CONFLICTS} is not first in MIDDLEWARE, so the middleware before it is not retried."
     else:
-        message = f"MIDDLEWARE lacks {RETRY_CONFLICTS}: requests that conflict with others fail, and do not run again."
+        message = f"MIDDLEWARE lacks {RETRY_CONFLICTS}, so conflicting requests fail instead of being retried."
     yield warning("W006", message, f"Put {RETRY_CONFLICTS!r} first in MIDDLEWARE.")
 
 
 @check()
 def check_own_writes(settings: Settings) -> Iterator[CheckMessage]:
-    """W009: writes that happen after ReadYourWrites has made the cookie."""
+    """W009: writes that happen after ReadYourWrites has set its cookie."""
     middleware = list(django_settings.MIDDLEWARE)
     before = middleware[: middleware.index(OWN_WRITES)] if OWN_WRITES in middleware else []
     if writers := [name for name in before if name in WRITERS]:
         message = (
-            f"{OWN_WRITES} stands after {' and '.join(writers)} in MIDDLEWARE: its cookie does not include what is "
-            "written there when the response passes, so the user's next request may not see that."
+            f"{OWN_WRITES} comes after {' and '.join(writers)} in MIDDLEWARE. Its cookie does not cover what they "
+            "write while processing the response, so the user's next request may not see those writes."
         )
         yield warning("W009", message, f"Put {OWN_WRITES!r} before them, right after {RETRY_CONFLICTS!r}.")
 
 
-@check(several=True)
+@check(multi_node=True)
 def check_sessions(settings: Settings) -> Iterator[CheckMessage]:
-    """W007: sessions that only one host knows; W015: a write for each page."""
+    """W007: sessions are stored on one host only. W015: every request writes its session."""
     if not apps.is_installed("django.contrib.sessions"):
         return
     engine = django_settings.SESSION_ENGINE.rpartition(".")[2]
@@ -379,11 +382,11 @@ def check_sessions(settings: Settings) -> Iterator[CheckMessage]:
             "W007", message, "Use django.contrib.sessions.backends.db, which is replicated, or signed_cookies."
         )
     if engine in ("db", "cached_db") and django_settings.SESSION_SAVE_EVERY_REQUEST:
-        message = "SESSION_SAVE_EVERY_REQUEST is on: each page that is read writes a session, and needs a leader."
+        message = "SESSION_SAVE_EVERY_REQUEST is on, so every page view writes a session and needs a leader."
         yield warning("W015", message, "Turn it off, or use django.contrib.sessions.backends.signed_cookies.")
 
 
-@check(several=True)
+@check(multi_node=True)
 def check_media(settings: Settings) -> Iterator[CheckMessage]:
     """W001: uploaded files stay on the host that received them."""
     fields = [
@@ -394,14 +397,14 @@ def check_media(settings: Settings) -> Iterator[CheckMessage]:
     ]
     if fields:
         message = f"Files of {', '.join(fields)} are stored on one host and are not replicated."
-        yield warning("W001", message, "Store them where all nodes reach them (object storage, a shared folder).")
+        yield warning("W001", message, "Use storage that all hosts can reach: an object store or a shared directory.")
 
 
-@check(several=True)
+@check(multi_node=True)
 def check_caches(settings: Settings) -> Iterator[CheckMessage]:
-    """W002: caches whose content, and whose invalidation, other processes do not see."""
+    """W002: caches whose contents and invalidations are not visible to other hosts."""
     aliases = [name for name, options in django_settings.CACHES.items() if options.get("BACKEND") in IN_PROCESS_CACHES]
     if aliases:
-        message = f"What one process caches in CACHES ({', '.join(map(repr, aliases))}), the others do not see."
-        hint = "If that matters, use a cache that hosts share, such as DatabaseCache; else silence raftlog.W002."
+        message = f"CACHES ({', '.join(map(repr, aliases))}) is local, so other hosts do not see what is cached here."
+        hint = "Use a shared cache such as DatabaseCache, or silence raftlog.W002 if stale entries are harmless."
         yield warning("W002", message, hint)

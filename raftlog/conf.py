@@ -1,11 +1,9 @@
-"""Reads and checks the project's setting RAFTLOG = {...}. `Settings` has each key with its default and its limits.
+"""Reads and validates the RAFTLOG setting. `Settings` declares each key with its default and limits.
 
-All keys are optional. Without any, the node "node1" serves ws://127.0.0.1:8000 and is a cluster by itself.
+All keys are optional. By default, a node called "node1" forms a single-node cluster at ws://127.0.0.1:8000.
 
-Only `load_settings()` reads django.conf.settings.RAFTLOG. It collects every mistake as a `Problem`. The system checks
-show these as raftlog.E001 and so on (docs/reference/settings.md).
-
-Any thread may call load_settings(). It adds the key and a remedy to each ValueError of the parsers.
+Only `load_settings()` reads django.conf.settings.RAFTLOG, and any thread may call it. It collects every mistake as a
+`Problem` with the key and a fix, which the system checks report as raftlog.E001 to E010 (docs/reference/checks.md).
 """
 
 from __future__ import annotations
@@ -30,7 +28,7 @@ from django.core.exceptions import ImproperlyConfigured
 KIB = 1 << 10
 MIB = 1 << 20
 
-# A Unix socket's path may have 107 bytes on Linux and fewer elsewhere.
+# Unix socket paths are limited to 107 bytes on Linux, and fewer elsewhere.
 MAX_SOCKET_PATH_BYTES = 100
 MIN_SECRET_BYTES = 16
 
@@ -57,27 +55,27 @@ class SettingsError(ImproperlyConfigured):
 
 
 def _option(default: Any, *limits: Any, choices: tuple[str, ...] = (), is_secret: bool = False) -> Any:
-    """A key of RAFTLOG with the type of its default. `limits` of a number: smallest value, largest value, unit."""
+    """Declare a RAFTLOG key with the type of its default. For a number, `limits` is (minimum, maximum, unit)."""
     return field(default=default, repr=not is_secret, metadata={"limits": limits, "choices": choices})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """RAFTLOG, read and checked: each key in lower case. Durations in seconds, sizes in bytes."""
+    """The validated RAFTLOG setting, with keys in lower case. Durations are in seconds and sizes in bytes."""
 
-    # This server's name in `members`.
+    # This node's ID in `members`.
     node_id: str
     # Where peers and clients on other hosts reach this node: ws://host:port or wss://host:port.
     address: str
     # (host, port) that `raft run` listens on; from ADDRESS if BIND is not given.
     bind: tuple[str, int]
-    # The first members of the cluster, id -> address, this node included. Later the log knows the members.
+    # The initial members, ID -> address, including this node. Once the cluster exists, the log records the membership.
     members: dict[str, str]
-    # Folder of the log, the hard state, the node's identity, its lock and its local socket.
+    # Holds the log, the hard state, and the node's identity, lock file and local socket.
     data_dir: Path
-    # Keys of the handshake between members. The first one signs; all of them verify, so that keys can rotate.
+    # Keys that authenticate members. The first one signs and all of them verify, which allows key rotation.
     secret_keys: list[bytes] = field(repr=False)
-    # State outside the database that travels in snapshots: name -> dotted path of its hook.
+    # State outside the database to include in snapshots: name -> dotted path of its hook.
     snapshot_hooks: dict[str, str] = field(default_factory=dict)
 
     # Name of the cluster. All members must agree on it. The derived secret keys depend on it.
@@ -94,7 +92,7 @@ class Settings:
     max_transaction_bytes: int = _option(64 * MIB, 64 * KIB, 1024 * MIB, "bytes")
     # Size of a log file, preallocated.
     segment_bytes: int = _option(64 * MIB, 64 * KIB, 1024 * MIB, "bytes")
-    # How fast the scrubber reads the folder to check it; 0: no scrubber.
+    # How fast the scrubber verifies the data directory; 0 disables it.
     scrub_bytes_per_second: int = _option(MIB // 2, 0, 10_000 * MIB, "bytes")
     # Uncommitted bytes that a leader accepts before it answers Overloaded.
     max_uncommitted_bytes: int = _option(128 * MIB, MIB, 4096 * MIB, "bytes")
@@ -102,31 +100,31 @@ class Settings:
     max_waiting_proposals: int = _option(65_536, 1, 10_000_000, "proposals")
     # How long propose() waits for an outcome by default.
     proposal_timeout: float = _option(10.0, 0.01, 86_400, "seconds")
-    # Linearizable reads by a lease: no vote is granted while the leader was heard from within election_timeout.
+    # Lease-based linearizable reads. A node then grants no vote within election_timeout of hearing from the leader.
     read_lease: bool = _option(False)
     # ReadYourWrites: how long a request waits for its user's last write, and what happens then ("refuse" or "serve").
     read_your_writes_timeout: float = _option(2.0, 0, 3600, "seconds")
     read_your_writes_late: str = _option("refuse", choices=("refuse", "serve"))
     # Alias in STORAGES for backups and archived entries; "": none.
     backup_storage: str = _option("")
-    # Other hosts must send this token to see the metrics; "": only this host and staff may see them.
+    # Bearer token for reading the metrics from other hosts. If empty, only this host and staff can read them.
     metrics_token: str = _option("", is_secret=True)
-    # Age of the newest backup at which another is made; 0: only `raft backup` makes one.
+    # Age of the latest backup at which a new one is taken; 0 disables scheduled backups.
     backup_interval: float = _option(0.0, 0, 366 * 86_400, "seconds")
     # How many backups are kept.
     backup_keep: int = _option(7, 1, 100_000, "backups")
     # How often committed entries are archived; 0: never.
     archive_interval: float = _option(0.0, 0, 86_400, "seconds")
-    # How fast this node pulls a snapshot of the database from a peer, at most.
+    # Maximum rate at which this node fetches a snapshot from a peer.
     snapshot_bytes_per_second: int = _option(32 * MIB, 64 * KIB, 16_384 * MIB, "bytes")
     # The log is compacted if its files, its entries or the age of its oldest entry exceed one of these.
     compact_log_bytes: int = _option(512 * MIB, 64 * KIB, 1 << 50, "bytes")
     compact_log_entries: int = _option(5_000_000, 1, 1 << 50, "entries")
     compact_log_age: float = _option(7 * 86_400.0, 1, 100 * 366 * 86_400, "seconds")
-    # Compaction keeps at least so many bytes and entries, for followers that were briefly away.
+    # Compaction keeps at least this many bytes and entries, for followers that were briefly offline.
     keep_log_bytes: int = _option(128 * MIB, 0, 1 << 50, "bytes")
     keep_log_entries: int = _option(100_000, 0, 1 << 50, "entries")
-    # About how many entries the change feed goes back; 0: no feed.
+    # Approximate number of entries that the change feed retains; 0 disables it.
     change_feed_entries: int = _option(100_000, 0, 10_000_000, "entries")
     # "database", or "log" for benchmarks of the log alone (internal).
     state_machine: str = _option("database", choices=("database", "log"))
@@ -142,14 +140,14 @@ class Settings:
 
     @property
     def certificates_directory(self) -> Path:
-        """The folder of `manage.py raft certificates`. It is beside DATA_DIR, and is never set aside with it."""
+        """The directory that `raft certificates` writes to. It is next to DATA_DIR, so it is never moved aside."""
         return self.data_dir.absolute().with_name(f"{self.data_dir.name}-tls")
 
     @property
     def socket_path(self) -> Path:
-        """Path of the node's Unix socket: DATA_DIR/node.sock, or a short one where that is too long for a socket.
+        """The path of the node's Unix socket, normally DATA_DIR/node.sock.
 
-        The short one is in the system's temporary folder, and belongs to the owner of DATA_DIR.
+        If that is too long for a socket, it is in a temporary directory that belongs to the owner of DATA_DIR.
         """
         path = self.data_dir.absolute() / "node.sock"
         if len(os.fsencode(path)) <= MAX_SOCKET_PATH_BYTES:
@@ -158,19 +156,19 @@ class Settings:
 
 
 def _short_directory(data_dir: Path) -> Path:
-    """A folder in which only the owner of `data_dir` can make a socket. Its group may enter it (storage/access.py)."""
+    """Return a directory that only the owner of `data_dir` can write to. Its group may enter (storage/access.py)."""
     owner = data_dir.stat().st_uid if data_dir.exists() else os.getuid()
     name = hashlib.blake2b(os.fsencode(data_dir), digest_size=12).hexdigest()
-    folder = Path(tempfile.gettempdir()) / f"raftlog-{owner}-{name}"
+    directory = Path(tempfile.gettempdir()) / f"raftlog-{owner}-{name}"
     if owner == os.getuid():
-        folder.mkdir(mode=0o700, exist_ok=True)
-    elif not folder.exists():
-        return folder  # no node has run
-    found = folder.lstat()
+        directory.mkdir(mode=0o700, exist_ok=True)
+    elif not directory.exists():
+        return directory  # no node has run
+    found = directory.lstat()
     if not stat.S_ISDIR(found.st_mode) or found.st_uid != owner or found.st_mode & 0o067:
-        message = f"{folder} must be a folder of user {owner} alone (mode 0700), and is not."
+        message = f"{directory} must be a private directory (mode 0700) owned by user {owner}."
         raise SettingsError([Problem("E004", "DATA_DIR", message, "Remove it, or choose a shorter DATA_DIR.")])
-    return folder
+    return directory
 
 
 _PATH = (str, os.PathLike)
@@ -204,7 +202,7 @@ class _Reader:
         if isinstance(raw, Mapping):
             self.raw = raw
         else:
-            self.problem("E001", "", f"RAFTLOG must be a dictionary, not {_shown(raw)}.", "Write RAFTLOG = {…}.")
+            self.problem("E001", "", f"RAFTLOG must be a dictionary, not {_shown(raw)}.", "Use RAFTLOG = {…}.")
 
     def problem(self, code: str, key: str, message: str, hint: str) -> None:
         self.problems.append(Problem(code, key, message, hint))
@@ -232,7 +230,7 @@ class _Reader:
             path = self._typed(name.upper(), _PATH, None)
             values[name] = Path(path) if path else None
         settings = Settings(**values)
-        # Values are compared with each other only if each is right by itself.
+        # Values are only compared with each other once each is valid by itself.
         if problems := self.problems or [Problem(*found) for found in (*_conflicts(settings), *_unusable(settings))]:
             raise SettingsError(problems)
         return settings
@@ -280,15 +278,15 @@ class _Reader:
         usable: dict[str, str] = {}
         for node_id, address in members.items():
             if not isinstance(node_id, str) or not node_id or not isinstance(address, str):
-                message = f"RAFTLOG['MEMBERS'] must map node ids to addresses; it holds {node_id!r}: {_shown(address)}."
-                self.problem("E003", "MEMBERS", message, "Write {'a': 'ws://10.0.0.1:8000', …}.")
+                message = f"RAFTLOG['MEMBERS'] must map node IDs to addresses, but has {node_id!r}: {_shown(address)}."
+                self.problem("E003", "MEMBERS", message, "Use the form {'a': 'ws://10.0.0.1:8000', …}.")
             else:
                 self._check_address("MEMBERS", address, f"RAFTLOG['MEMBERS'][{node_id!r}]")
                 usable[node_id] = address
         addresses = list(usable.values())
         for address in sorted({address for address in addresses if addresses.count(address) > 1}):
             message = f"RAFTLOG['MEMBERS'] gives the address {address} to more than one node."
-            self.problem("E007", "MEMBERS", message, "Give each node an address of its own.")
+            self.problem("E007", "MEMBERS", message, "Give each node its own address.")
         return usable
 
     def _address(self, node_id: str, members: dict[str, str]) -> str:
@@ -312,7 +310,7 @@ class _Reader:
         try:
             parse_address(address)
         except ValueError as error:
-            self.problem("E006", key, f"{where} is {address!r}: {error}.", "Write ws://host:port or wss://host:port.")
+            self.problem("E006", key, f"{where} is {address!r}: {error}.", "Use ws://host:port or wss://host:port.")
 
     def _bind(self, address: str) -> tuple[str, int]:
         value = self._typed("BIND", (str, tuple, list), None, "'host:port'")
@@ -320,7 +318,7 @@ class _Reader:
             return parse_address(address)[1:] if value is None else parse_bind(value)
         except ValueError as error:
             if value is not None:  # the address has been reported already
-                self.problem("E006", "BIND", f"RAFTLOG['BIND'] is {value!r}: {error}.", "Write 'host:port'.")
+                self.problem("E006", "BIND", f"RAFTLOG['BIND'] is {value!r}: {error}.", "Use 'host:port'.")
             return ("127.0.0.1", 8000)
 
     def _data_dir(self) -> Path:
@@ -339,12 +337,13 @@ class _Reader:
         for number, key in enumerate(keys):
             if not isinstance(key, (str, bytes)):
                 message = f"RAFTLOG['SECRET_KEYS'][{number}] must be str or bytes, not {type(key).__name__}."
-                self.problem("E008", "SECRET_KEYS", message, "Write keys as text or bytes.")
+                self.problem("E008", "SECRET_KEYS", message, "Use a string or bytes for each key.")
                 continue
             encoded.append(key.encode() if isinstance(key, str) else key)
             if len(encoded[-1]) < MIN_SECRET_BYTES:
-                message = f"RAFTLOG['SECRET_KEYS'][{number}] has {len(encoded[-1])} bytes, under {MIN_SECRET_BYTES}."
-                hint = "Make one with python -c 'import secrets; print(secrets.token_urlsafe(32))'."
+                size = len(encoded[-1])
+                message = f"RAFTLOG['SECRET_KEYS'][{number}] has {size} bytes; the minimum is {MIN_SECRET_BYTES}."
+                hint = "Generate a key with python -c 'import secrets; print(secrets.token_urlsafe(32))'."
                 self.problem("E008", "SECRET_KEYS", message, hint)
         return encoded
 
@@ -352,25 +351,23 @@ class _Reader:
         hooks = self._typed("SNAPSHOT_HOOKS", Mapping, {}, "a dictionary {name: dotted path}")
         for name, path in hooks.items():
             if not isinstance(name, str) or not name or not isinstance(path, str):
-                message = (
-                    f"RAFTLOG['SNAPSHOT_HOOKS'] must map names to dotted paths; it holds {name!r}: {_shown(path)}."
-                )
-                self.problem("E003", "SNAPSHOT_HOOKS", message, "Write {'media': 'shop.files.Uploads'}.")
+                message = f"RAFTLOG['SNAPSHOT_HOOKS'] must map names to dotted paths, but has {name!r}: {_shown(path)}."
+                self.problem("E003", "SNAPSHOT_HOOKS", message, "Use the form {'media': 'shop.files.Uploads'}.")
         return dict(hooks)
 
 
 def derived_secret_keys(cluster: str) -> list[bytes]:
-    """Keys from SECRET_KEY and its fallbacks, for this use and this cluster only. They do not reveal SECRET_KEY."""
+    """Derive keys for this purpose and cluster from SECRET_KEY and its fallbacks, without revealing them."""
     sources = [django_settings.SECRET_KEY, *django_settings.SECRET_KEY_FALLBACKS]
     purpose = b"raftlog.secret_keys\0" + cluster.encode()
     return [hmac.digest(key.encode() if isinstance(key, str) else key, purpose, "sha256") for key in sources]
 
 
 def _conflicts(settings: Settings) -> Iterator[tuple[str, str, str, str]]:
-    """Values that do not go together: (code, key, message, hint)."""
+    """Yield (code, key, message, hint) for values that conflict with each other."""
     if settings.read_lease and sys.platform != "linux":
-        message = "RAFTLOG['READ_LEASE'] needs a clock that goes on while the machine sleeps, which only Linux offers."
-        yield "E004", "READ_LEASE", message, "Leave it out: linearizable reads then ask the followers."
+        message = "RAFTLOG['READ_LEASE'] requires a clock that keeps running during suspend, which only Linux has."
+        yield "E004", "READ_LEASE", message, "Remove it. Linearizable reads then contact the followers instead."
     limit = settings.election_timeout / 3
     if settings.heartbeat_interval > limit + 1e-9:
         message = (
@@ -380,7 +377,7 @@ def _conflicts(settings: Settings) -> Iterator[tuple[str, str, str, str]]:
         yield "E009", "HEARTBEAT_INTERVAL", message, f"Set it to at most {limit:.4g}, or raise ELECTION_TIMEOUT."
     if settings.max_uncommitted_bytes < max(settings.max_command_bytes, settings.max_transaction_bytes):
         message = (
-            f"RAFTLOG['MAX_UNCOMMITTED_BYTES'] is {settings.max_uncommitted_bytes}, less than one entry may have "
+            f"RAFTLOG['MAX_UNCOMMITTED_BYTES'] is {settings.max_uncommitted_bytes}, less than the largest entry "
             f"(MAX_TRANSACTION_BYTES {settings.max_transaction_bytes}, MAX_COMMAND_BYTES {settings.max_command_bytes})."
         )
         hint = "Raise it, or lower MAX_TRANSACTION_BYTES and MAX_COMMAND_BYTES."
@@ -393,10 +390,10 @@ def _conflicts(settings: Settings) -> Iterator[tuple[str, str, str, str]]:
 
 
 def _unusable(settings: Settings) -> Iterator[tuple[str, str, str, str]]:
-    """Names, addresses and files that cannot be used: (code, key, message, hint)."""
+    """Yield (code, key, message, hint) for names, addresses and files that cannot be used."""
     for key, value in [("CLUSTER", settings.cluster), *(("MEMBERS", node_id) for node_id in settings.members)]:
         if len(value) > 64 or not re.fullmatch(r"[\w.-]+", value, re.ASCII):
-            message = f"RAFTLOG[{key!r}]: {value!r} is no valid name."
+            message = f"RAFTLOG[{key!r}]: {value!r} is not a valid name."
             yield "E004", key, message, "Use at most 64 ASCII letters, digits, '-', '_' and '.'."
     if len({address.partition(":")[0] for address in settings.members.values()}) > 1:
         message = "RAFTLOG['MEMBERS'] mixes ws:// and wss:// addresses."
@@ -404,11 +401,11 @@ def _unusable(settings: Settings) -> Iterator[tuple[str, str, str, str]]:
     for key in ("TLS_CERTIFICATE", "TLS_KEY", "TLS_CA"):
         path = getattr(settings, key.lower())
         if path is not None and not os.path.isfile(path):
-            yield "E010", key, f"RAFTLOG[{key!r}] is {path}, which is no file.", "Give the path of a PEM file."
+            yield "E010", key, f"RAFTLOG[{key!r}] is {path}, which is not a file.", "Set it to the path of a PEM file."
     for key in ("BACKUP_INTERVAL", "ARCHIVE_INTERVAL"):
         if getattr(settings, key.lower()) and not settings.backup_storage:
-            message = f"RAFTLOG[{key!r}] is set, and RAFTLOG['BACKUP_STORAGE'] is not."
-            yield "E004", key, message, f"Name one of Django's STORAGES in BACKUP_STORAGE, or leave {key} out."
+            message = f"RAFTLOG[{key!r}] is set, but RAFTLOG['BACKUP_STORAGE'] is not."
+            yield "E004", key, message, f"Set BACKUP_STORAGE to an alias in STORAGES, or remove {key}."
 
 
 def _shown(value: Any) -> str:
@@ -429,7 +426,7 @@ def parse_address(address: str) -> tuple[str, str, int]:
     if not port:
         raise ValueError("the port is missing")
     if parts.path.strip("/") or parts.query or parts.fragment or parts.username:
-        raise ValueError("nothing may follow the port, nor a user stand before the host")
+        raise ValueError("it must not have a path, query, fragment or user name")
     return parts.scheme, parts.hostname, port
 
 

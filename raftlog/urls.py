@@ -1,4 +1,4 @@
-"""The URLs of the probes healthz and readyz, and of the metrics: `path("raft/", include("raftlog.urls"))`."""
+"""URLs of the health probes and the metrics. Use `path("raft/", include("raftlog.urls"))`."""
 
 from django.urls import path
 

@@ -1,14 +1,12 @@
-"""The pages healthz, readyz and metrics: they answer probes and Prometheus with the state of this host's node.
+"""The healthz, readyz and metrics views, which report the state of this host's node to probes and Prometheus.
 
-Any process of the host can serve them.
+Any process on the host can serve them. `healthz` tells an orchestrator whether the node works or the host should be
+restarted. `readyz` tells a load balancer whether to send requests here, which requires a leader and a database that is
+not far behind.
 
-`healthz` tells an orchestrator whether the node works, or the host should be restarted. `readyz` tells a load balancer
-whether to send requests here: there is a leader, and the database is not far behind.
-
-Metrics and the texts of problems are for this host, for clients with METRICS_TOKEN, and for staff who may see the
-cluster. Others get only the name of a problem (cluster/conditions.py), since its text may hold paths and addresses.
-
-Each view runs on the thread of its request, and keeps no state.
+Metrics and problem descriptions are only shown to this host, to clients with METRICS_TOKEN, and to staff who may view
+the cluster. Everyone else gets only a problem's name (cluster/conditions.py), because the description may contain paths
+and addresses.
 """
 
 from __future__ import annotations
@@ -28,16 +26,16 @@ from raftlog.node.metrics import CONTENT_TYPE
 
 TIMEOUT: Final = 1.0  # seconds for the node's answer
 NO_ANSWER: Final = "the node does not answer"
-METRICS_TIMEOUT: Final = 5.0  # seconds for the metrics, for which the node asks its peers first
-MAX_BACKLOG: Final = 1_000  # entries that a ready node may lack
-LOOPBACK: Final = ("127.0.0.1", "::1")  # a Unix socket ("") does not count: a proxy sends any client through it
+METRICS_TIMEOUT: Final = 5.0  # seconds; longer because the node queries its peers first
+MAX_BACKLOG: Final = 1_000  # committed entries that a ready node may still have to apply
+LOOPBACK: Final = ("127.0.0.1", "::1")  # not a Unix socket (""), because a proxy may send any client through it
 FORWARDED: Final = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Real-IP")
 
 
 @never_cache
 @require_safe
 def healthz(request: HttpRequest) -> JsonResponse:
-    """200 if the node answers and has no problem; else 503 with the problems."""
+    """Return 200 if the node responds and reports no problem, or 503 with the problems."""
     status, problem = _status()
     problems = [problem] if status is None else status["problems"]
     return _answer(not problems, {"problems": _visible_to(request, problems)})
@@ -46,7 +44,7 @@ def healthz(request: HttpRequest) -> JsonResponse:
 @never_cache
 @require_safe
 def readyz(request: HttpRequest) -> JsonResponse:
-    """200 if requests may be sent here; else 503 with the reason."""
+    """Return 200 if this host is ready for requests, or 503 with the reason."""
     status, problem = _status()
     if status is None:
         return _answer(False, {"why": "; ".join(_visible_to(request, [problem]))})
@@ -55,7 +53,7 @@ def readyz(request: HttpRequest) -> JsonResponse:
     if not status["leader_id"]:
         why = "no leader is known"
     elif backlog > MAX_BACKLOG:
-        why = f"{backlog} committed entries are not applied here; at most {MAX_BACKLOG} may be"
+        why = f"{backlog} committed entries are not applied here; the limit is {MAX_BACKLOG}"
     elif status["problems"]:
         why = "; ".join(_visible_to(request, status["problems"]))
     return _answer(not why, {"why": why, "backlog": backlog, "leader_id": status["leader_id"]})
@@ -64,11 +62,11 @@ def readyz(request: HttpRequest) -> JsonResponse:
 @never_cache
 @require_safe
 def metrics(request: HttpRequest) -> HttpResponse:
-    """The node's metrics, in Prometheus's text format."""
+    """Return the node's metrics in the Prometheus text format."""
     settings = load_settings()
     if not _may_see_details(request, settings):
         return HttpResponse(
-            "metrics are for this host; others send RAFTLOG['METRICS_TOKEN'] as a bearer token\n",
+            "To read the metrics from another host, send RAFTLOG['METRICS_TOKEN'] as a bearer token.\n",
             status=403,
             content_type="text/plain",
         )
@@ -80,12 +78,12 @@ def metrics(request: HttpRequest) -> HttpResponse:
 
 
 def _visible_to(request: HttpRequest, problems: list[str]) -> list[str]:
-    """The texts of the problems. A client that may not see details gets only their names."""
+    """Return the problems' descriptions, or only their names if the client may not see details."""
     if _may_see_details(request, load_settings()):
         return problems
     harmless = (NO_ANSWER, "no leader")
     return list(
-        dict.fromkeys(next((each for each in harmless if words.startswith(each)), name_of(words)) for words in problems)
+        dict.fromkeys(next((each for each in harmless if text.startswith(each)), name_of(text)) for text in problems)
     )
 
 
@@ -101,12 +99,12 @@ def _may_see_details(request: HttpRequest, settings: Settings) -> bool:
 
 
 def _status() -> tuple[dict[str, Any] | None, str]:
-    """The node's status and "", or None and why there is none."""
+    """Return (status, ""), or (None, reason) if the node does not respond."""
     try:
         return fetch_status(load_settings(), timeout=TIMEOUT), ""
     except (RaftlogError, OSError) as error:
         return None, f"{NO_ANSWER}: {error}"
 
 
-def _answer(is_well: bool, details: dict[str, Any]) -> JsonResponse:
-    return JsonResponse({"ok": is_well, **details}, status=200 if is_well else 503)
+def _answer(ok: bool, details: dict[str, Any]) -> JsonResponse:
+    return JsonResponse({"ok": ok, **details}, status=200 if ok else 503)

@@ -1,1 +1,1 @@
-"""Looks at the cluster from outside: asks its nodes, reports on their health, and describes entries of the log."""
+"""Inspects the cluster from the outside: queries its nodes, reports on their health and describes log entries."""

@@ -1,4 +1,4 @@
-"""Sends requests to a node, for verbs, the admin and other nodes: to this host's node, or to any member."""
+"""Sends requests to this host's node or to any member, on behalf of subcommands, the admin and other nodes."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ CONNECT_TIMEOUT: Final = 0.5
 
 
 def made_certificates(settings: Settings) -> Certificates | None:
-    """The certificates that `raft certificates` has made; None if there are none, or the settings name others."""
+    """Return the certificates from `raft certificates`, or None if there are none or the settings name others."""
     files = Certificates(settings.certificates_directory)
     named = settings.tls_certificate or settings.tls_key or settings.tls_ca
     return files if files.exist() and not named else None
 
 
 def client_tls(settings: Settings) -> ssl.SSLContext:
-    """For outgoing wss connections: verify the other side, show our certificate. Raises OSError."""
+    """Return the context for outgoing wss connections, which verifies the peer's certificate. Raises OSError."""
     if made := made_certificates(settings):
         context = ssl.create_default_context(cafile=str(made.authority))
-        # This authority signs for the members of this cluster alone. The handshake proves which member it is.
+        # This authority only signs for members of this cluster, and the handshake proves which member it is.
         context.check_hostname = False
         return context
     context = ssl.create_default_context(cafile=settings.tls_ca)
@@ -38,7 +38,7 @@ def client_tls(settings: Settings) -> ssl.SSLContext:
 
 
 def connect(settings: Settings, target: str | None = None, **options: Any) -> NodeClient:
-    """A client of this host's node, or of the member at `target` (ws://host:port). It has sent nothing yet."""
+    """Return a client, not yet connected, for this host's node or the member at `target` (ws://host:port)."""
     address = target or f"unix:{settings.socket_path}"
     keys, cluster = settings.secret_keys, settings.cluster
     return NodeClient(address, keys, cluster, client_tls=partial(client_tls, settings), **options)
@@ -47,33 +47,33 @@ def connect(settings: Settings, target: str | None = None, **options: Any) -> No
 def ask(
     settings: Settings, name: str, arguments: dict[str, Any] | None = None, *, target: str | None = None, timeout: float
 ) -> Any:
-    """The answer of this host's node, or of the member at `target` (ws://host:port), to the request `name`.
+    """Send the request `name` to this host's node or the member at `target` (ws://host:port) and return the response.
 
-    It opens a connection for this. Raises NodeUnavailable, RequestFailed, OSError. `timeout` is in seconds.
+    Each call opens a new connection. `timeout` is in seconds. Raises NodeUnavailable, RequestFailed, OSError.
     """
     with closing(connect(settings, target, connect_timeout=timeout)) as client:
         return client.request(name, arguments, timeout=timeout)
 
 
 def fetch_status(settings: Settings, target: str | None = None, timeout: float = 2.0) -> dict[str, Any]:
-    """The status of this host's node, or of the member at `target` (ws://host:port). Raises as ask()."""
+    """Return the status of this host's node or the member at `target`. Raises the same errors as ask()."""
     status: dict[str, Any] = ask(settings, "status", target=target, timeout=timeout)
     return status
 
 
 class Connections:
-    """Connections of a node to its peers, for requests that are no part of Raft. Thread-safe.
+    """A node's connections to its peers, for requests that are not part of Raft. Thread-safe.
 
-    The first request to a peer connects. The connection is kept, and made again if it was lost. `address_of(peer)`
-    raises TransportError if no address is known.
+    A connection is opened by the first request to a peer, and reopened if it is lost. `address_of(peer)` raises
+    TransportError if no address is known.
     """
 
     def __init__(self, settings: Settings, address_of: Callable[[str], str]) -> None:
         self._settings = settings
         self._address_of = address_of
-        # Protects the field below. No request is sent while it is held.
+        # Protects _clients. No request is sent while it is held.
         self._lock = threading.Lock()
-        # Address -> the connection to it.
+        # Keyed by address.
         self._clients: dict[str, NodeClient] = {}
 
     def ask(self, peer: str, name: str, arguments: dict[str, Any], timeout: float = PEER_TIMEOUT) -> Any:

@@ -1,7 +1,4 @@
-"""Finds what is wrong with the nodes and the cluster, from the members' answers. conditions.py has the texts.
-
-Any thread may call these functions: they keep no state.
-"""
+"""Works out from the members' status responses which of the conditions in conditions.py apply. Keeps no state."""
 
 from __future__ import annotations
 
@@ -13,20 +10,20 @@ from raftlog.cluster.conditions import CONDITIONS, describe_condition, readable_
 from raftlog.consensus.clocks import duration_in_words, error_in_words
 from raftlog.transport.close_codes import WRONG_CLUSTER, WRONG_SECRET
 
-SILENT: Final = 2.0  # seconds after which a member that the leader does not hear from is not up, though it answers us
+SILENT: Final = 2.0  # seconds without contact to the leader after which a member is not up, even if it responds to us
 FAR_BEHIND: Final = 1_000  # entries
 
 Found = dict[str, Any]  # as describe_condition() returns it
-Cause = tuple[str, str]  # a name of CONDITIONS, and the {detail} of its texts
+Cause = tuple[str, str]  # a key of CONDITIONS, and the {detail} for its texts
 
 
 def diagnose(report: dict[str, Any], here: str) -> list[Found]:
-    """The conditions of each node, then those of the cluster. `here`: the node of the host that asks."""
+    """Return the conditions of each node, then those of the cluster. `here` is the ID of this host's node."""
     rows = report["members"]
     found = [condition for row in rows for condition in _of_node(row, report)]
     found = _whose_secret(found, rows, report["leader_id"], here)
     is_any_alive = any(condition["name"] in ("wrong_secret", "wrong_name", "hangs") for condition in found)
-    # Such nodes run, though they do not answer. A new cluster without them would be a second one.
+    # These nodes are running even though they do not respond, so recovering without them would split the cluster.
     found += [each for each in _of_cluster(report) if not (is_any_alive and each["name"] == "no_majority")]
     # Encryption matters only if there is no other trouble.
     if not found and (addresses := readable_on_the_wire(row["address"] for row in rows)):
@@ -61,7 +58,7 @@ def _causes(row: dict[str, Any], report: dict[str, Any], member: str) -> Iterato
 
 
 def _seen_by_others(row: dict[str, Any]) -> Iterator[Cause]:
-    """Conditions of a node that answers, as the other members see it."""
+    """Conditions of a reachable node, as observed by the other members."""
     if row["runs"]:
         yield "runs_twice", " and ".join(row["runs"])
     if row["logged_address"] not in ("", row["address"]):
@@ -71,7 +68,7 @@ def _seen_by_others(row: dict[str, Any]) -> Iterator[Cause]:
     if row["has_wrong_clock"]:
         yield "wrong_clock", error_in_words(round(row["clock_error"] * 1e6))
     if row["silent"]:
-        yield "silent", f"the last time {row['last_contact']:.0f} s ago"
+        yield "silent", f"last contact {row['last_contact']:.0f} s ago"
 
 
 def _reported_by_itself(row: dict[str, Any], leader_id: str | None) -> Iterator[Cause]:
@@ -94,19 +91,19 @@ def _reported_by_itself(row: dict[str, Any], leader_id: str | None) -> Iterator[
 
 
 def _of_silence(error: str, member: str) -> Cause:
-    """The condition of a node that gave no answer, by the error."""
+    """Derive the condition of an unresponsive node from the connection error."""
     reason = error.rpartition("cannot be reached: ")[2]  # the condition's own text says the rest
     if error.endswith(f"(close code {WRONG_SECRET})"):
         return "wrong_secret", member
     if error.endswith(f"(close code {WRONG_CLUSTER})"):
         return "wrong_name", reason.partition(" (close code")[0]
     if reason.startswith("another node: "):
-        return "stranger", reason.removeprefix("another node: ")
+        return "wrong_node", reason.removeprefix("another node: ")
     return "hangs" if "no answer" in reason else "unreachable", reason
 
 
 def _why_unknown(row: dict[str, Any], report: dict[str, Any]) -> str:
-    """Why a node that answers is not the member that the log names; "" if it is."""
+    """Return why a reachable node is not the member recorded in the log, or "" if it is."""
     if row["cluster_id"] and report["cluster_id"] not in (None, "", row["cluster_id"]):
         return "other_cluster"
     if row["kind"] == "waiting" and not row["cluster_id"]:
@@ -127,7 +124,7 @@ def name_of(problem: str) -> str:
 
 
 def _whose_secret(found: list[Found], rows: list[dict[str, Any]], leader_id: str | None, here: str) -> list[Found]:
-    """If most others refuse this host, or it finds no leader, then this host has the wrong secret."""
+    """Blame this host's secret if most other nodes reject it, or if some do and it finds no leader."""
     refusing = [condition["node_id"] for condition in found if condition["name"] == "wrong_secret"]
     if not refusing or (leader_id is not None and len(refusing) <= len(rows) // 2):
         return found
@@ -136,13 +133,13 @@ def _whose_secret(found: list[Found], rows: list[dict[str, Any]], leader_id: str
 
 
 def when_all_diverged(found: list[Found], report: dict[str, Any]) -> list[Found]:
-    """If no database is whole, none can be repaired from another one."""
+    """If every database has diverged, none can be repaired from another, so report a single condition instead."""
     diverged = {each["node_id"] for each in found if each["name"] in ("diverged", "diverged_by_command")}
     voters = {row["node_id"] for row in report["members"] if row["kind"] in ("voter", "leaving")}
     if len(voters) < 2 or not voters <= diverged:
         return found
-    said = describe_condition("all_diverged", member=report["leader_id"] or min(voters))
-    return [said, *(each for each in found if each["node_id"] not in diverged)]
+    condition = describe_condition("all_diverged", member=report["leader_id"] or min(voters))
+    return [condition, *(each for each in found if each["node_id"] not in diverged)]
 
 
 def _of_cluster(report: dict[str, Any]) -> Iterator[Found]:

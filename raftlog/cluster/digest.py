@@ -1,13 +1,13 @@
-"""Compares the rows of all nodes for `raft digest`, and names the rows that differ.
+"""Compares the data on all nodes for `raft digest`, and identifies the rows that differ.
 
-Each node sums up its tables at the last entry that it has applied. Two nodes at one entry are alike if their sums are
-equal, unless their running hashes differ. Two nodes at different entries are alike on three conditions. Both still
-apply entries. Only the log has changed their rows. Their running hashes at the lower entry are equal.
+Each node hashes its tables as of the last entry it has applied. Two nodes at the same index are identical if their
+table sums are equal and their running hashes do not differ. Two nodes at different indexes are identical if both are
+still applying entries, only the log has changed their rows, and their running hashes at the lower index are equal.
 
-The reference is the node that is like most voters. Other nodes are compared with the reference row by row.
-A row counts as different only if no entry after the lower of the two indices has written it.
+The reference is the node that matches the most voters. The others are compared with it row by row, and a row only
+counts as different if no entry after the lower of the two indexes has written it.
 
-Nodes with the same rows then compare the values that each computes from them, in the same way (rule: computed values).
+Nodes with the same rows then compare the values they compute from them in the same way (rule: computed values).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ END_TIMEOUT: Final = 2.0  # seconds for the answer to digest_end
 
 
 def find_members(settings: Settings) -> dict[str, Any]:
-    """The status of the first node that answers. Raises RaftlogError, OSError with the reason of the last."""
+    """Return the status of the first node that responds, or raise the last node's RaftlogError or OSError."""
     targets = [None, *settings.members.values()]
     for target in targets[:-1]:
         with contextlib.suppress(RaftlogError, OSError):
@@ -43,15 +43,15 @@ def find_members(settings: Settings) -> dict[str, Any]:
 
 
 class MemberDigest:
-    """The sums of one member. One thread at a time uses it."""
+    """One member's table sums. Used by one thread at a time."""
 
     def __init__(self, settings: Settings, node_id: str, address: str, digest: bytes, timeout: float) -> None:
         self.node_id = node_id
-        # The newest answer to digest_status. Empty: none has come. Changes: look().
+        # The latest response to digest_status, or empty before the first. Set by poll().
         self.status: dict[str, Any] = {}
-        # Index -> the entry at which its running hash began, and the hash at this index. Changes: note_hashes().
+        # Index -> (the entry at which the running hash began, its value at that index). Set by note_hashes().
         self.hashes: dict[int, tuple[int, bytes]] = {}
-        self.error = ""  # the first failure. "": none. Changes: look(), attempt()
+        self.error = ""  # the first failure, if any; set by poll() and attempt()
         self._digest = digest
         self._timeout = timeout
         self.client = connect(settings, address)
@@ -68,14 +68,14 @@ class MemberDigest:
         return self.client.request(name, {"digest": self._digest} | (arguments or {}), timeout=self._timeout)
 
     def ask_about_rows(self, name: str, arguments: dict[str, Any]) -> Any:
-        """An answer from the snapshot of the digest: see fingerprints/differences.py."""
+        """Query the digest's snapshot. See fingerprints/differences.py."""
         return self.ask(name.replace("fingerprint", "digest"), arguments)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         if not self.is_over:
             self.status = self.ask("digest_status")
             if self.status["state"] in (FAILED, ENDED):
-                self.error = self.status["error"] or "it ended before it was done. Compare again"
+                self.error = self.status["error"] or "hashing stopped before it was done. Compare again"
 
     def note_hashes(self, indices: set[int]) -> None:
         for index in indices:
@@ -84,7 +84,7 @@ class MemberDigest:
                 self.hashes[index] = answer["since"], answer["at"]
 
     def attempt(self, work: Callable[[MemberDigest], object]) -> None:
-        """Do `work`, unless this member has failed before. A failure goes to `error`."""
+        """Run `work` unless this member has already failed, recording any failure in `error`."""
         try:
             if not self.error:
                 work(self)
@@ -92,13 +92,13 @@ class MemberDigest:
             self.error = f"{type(error).__name__}: {error}"
 
     def end(self) -> None:
-        """Let the node's snapshot go, also after a failure: a node that was only slow still holds its snapshot."""
+        """Release the node's snapshot, even after a failure, because a node that was merely slow still holds it."""
         with contextlib.closing(self.client), contextlib.suppress(RaftlogError, OSError):
             self.client.request("digest_end", {"digest": self._digest}, timeout=END_TIMEOUT)
 
 
 class ClusterDigest:
-    """One comparison, for one thread. The end of its `with` block lets the nodes' snapshots go."""
+    """One comparison, used by one thread. Leaving its `with` block releases the nodes' snapshots."""
 
     def __init__(self, settings: Settings, status: Mapping[str, Any], tables: list[str], timeout: float) -> None:
         digest = os.urandom(16)
@@ -127,19 +127,19 @@ class ClusterDigest:
             raise RaftlogError(f"no node can hash its rows ({reasons}). See `manage.py raft status`")
 
     def follow(self, on_progress: Callable[[list[MemberDigest]], None]) -> None:
-        """Wait until each member has hashed or failed."""
+        """Wait until every member has finished hashing or has failed."""
         indices: set[int] = set()
         while not all(member.is_over for member in self.members):
             clock.sleep(POLL)
-            self._each(lambda member: member.look())
+            self._each(lambda member: member.poll())
             on_progress(self.members)
             if not indices and all(member.is_over or member.status["index"] for member in self.members):
-                # At once: a node remembers the running hashes of its last entries only.
+                # Fetch these right away, because a node only remembers the running hashes of recent entries.
                 indices = {member.status["index"] for member in self.members if not member.error}
                 self._each(partial(MemberDigest.note_hashes, indices=indices))
 
 
-ALIKE, DIFFERENT, INCOMPLETE = 0, 1, 2
+IDENTICAL, DIFFERENT, INCOMPLETE = 0, 1, 2
 
 BY_HOST: Final = "computed by each host"  # a cause of differences
 
@@ -147,50 +147,50 @@ Data = dict[str, Any]
 
 
 def report(digest: ClusterDigest) -> Data:
-    """The result of a finished comparison, as plain data. `exit_code` is that of the verb."""
+    """Return the result of a finished comparison as plain data, including the subcommand's `exit_code`."""
     done = [member for member in digest.members if member.is_done]
-    reference, alike = find_reference(done, digest.voters, digest.leader_id)
+    reference, identical = find_reference(done, digest.voters, digest.leader_id)
     differences = [each for member in done for each in edited_tables(member)]
     tables = reference.status["tables"] if reference is not None else {}
     failures: dict[str, str] = {}  # node -> why some of its rows could not be compared
     for member in done:
         if reference is not None and member is not reference:
-            if member.node_id not in alike:
+            if member.node_id not in identical:
                 differences += compare(reference, member, differences, failures)
             if results := other_results(reference, member, differences):
                 differences += results
-                alike.discard(member.node_id)
-            if member.node_id in alike:
+                identical.discard(member.node_id)
+            if member.node_id in identical:
                 differences += compare(reference, member, [], failures, "computed")
     differences += [each for member in done for each in stale_indexes(member)]
-    alike -= {each["node"] for each in differences if each["cause"] == BY_HOST} | failures.keys()
+    identical -= {each["node"] for each in differences if each["cause"] == BY_HOST} | failures.keys()
     different = {each["node"] for each in differences}
-    incomplete = [m.node_id for m in digest.members if m.node_id not in alike | different]
-    voters_in_sync = len(alike & set(digest.voters))
+    incomplete = [m.node_id for m in digest.members if m.node_id not in identical | different]
+    voters_in_sync = len(identical & set(digest.voters))
     return {
-        "index": min((m.status["index"] for m in done if m.node_id in alike), default=None),
+        "index": min((m.status["index"] for m in done if m.node_id in identical), default=None),
         "reference": reference.node_id if reference is not None else None,
-        "alike": sorted(alike),
+        "identical": sorted(identical),
         "majority": voters_in_sync > len(digest.voters) // 2,
-        "nodes": {member.node_id: describe_member(member, alike, different, failures) for member in digest.members},
+        "nodes": {member.node_id: describe_member(member, identical, different, failures) for member in digest.members},
         "tables": {name: {"rows": table["rows"], "sum": table["sum"].hex()} for name, table in tables.items()},
         "differences": differences,
         "incomplete": incomplete,
-        "exit_code": DIFFERENT if differences else INCOMPLETE if incomplete or reference is None else ALIKE,
+        "exit_code": DIFFERENT if differences else INCOMPLETE if incomplete or reference is None else IDENTICAL,
     }
 
 
-def describe_member(member: MemberDigest, alike: set[str], different: set[str], failures: dict[str, str]) -> Data:
+def describe_member(member: MemberDigest, identical: set[str], different: set[str], failures: dict[str, str]) -> Data:
     if not member.is_done:
-        verdict = "did not answer"
+        result = "did not answer"
     elif member.node_id in different:
-        verdict = "differs"
+        result = "differs"
     elif member.node_id in failures:
-        verdict = "not compared"
+        result = "not compared"
     else:
-        verdict = "alike" if member.node_id in alike else "alike so far"
+        result = "identical" if member.node_id in identical else "identical so far"
     return {
-        "verdict": verdict,
+        "result": result,
         "index": member.status.get("index"),
         "rows": member.status.get("rows"),
         "standing": member.status.get("standing", ""),
@@ -199,20 +199,20 @@ def describe_member(member: MemberDigest, alike: set[str], different: set[str], 
 
 
 def find_reference(done: list[MemberDigest], voters: list[str], leader_id: str) -> tuple[MemberDigest | None, set[str]]:
-    """The node that is like most voters, and the nodes that are like it."""
+    """Return the node that matches the most voters, and the nodes that match it."""
     if not done:
         return None, set()
 
-    def alike(member: MemberDigest) -> set[str]:
+    def identical(member: MemberDigest) -> set[str]:
         return {other.node_id for other in done if are_identical(member, other)}
 
     def weight(member: MemberDigest) -> tuple[int, int, int, bool]:
-        names = alike(member)
-        computing_alike = sum(other.status.get("computed") == member.status.get("computed") for other in done)
-        return len(names & set(voters)), -len(list(edited_tables(member))), computing_alike, leader_id in names
+        names = identical(member)
+        same_computed = sum(other.status.get("computed") == member.status.get("computed") for other in done)
+        return len(names & set(voters)), -len(list(edited_tables(member))), same_computed, leader_id in names
 
     best = max(done, key=weight)
-    return best, alike(best)
+    return best, identical(best)
 
 
 def are_identical(member: MemberDigest, other: MemberDigest) -> bool:
@@ -228,12 +228,12 @@ def are_identical(member: MemberDigest, other: MemberDigest) -> bool:
 
 
 def _are_equal(ours: tuple[int, bytes] | None, theirs: tuple[int, bytes] | None) -> bool | None:
-    """Whether two running hashes are equal. None: one is missing, or they began at different entries."""
+    """Compare two running hashes. Returns None if one is missing or they began at different entries."""
     return ours == theirs if ours and theirs and ours[0] == theirs[0] else None
 
 
 def edited_tables(member: MemberDigest) -> Iterator[Data]:
-    """Tables that something other than the log has changed: their rows are not those that this node's log has made."""
+    """Yield the tables that were changed outside raftlog, so that their rows no longer match this node's log."""
     for name, table in sorted(member.status["tables"].items()):
         if table["kept"] is not None and table["kept"] != table["sum"]:
             yield {"node": member.node_id, "table": name, "rows": []} | _cause("not by the log", member.status["index"])
@@ -253,7 +253,7 @@ def _cause(cause: str, index: int, is_exact: bool = False) -> Data:
 def compare(
     reference: MemberDigest, member: MemberDigest, known: list[Data], failures: dict[str, str], part: str = "tables"
 ) -> list[Data]:
-    """The tables whose rows differ from the reference's. For a table that is in `known`, the rows are added there."""
+    """Return the tables whose rows differ from the reference's. Rows of a table in `known` are added there instead."""
     found = []
     ours, theirs = reference.status.get(part, {}), member.status.get(part, {})
     at_one_index = reference.status["index"] == member.status["index"]
@@ -267,7 +267,7 @@ def compare(
         ):
             continue
         rows: list[Data]
-        differs = at_one_index  # by its sum. At two indices only a row proves a difference
+        differs = at_one_index  # the sums prove it; at different indexes, only a differing row does
         try:
             found_rows = row_differences(member.ask_about_rows, reference.ask_about_rows, table)
             rows = [{"key": each.key, "reference": each.there, "node": each.here} for each in found_rows]
@@ -285,17 +285,17 @@ def compare(
 
 
 def differing_since(reference: MemberDigest, member: MemberDigest) -> Data:
-    """The entry since which the running hashes of the two differ. If they are equal, no entry was the cause."""
+    """Find the entry at which the two running hashes diverge. If they are equal, no entry caused the difference."""
     begun: set[int] = set()
 
     def value_at(node: MemberDigest, index: int) -> bytes | None:
-        if index in node.hashes:  # the node itself may have forgotten this one meanwhile
+        if index in node.hashes:  # the node itself may have forgotten this one by now
             since, value = node.hashes[index]
         else:
             answer = node.ask("fingerprint", {"index": index})
             since, value = answer["since"], answer["at"]
         begun.add(since)
-        return value if len(begun) == 1 else None  # hashes that began at two entries cannot be compared
+        return value if len(begun) == 1 else None  # hashes that began at different entries cannot be compared
 
     upto = min(int(reference.status["index"]), int(member.status["index"]))
     cause, index, is_exact = "unknown", upto, False
@@ -309,7 +309,7 @@ def differing_since(reference: MemberDigest, member: MemberDigest) -> Data:
 
 
 def other_results(reference: MemberDigest, member: MemberDigest, known: list[Data]) -> list[Data]:
-    """The difference if an entry returned other results on the two. The running hashes show that, the rows do not."""
+    """Report an entry that returned different results on the two nodes, which only the running hashes reveal."""
     if any(each["node"] == member.node_id for each in known):
         return []
     since = differing_since(reference, member)
@@ -318,7 +318,7 @@ def other_results(reference: MemberDigest, member: MemberDigest, known: list[Dat
     return [{"node": member.node_id, "table": "", "rows": [], **since}]
 
 
-# In words
+# Formatting
 
 
 def difference_lines(difference: dict[str, Any], reference: str | None) -> list[str]:
@@ -328,7 +328,7 @@ def difference_lines(difference: dict[str, Any], reference: str | None) -> list[
     lines = [f"{difference['node']}, {where}: differs {when}, {'cause unknown' if cause == 'unknown' else cause}"]
     for row in difference["rows"]:
         if "stale" in row:
-            lines.append(f"  an index is not what this host computes now: {row['stale']}")
+            lines.append(f"  an index does not match what this host computes now: {row['stale']}")
             continue
         if "error" in row:
             lines.append(f"  its rows cannot be compared: {row['error']}")
@@ -349,7 +349,7 @@ def difference_lines(difference: dict[str, Any], reference: str | None) -> list[
 def sentence(found: dict[str, Any]) -> str:
     rows = sum(each["rows"] for each in found["tables"].values())
     if found["reference"] is None:
-        return "No node could hash its rows: mend what the table names, and compare again."
+        return "No node could hash its rows. Fix the problems in the table, then compare again."
     if found["differences"]:
         nodes = ", ".join(sorted({each["node"] for each in found["differences"]}))
         if all(each["cause"] == BY_HOST for each in found["differences"]):
@@ -359,9 +359,9 @@ def sentence(found: dict[str, Any]) -> str:
                 "or run `manage.py raft repair --database --from-peers` on each host that still differs."
             )
         if not found["majority"]:
-            return f"They differ ({nodes}), and no majority is alike: decide which is right before anything is healed."
+            return f"The data differs ({nodes}) and no majority agrees. Decide which copy is right before repairing."
         return f"{nodes} differ from the majority. On each of their hosts: manage.py raft repair --database"
-    text = f"{', '.join(found['alike'])} are alike at entry {found['index']}"
+    text = f"{', '.join(found['identical'])} are identical at entry {found['index']}"
     text += f": {len(found['tables'])} tables, {rows:,} rows"
     return (
         f"{text}; {', '.join(found['incomplete'])} could not be compared there." if found["incomplete"] else f"{text}."

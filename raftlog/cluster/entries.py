@@ -1,7 +1,7 @@
-"""Describes entries of the log for people: the arguments of a command, or the rows of a transaction.
+"""Describes log entries in readable form: the arguments of a command, or the rows of a transaction.
 
-The result is plain data. Only values of the database may have types that JSON lacks; see plain(). An entry that cannot
-be decoded is described as such, without an exception. Any thread may call these functions: they keep no state.
+Descriptions are plain data, although database values may have types that JSON lacks; see plain(). An entry that cannot
+be decoded is described as such instead of raising an exception. The module keeps no state.
 """
 
 from __future__ import annotations
@@ -50,12 +50,12 @@ class Columns(NamedTuple):
     key: Sequence[int]
 
 
-# (table, digest of its shape when the entry was made) -> its columns; None if that shape is not known.
+# (table, digest of its schema when the entry was written) -> its columns, or None if that schema is unknown.
 ColumnsOf = Callable[[str, bytes], Columns | None]
 
 
 def describe(batch: EntryBatch, columns_of: ColumnsOf, *, arguments: bool = True) -> Iterator[dict[str, Any]]:
-    """Each entry as plain data. Without `arguments`, it holds no values of the application."""
+    """Yield each entry as plain data. Application values are omitted unless `arguments` is true."""
     index = batch.first_index
     for count, term, log_time in batch.runs:
         start = index - batch.first_index
@@ -67,7 +67,7 @@ def describe(batch: EntryBatch, columns_of: ColumnsOf, *, arguments: bool = True
 
 
 def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, *, arguments: bool = True) -> dict[str, Any]:
-    """One entry as in describe(), without its term and time."""
+    """Describe one entry like describe(), but without its term and time."""
     kind = payload[0]
     entry: dict[str, Any] = {"index": index, "kind": KIND_NAMES.get(kind, f"kind {kind}"), "bytes": len(payload)}
     try:
@@ -132,7 +132,7 @@ def _rows(
             change["values"] = values if arguments else None
         else:
             changed = step.columns if isinstance(step, Updates) else []
-            width = len(row) - 1 - len(changed)  # the key, then the hash of the row as it was, then the new values
+            width = len(row) - 1 - len(changed)  # a row holds the key, the old row's hash, then the new values
             key = _names(columns, columns.key) if columns else [f"key {n}" for n in range(width)]
             change["key"] = dict(zip(key, row[:width], strict=False)) if arguments else None
             if isinstance(step, Updates):
@@ -142,13 +142,13 @@ def _rows(
 
 
 def _names(columns: Columns | None, positions: Sequence[int]) -> list[str]:
-    """Without known columns, a value is named by its position, which begins with 0."""
+    """Return the column names, falling back to zero-based positions if they are unknown."""
     names = columns.names if columns is not None else ()
     return [names[position] if position < len(names) else f"column {position}" for position in positions]
 
 
 def plain(value: Any) -> Any:
-    """The value for JSON: bytes as hex digits, and other types that JSON lacks as text."""
+    """Make a value JSON-serializable: bytes become hex digits, and other unsupported types become strings."""
     if isinstance(value, dict):
         return {key if isinstance(key, str) else str(key): plain(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
@@ -158,7 +158,7 @@ def plain(value: Any) -> Any:
     return value if value is None or isinstance(value, str | int | float) else str(value)
 
 
-# In a line
+# One-line summaries
 
 
 def line_of(entry: dict[str, Any]) -> str:

@@ -1,12 +1,12 @@
-"""PeerAddresses knows the addresses at which members were found, and notices a member that runs twice.
+"""Peer address resolution: tracks where members were found, and detects a member that is running twice.
 
-An address is only a hint. The handshake proves which node answers there, and the log says which folder (incarnation)
-counts. A node tries the address of a peer in the log first. Then it tries the one that the peer has named, and the one
-in this host's settings. If the peer has moved, the next leader writes its new address into the log.
+An address is only a hint. The handshake proves which node is listening there, and the log says which data directory
+(incarnation) counts. A node first tries the peer's address from the log, then the one that the peer announced, then the
+one in this host's settings. If the peer has moved, the next leader records its new address in the log.
 
-Each process of a node has a name of its own (`run`). A copied machine runs a node twice: two processes keep the
-promises of one node, and would vote twice. So a node accepts a peer's process only after it has looked at the member's
-address. It accepts the process that answers there. It accepts another one only if no process answers.
+Each node process has a unique name (`run`). If a host is cloned, two processes act as one node and could vote twice. So
+before a node accepts a connection from a peer, it probes that member's address. It accepts the process that responds
+there, and accepts a different one only if nothing responds.
 """
 
 from __future__ import annotations
@@ -30,24 +30,24 @@ from raftlog.transport.handshake import RemoteHello
 
 logger = logging.getLogger("raftlog.transport")
 
-REMEMBERED: Final = 30.0  # seconds after its last connection until a second process counts as ended
-MAX_LOOK: Final = 1.5  # seconds that a connecting peer waits until this node has looked at its address
-MAX_RUNS: Final = 16  # processes of one member that are remembered
+REMEMBERED: Final = 30.0  # seconds after its last connection until a duplicate process is assumed to have exited
+MAX_LOOK: Final = 1.5  # seconds that a connecting peer waits while this node probes its address
+MAX_RUNS: Final = 16  # processes remembered per member
 
 
 def name_of_run() -> str:
-    """A name for this process of a node. No other process ever has the same name."""
+    """Return a globally unique name for this node process."""
     return f"process {os.getpid()} on {socket.gethostname()[:100]} ({secrets.token_hex(4)})"
 
 
 class PeerAddresses:
-    """Gives the peer threads addresses to try, and notes what they find. Thread-safe; one for each node.
+    """Gives the peer threads addresses to try, and records what they find. Thread-safe; one per node.
 
     Args:
-        settings: of this node.
-        configuration: the one in force.
+        settings: This node's settings.
+        configuration: Returns the configuration in effect.
         note_address: RaftServer.note_address(), which takes the monitor's lock itself.
-        look_again: connects to this peer anew, at once. It may wait for the monitor.
+        look_again: Reconnects to a peer immediately. It may wait for the monitor.
     """
 
     def __init__(
@@ -65,23 +65,23 @@ class PeerAddresses:
         self._look_again = look_again
         # Protects the fields below; reading a single item needs no lock. No callback is called while it is held.
         self._lock = threading.Lock()
-        # Member -> the address that it has named; the address where it was found last.
+        # Member -> the address it announced, and the address where it was last found.
         self._named: dict[str, str] = {}
         self._found: dict[str, str] = {}
-        # Member -> attempts to connect since it last proved who it is.
+        # Member -> connection attempts since it last authenticated.
         self._attempts: dict[str, int] = {}
-        # Member -> process -> the times of its first and last connection. The process met first comes first.
+        # Member -> process -> the times of its first and last connection, in the order the processes were first seen.
         self._runs: dict[str, dict[str, tuple[float, float]]] = {}
-        # Member -> the process that answers at its address ("": none does), and when this node looked. It is missing if
-        # this node has not looked since its last connection to the member ended.
+        # Member -> the process that responds at its address ("" for none), and when this node probed it. Absent if
+        # this node has not probed since its last connection to the member closed.
         self._answering: dict[str, tuple[str, float]] = {}
         # Member -> its processes that were alive at the same time, and when that was last noticed.
         self._copied: dict[str, tuple[list[str], float]] = {}
 
-    # Looking for a peer
+    # Locating a peer
 
     def of(self, peer: str) -> str:
-        """Where the peer was found last, or else the first hint. Raises TransportError if no address is known."""
+        """Return where the peer was last found, or else the first hint. Raises TransportError if there is none."""
         return self._found.get(peer) or self._hints(peer)[0]
 
     def next(self, peer: str) -> str:
@@ -98,11 +98,11 @@ class PeerAddresses:
         server = self._configuration().servers.get(peer)
         hints = [server.address if server is not None else "", self._named.get(peer, ""), self._members.get(peer, "")]
         if not any(hints):
-            raise TransportError(f"no address of {peer} is known: write it into RAFTLOG['MEMBERS']")
+            raise TransportError(f"no address is known for {peer}: add it to RAFTLOG['MEMBERS']")
         return list(dict.fromkeys(filter(None, hints)))
 
     def answers(self, remote: RemoteHello) -> None:
-        """This node has looked for a peer, and this process has proved that it is the peer."""
+        """Record that this process responded at a peer's address and authenticated as that peer."""
         with self._lock:
             self._attempts[remote.node_id] = 0
             self._answering[remote.node_id] = remote.run, clock.monotonic()
@@ -140,15 +140,15 @@ class PeerAddresses:
         return server is not None and server.incarnation == remote.incarnation
 
     def status_of(self, node_id: str) -> dict[str, Any]:
-        """For the node's status: the address where a member was found last, and its processes if it runs twice."""
+        """Return where a member was last found, and its processes if it is running twice, for the node's status."""
         return {"found_at": self._found.get(node_id, ""), "runs": self.runs_of(node_id)}
 
     # Two processes of one node
 
     async def admit(self, remote: RemoteHello) -> None:
-        """Return once no other process answers at the address of the peer that connects. On the event loop.
+        """Return once it is clear that no other process responds at the connecting peer's address.
 
-        Raises HandshakeRefused if another one does, or if this node cannot find that out in time.
+        Runs on the event loop. Raises HandshakeRefused if another process does, or if the probe times out.
         """
         self._meet(remote)
         if not self._is_member(remote):
@@ -158,14 +158,14 @@ class PeerAddresses:
             await asyncio.to_thread(self._look_again, node_id)
         while (answering := self._answering.get(node_id)) is None:
             if clock.monotonic() > began + MAX_LOOK:
-                raise HandshakeRefused(TIMEOUT, f"{node_id} was looked for at its address for {MAX_LOOK} s; try again")
+                raise HandshakeRefused(TIMEOUT, f"probing the address of {node_id} took over {MAX_LOOK} s; try again")
             await asyncio.sleep(0.005)
         run, _ = answering
         if run not in ("", remote.run):
-            raise HandshakeRefused(RUNS_TWICE, f"{node_id} runs twice: stop the copy; the member is {run}")
+            raise HandshakeRefused(RUNS_TWICE, f"{node_id} is running twice: stop the copy; the member is {run}")
 
     def _must_look(self, remote: RemoteHello) -> bool:
-        """Whether to look at the member's address again: the member may have been restarted after the last look."""
+        """Return whether to probe the member's address again, because it may have restarted since the last probe."""
         with self._lock:
             run, looked_at = self._answering.get(remote.node_id, (None, 0.0))
             if run in ("", remote.run):
@@ -177,7 +177,7 @@ class PeerAddresses:
             return False
 
     def _meet(self, remote: RemoteHello) -> None:
-        """Note the process. If an earlier process connects again after a later one, both are alive."""
+        """Record the process. If an earlier process reconnects after a later one, both are alive."""
         node_id, now = remote.node_id, clock.monotonic()
         with self._lock:
             met = self._runs.setdefault(node_id, {})
@@ -197,7 +197,7 @@ class PeerAddresses:
         if is_news:
             runs = " and ".join([*others, remote.run])
             logger.error(
-                "%s: %s runs twice, as %s: its machine or folder was copied. Stop the copy",
+                "%s: %s is running twice, as %s: its host or data directory was copied. Stop the copy.",
                 self._own_id,
                 node_id,
                 runs,
@@ -205,6 +205,6 @@ class PeerAddresses:
             )
 
     def runs_of(self, node_id: str) -> list[str]:
-        """The processes of a member that runs twice; [] if it does not."""
+        """Return the processes of a member that is running twice, or [] if it is not."""
         runs, seen_at = self._copied.get(node_id, ([], 0.0))
         return runs if clock.monotonic() < seen_at + REMEMBERED else []

@@ -1,7 +1,4 @@
-"""Computes where the nodes and links stand in the picture of the cluster on the admin's pages (an SVG).
-
-Any thread may call these functions: they keep no state.
-"""
+"""Lays out the nodes and links of the SVG cluster diagram in the admin. Keeps no state."""
 
 from __future__ import annotations
 
@@ -10,12 +7,12 @@ from typing import Any, Final
 
 from raftlog.cluster.status import role_word
 
-WIDTH, HEIGHT, RADIUS = 640, 340, 34  # of the picture and of a node in it
-HEIGHT_OF_MANY: Final = 480  # of the picture, where five nodes or more are in it
+WIDTH, HEIGHT, RADIUS = 640, 340, 34  # the diagram's size, and the radius of a node
+HEIGHT_OF_MANY: Final = 480  # the diagram's height with five or more nodes
 
 
 def picture(report: dict[str, Any]) -> dict[str, Any]:
-    """The nodes of a report on an ellipse, and the links between them."""
+    """Place the report's nodes on an ellipse and connect them."""
     rows = report["members"]
     nodes, places = [], {}
     height = HEIGHT if len(rows) < 5 else HEIGHT_OF_MANY
@@ -24,7 +21,7 @@ def picture(report: dict[str, Any]) -> dict[str, Any]:
         x = WIDTH / 2 + math.cos(angle) * (WIDTH / 2 - 110) * (len(rows) > 1)
         y = height / 2 + math.sin(angle) * (height / 2 - 80) * (len(rows) > 1)
         places[row["node_id"]] = (round(x, 1), round(y, 1))
-        # Two lines of text above or below the node, away from the middle, where links would cross them.
+        # Two lines of text go above or below the node, on the outside, so that links do not cross them.
         lines = (-RADIUS - 26, -RADIUS - 10) if y < height / 2 - 1 else (RADIUS + 18, RADIUS + 34)
         nodes.append(
             {"x": round(x, 1), "y": round(y, 1), "state": state_of(row), "row": row}

@@ -1,6 +1,6 @@
-"""Reads a log in words, for `raft log` and the admin: through a node, or from a folder without taking its lock.
+"""Reads and decodes a log for `raft log` and the admin, either through a node or from a directory without locking it.
 
-A source and its fields belong to the thread that made it.
+A source may only be used by the thread that created it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from raftlog.exceptions import NodeUnavailable, RaftlogError
 from raftlog.state_machine.port import port_of
 from raftlog.storage import open_for_reading
 
-WINDOW: Final = 2_000  # entries looked through at a time, from the end on
+WINDOW: Final = 2_000  # entries scanned at a time, working backwards from the end
 READ_BYTES: Final = 1 << 20
 TIMEOUT: Final = 10.0  # seconds for one answer
 
@@ -30,9 +30,9 @@ Matches = Callable[[dict[str, Any]], bool]
 
 
 class DirectorySource:
-    """A node's folder, or a copy of one. A node may be using it. Raises StorageError, OSError."""
+    """A data directory, which a running node may be using, or a copy of one. Raises StorageError, OSError."""
 
-    commit_index: int | None = None  # always: a folder does not say which entries are committed
+    commit_index: int | None = None  # always None, because the commit index is not stored on disk
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self.name = os.fspath(path)
@@ -61,7 +61,7 @@ class NodeSource:
     def __init__(self, settings: Settings, address: str | None = None) -> None:
         self.name = address or "this host's node"
         self._client = connect(settings, address)
-        # These three are as in the node's newest answer. Changes: read().
+        # These three come from the node's latest response, and are set by read().
         self.first_index = self.last_index = 0
         self.commit_index: int | None = 0
         try:
@@ -71,7 +71,7 @@ class NodeSource:
             raise
 
     def refresh(self) -> None:
-        self.read(1, -1)  # no entries, but each answer has the bounds
+        self.read(1, -1)  # reads no entries, but every response includes the bounds
 
     def read(self, first: int, last: int) -> EntryBatch | None:
         answer = self._client.request("log_read", {"first": first, "last": last}, timeout=TIMEOUT)
@@ -83,8 +83,8 @@ class NodeSource:
         self._client.close()
 
 
-# One log, for one thread. Its bounds are as of refresh(), or newer. `commit_index` is None if it is not known.
-# `read()` gives some entries from `first` on, at most up to `last`; None if the log does not hold `first`.
+# A log whose bounds are at least as recent as the last refresh(). `commit_index` is None if it is unknown.
+# `read()` returns some entries from `first` up to at most `last`, or None if the log does not contain `first`.
 LogSource = DirectorySource | NodeSource
 
 
@@ -120,10 +120,10 @@ class Reader:
         return found[-limit:]
 
 
-def open_source(settings: Settings, node_id: str | None, folder: str | None) -> LogSource:
-    """The log of `folder`, or of the node `node_id`, or else of this host's node, or of its folder if it is down."""
-    if folder:
-        return DirectorySource(folder)
+def open_source(settings: Settings, node_id: str | None, directory: str | None) -> LogSource:
+    """Open the log in `directory`, or that of `node_id`, or else this host's (from disk if its node is down)."""
+    if directory:
+        return DirectorySource(directory)
     try:
         return NodeSource(settings, address_of(settings, node_id))
     except RaftlogError:
@@ -133,20 +133,20 @@ def open_source(settings: Settings, node_id: str | None, folder: str | None) -> 
 
 
 def address_of(settings: Settings, node_id: str | None) -> str | None:
-    """A member's address, from MEMBERS or from this host's node, which also knows later members. None: this host's."""
+    """Return a member's address, or None for this host. Members that are not in MEMBERS are looked up in the node."""
     if node_id in (None, settings.node_id):
         return None
     if node_id in settings.members:
         return settings.members[node_id]
     members = fetch_status(settings)["members"]
     if node_id not in members:
-        raise NodeUnavailable(f"{node_id} is no member; the members are {', '.join(members)}. Name one of them")
+        raise NodeUnavailable(f"{node_id} is not a member. Choose one of {', '.join(members)}.")
     return str(members[node_id]["address"])
 
 
 @contextlib.contextmanager
 def columns_of(alias: str) -> Iterator[ColumnsOf]:
-    """Gives a function that names the columns of a table, as this host's database has them now."""
+    """Yield a function that looks up a table's current columns in this host's database."""
     errors = connections[alias].Database.Error, DatabaseError  # type: ignore[attr-defined]
     with contextlib.ExitStack() as stack:
         reader = None

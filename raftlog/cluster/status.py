@@ -1,4 +1,4 @@
-"""Asks every member for its status, and makes one report about the cluster, for `raft status` and the admin."""
+"""Collects every member's status into a single cluster report, for `raft status` and the admin."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from raftlog.storage.data_directory import read_last_end
 
 HAS_LEADER, NO_LEADER, UNREACHABLE = 0, 1, 2
 UNKNOWN: Final = "unknown"
-PATIENCE: Final = 0.5  # seconds for this host's node to name the members, before its folder is read
+PATIENCE: Final = 0.5  # seconds to wait for the local node's member list before reading its data directory
 
 _SHOWN = (
     "role",
@@ -48,12 +48,12 @@ Ask = Callable[[str | None], Status]
 
 
 class Answer(NamedTuple):
-    """A member's status, or None and the error. `address`: where it was asked; "" means through this host's socket."""
+    """A member's status, or None and the error. `address` is where it was queried; "" means the local socket."""
 
     status: Status | None
     error: str
     address: str = ""
-    # If this host's node has ended by itself: (name of the condition, reason). Else None.
+    # (condition name, reason) if this host's node exited on its own.
     last_end: tuple[str, str] | None = None
 
 
@@ -61,9 +61,9 @@ NOT_ASKED: Final = Answer(None, "was not asked")
 
 
 def collect(settings: Settings, ask: Ask, timeout: float = 2.0) -> dict[str, Any]:
-    """Ask all members at once, each in a thread, and return the report as plain data. Any thread; it blocks.
+    """Query all members in parallel threads and return the report as plain data. Blocks; callable from any thread.
 
-    `timeout`: seconds that `ask` waits for a connection, and again for an answer. collect() takes little longer.
+    `timeout` is how many seconds `ask` waits for a connection, and again for a response. collect() takes little longer.
     """
     here, deadline = settings.node_id, clock.monotonic() + 2 * timeout + PATIENCE
     begin, end = partial(_begin, ask), partial(_end, deadline)
@@ -72,7 +72,7 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0) -> dict[str, Any
     own = asked.result().status if asked.done() else None
     known = own if own and own.get("members") else in_directory(settings)
     answers = {here: asked.result()} if own else {}
-    # This host may have old information. The second round asks members that only the others know.
+    # This host's member list may be stale, so a second round queries members that only the others know about.
     for _ in range(2):
         addresses = _addresses(settings, _newest(answers, known))
         under_way = {
@@ -92,7 +92,7 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0) -> dict[str, Any
 
 
 def in_directory(settings: Settings) -> Status:
-    """The members according to the log in this host's folder, in the form of a node's status; {} if it has none."""
+    """Return the members recorded in this host's log in the format of a node's status, or {} if there are none."""
     try:
         survivor = read_directory(settings.data_dir)
     except SurvivorError:
@@ -111,7 +111,7 @@ def in_directory(settings: Settings) -> Status:
 
 
 def _addresses(settings: Settings, known: Status) -> dict[str, list[str]]:
-    """The addresses where each member may be: found last, in the log, in the settings."""
+    """Return each member's possible addresses: where it was last found, then from the log, then from the settings."""
     members: dict[str, Any] = {node_id: {} for node_id in settings.members} | (known.get("members") or {})
     hints = {
         node_id: [member.get("found_at"), member.get("address"), settings.members.get(node_id)]
@@ -121,7 +121,7 @@ def _addresses(settings: Settings, known: Status) -> dict[str, list[str]]:
 
 
 def _begin(ask: Ask, node_id: str, address: str | None) -> Future[Answer]:
-    """Ask in a daemon thread, since resolving a name may take half a minute. The end of the process does not wait."""
+    """Query in a daemon thread, because name resolution can take half a minute and must not delay process exit."""
     question: Future[Answer] = Future()
 
     def answer() -> None:
@@ -142,7 +142,7 @@ def _end(deadline: float, question: Future[Answer]) -> Answer:
 
 
 def _best(answers: list[Answer]) -> Answer:
-    """The best of the answers from several addresses of one member: a status, or else an error with a close code."""
+    """Pick the best response from a member's several addresses: a status, or else an error with a close code."""
     return max(answers, key=lambda answer: (answer.status is not None, "close code" in answer.error))
 
 
@@ -159,12 +159,12 @@ def _ask(ask: Ask, node_id: str, address: str | None) -> Answer:
 
 
 def _leader(statuses: Iterable[Status]) -> Status | None:
-    """The leader of the newest term. A deposed leader may not know yet that it was deposed."""
+    """Return the leader with the highest term, because a deposed leader may not know yet that it was deposed."""
     return max((status for status in statuses if status.get("role") == "leader"), key=_term, default=None)
 
 
 def _newest(answers: dict[str, Answer], known: Status) -> Status:
-    """The status with the newest members: the leader's, or else that of the newest term, or else `known`."""
+    """Return the most current member list: the leader's status, or else the one with the highest term, or `known`."""
     statuses = [answer.status for answer in answers.values() if answer.status and answer.status.get("members")]
     return _leader(statuses) or max(statuses, key=_term, default=known)
 
@@ -174,9 +174,9 @@ def _term(status: Status) -> int:
 
 
 def summarize(answers: dict[str, Answer], here: str, known: Status, first_members: Iterable[str]) -> dict[str, Any]:
-    """The report: the leader, the voters that are up, a row for each member, and the conditions that apply.
+    """Build the report: the leader, the voters that are up, a row for each member, and the conditions that apply.
 
-    A node of another version may leave out any key of its status. The report then has None, or UNKNOWN for a word.
+    A node running another version may omit any key from its status. The report then has None, or UNKNOWN for text.
     """
     statuses = {
         node_id: {"node_id": node_id, "role": UNKNOWN} | answer.status
@@ -187,7 +187,7 @@ def summarize(answers: dict[str, Answer], here: str, known: Status, first_member
     newest = leader or _newest(answers, known)
     members = newest.get("members") or known.get("members") or {node_id: {"voter": True} for node_id in first_members}
     voters = [node_id for node_id, member in members.items() if member.get("voter")]
-    # Hosts that are no members, and do not answer: this one, or one that the settings name.
+    # Include non-members that do not respond, if they are this host or are listed in the settings.
     named = first_members if statuses else ()
     others = [node_id for node_id, answer in answers.items() if answer.last_end or node_id in named]
     rows = [
@@ -210,14 +210,14 @@ def summarize(answers: dict[str, Answer], here: str, known: Status, first_member
     }
     found = diagnose(report, here)
     report["conditions"] = when_all_diverged(found, report)
-    ill = {condition["node_id"] for condition in found if not condition["is_up"]}
+    not_up = {condition["node_id"] for condition in found if not condition["is_up"]}
     for row in rows:
-        row["up"] = row["reachable"] and row["node_id"] not in ill
+        row["up"] = row["reachable"] and row["node_id"] not in not_up
     report["voters_up"] = sum(row["up"] for row in rows if row["node_id"] in voters)
     report["majority"] = report["voters_up"] > len(voters) // 2
     report["can_write"] = leader is not None and report["voters_answering"] > len(voters) // 2
-    is_well = leader is not None and report["majority"]
-    report["exit_code"] = UNREACHABLE if not statuses else HAS_LEADER if is_well else NO_LEADER
+    is_healthy = leader is not None and report["majority"]
+    report["exit_code"] = UNREACHABLE if not statuses else HAS_LEADER if is_healthy else NO_LEADER
     return report
 
 
@@ -230,7 +230,7 @@ def _row(
         (each.get("members") or {}).get(node_id, {}) for other, each in statuses.items() if other != node_id
     ]
     logged = member.get("address", "")
-    # The address is where it answered or was found. Else it is the logged one, or without a leader its own claim.
+    # Prefer the address where it responded or was found, then the one in the log or, without a leader, its own claim.
     found = answer.address or next((each["found_at"] for each in seen_by_others if each.get("found_at")), "")
     own = (status or {}).get("address", "") if leader is None or not logged else logged
     row: dict[str, Any] = {
@@ -249,9 +249,9 @@ def _row(
         "lag": seen_by_leader.get("lag"),
         "kind": kind_of(node_id, newest.get("configuration")),
         "priority": member.get("priority"),
-        # Its processes, if it runs twice.
+        # Its processes, if it is running twice.
         "runs": next((each["runs"] for each in seen_by_others if each.get("runs")), []),
-        # Commands that its code lacks and that others have.
+        # Commands that other nodes have and its code lacks.
         "lacks": member.get("lacks", []) if member.get("voter") else [],
         # Peer -> whether this node has a connection to it.
         "links": {
@@ -269,7 +269,7 @@ def _row(
 
 
 def milliseconds(seconds: float | None) -> str | None:
-    """A duration for people."""
+    """Format a duration for display."""
     return None if seconds is None else f"{seconds * 1e3:.3g} ms" if seconds < 1 else f"{seconds:.1f} s"
 
 
@@ -278,9 +278,9 @@ def _less(index: int | None, other: int | None) -> int | None:
 
 
 def kind_of(node_id: str, configuration: dict[str, Any] | None) -> str:
-    """A node's kind: "voter", "learner", "joining" (to become a voter), "leaving", "waiting" (to be added).
+    """Return "voter", "learner", "joining" (becoming a voter), "leaving" or "waiting" (to be added).
 
-    "": there is no configuration.
+    Returns "" if there is no configuration.
     """
     if configuration is None:
         return ""
@@ -293,13 +293,13 @@ def kind_of(node_id: str, configuration: dict[str, Any] | None) -> str:
 
 
 def health(report: dict[str, Any]) -> str:
-    """Whether the cluster can write, and how much more it can lose, in one sentence."""
+    """Say in one sentence whether the cluster accepts writes and how many more failures it tolerates."""
     voters, up = report["voters"], report["voters_up"]
     spare = up - (voters // 2 + 1)
     if not up and report.get("can_write"):
-        return f"0 of {voters} up: mend them."
+        return f"0 of {voters} up: fix the problems below."
     if spare < 0 and report.get("can_write"):
-        return f"{up} of {voters} up: it still writes, but mend the others before one more fails."
+        return f"{up} of {voters} up: writes still succeed, but fix the others before one more fails."
     if report.get("runs_in_clients"):
         return "Nothing is replicated."
     if not report.get("voters_answering", up):
@@ -310,7 +310,7 @@ def health(report: dict[str, Any]) -> str:
         more = "one more" if spare == -1 else f"{-spare} more"
         return f"{up} of {voters} up: no majority, nothing can be written; bring {more} back."
     if report["leader_id"] is None:
-        return f"{up} of {voters} up, and an election is going on."
+        return f"{up} of {voters} up, and an election is in progress."
     loss = "none may fail" if spare == 0 else "one more may fail" if spare == 1 else f"{spare} more may fail"
     if voters == 1:
         loss = "it is the only one: nothing is replicated"
@@ -329,12 +329,12 @@ def sentence(report: dict[str, Any]) -> str:
 
 
 def role_word(role: Any) -> str:
-    """A role, spelled for people."""
+    """Format a role for display."""
     return str(role).replace("_", "-")
 
 
 def write_lock_sentence(report: dict[str, Any]) -> str:
-    """One sentence that names the holder of the cluster's write lock; "" if there is none, or it is not known."""
+    """Name the holder of the cluster's write lock in one sentence, or return "" if there is none or it is unknown."""
     write_lock = report["write_lock"] or {}
     if not write_lock.get("holder"):
         return ""
@@ -342,7 +342,7 @@ def write_lock_sentence(report: dict[str, Any]) -> str:
 
 
 def snapshot_of(row: dict[str, Any]) -> dict[str, Any] | None:
-    """The snapshot that a member pulls or makes now: {"words", "percent" (or None)}. None if there is none."""
+    """Return {"words", "percent" (or None)} for the snapshot that a member is fetching or creating, if any."""
     snapshots = row["snapshots"] or {}
     if pulling := snapshots.get("pulling"):
         words = f"{pulling.get('step', 'pulling a snapshot')} {pulling.get('from', '')}".strip()

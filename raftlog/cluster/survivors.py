@@ -1,7 +1,4 @@
-"""Reads what `raft recover` must know of a surviving node, from its folder or from a report of that folder.
-
-It runs on the caller's thread, and keeps no state.
-"""
+"""Reads what `raft recover` needs to know about a surviving node, from its data directory or a report of it."""
 
 from __future__ import annotations
 
@@ -22,11 +19,11 @@ from raftlog.storage.raft_log import load_raft_log
 
 
 class SurvivorError(RaftlogError):
-    """A folder or report cannot be used for a recovery. The text says why."""
+    """A data directory or report cannot be used for recovery. The message gives the reason."""
 
 
 class Survivor(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One surviving node, according to its folder. Times are microseconds since the epoch."""
+    """A surviving node's state, according to its data directory. Times are microseconds since the epoch."""
 
     node_id: str
     cluster: str  # name
@@ -40,7 +37,7 @@ class Survivor(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     last_log_time: int
     configuration_index: int
     configuration: Configuration
-    # Its disk has lost entries that it had acknowledged, and it does not have them again (consensus/recovery.py).
+    # Its disk lost entries that it had acknowledged, and it has not fetched them again yet (consensus/recovery.py).
     is_recovering: bool = False
 
     @property
@@ -50,7 +47,7 @@ class Survivor(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def read_directory(directory: str | os.PathLike[str]) -> Survivor:
-    """Read a folder without taking its lock. Raises SurvivorError."""
+    """Read a data directory without locking it. Raises SurvivorError."""
     disk, path = RealFileSystem(), os.fspath(directory)
     try:
         metadata = load_metadata(disk, path)
@@ -60,7 +57,7 @@ def read_directory(directory: str | os.PathLike[str]) -> Survivor:
             log = load_raft_log(store)
     except FileNotFoundError as error:
         raise SurvivorError(
-            f"{path} is no folder of a node: {error.filename} is missing. Give the DATA_DIR of a node"
+            f"{path} is not a node's data directory: {error.filename} is missing. Pass a node's DATA_DIR."
         ) from error
     except (StorageError, OSError) as error:
         raise SurvivorError(f"{path} cannot be used: {error}. See `manage.py raft verify --data-dir {path}`") from error
@@ -82,7 +79,7 @@ def read_directory(directory: str | os.PathLike[str]) -> Survivor:
 
 
 def other_members(settings: Settings) -> dict[str, str]:
-    """Id -> address of the other members: those of MEMBERS, then those that only this host's log names."""
+    """Return {ID: address} of the other members: those in MEMBERS, then those that only this host's log has."""
     members = dict(settings.members)
     with suppress(SurvivorError):  # a new host has no log
         for node_id, server in read_directory(settings.data_dir).configuration.servers.items():
@@ -95,7 +92,7 @@ def encode_report(survivor: Survivor) -> str:
 
 
 def read(path: str | os.PathLike[str]) -> Survivor:
-    """Read a folder, or the file of a report. Raises SurvivorError."""
+    """Read a data directory or a report file. Raises SurvivorError."""
     where = Path(path)
     if where.is_dir():
         return read_directory(where)
@@ -103,7 +100,7 @@ def read(path: str | os.PathLike[str]) -> Survivor:
         survivor = msgspec.json.decode(where.read_bytes(), type=Survivor)
         survivor.configuration.check()
     except OSError as error:
-        raise SurvivorError(f"{where} cannot be read: {error}. Give a node's folder, or its report") from error
+        raise SurvivorError(f"{where} cannot be read: {error}. Pass a node's data directory or its report.") from error
     except (msgspec.DecodeError, RaftlogError) as error:
-        raise SurvivorError(f"{where} is no report of `raft recover --report`: {error}. Make it again") from error
+        raise SurvivorError(f"{where} is not a valid report: {error}. Run `raft recover --report` again.") from error
     return survivor

@@ -1,1 +1,1 @@
-"""`manage.py raft`: the command is in commands/, its verbs are in raft/, and their shared helpers are here."""
+"""`manage.py raft`: the command is in commands/, its subcommands are in raft/, and their shared helpers are here."""

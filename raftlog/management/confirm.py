@@ -1,7 +1,4 @@
-"""Questions before a verb changes something, on the terminal or answered by options (rule: unreplicated rows).
-
-The functions run on the main thread of a verb.
-"""
+"""Confirmation prompts for destructive subcommands, answered interactively or by options (rule: unreplicated rows)."""
 
 from __future__ import annotations
 
@@ -16,58 +13,57 @@ from raftlog.node.run import is_listening
 
 
 def add_noinput_argument(parser: CommandParser) -> None:
-    parser.add_argument("--noinput", "--yes", action="store_true", dest="noinput", help="do not ask first")
+    parser.add_argument("--noinput", "--yes", action="store_true", dest="noinput", help="do not ask for confirmation")
 
 
 def add_confirm_arguments(parser: CommandParser) -> None:
-    """For a verb that calls confirm_loss()."""
+    """Add the options that confirm_loss() reads."""
     add_noinput_argument(parser)
     parser.add_argument(
         "--move-aside",
         type=int,
         metavar="N",
-        help="with --noinput: go on though N rows or writes that nothing else holds are set aside; without it the "
-        "command names the number, and changes nothing",
+        help="confirm that N rows or writes that exist nowhere else may be moved aside; with --noinput alone, the "
+        "command reports the number and changes nothing",
     )
 
 
 def refuse_running_node(settings: Settings) -> None:
-    """Raises CommandError while this host's node runs."""
+    """Raise CommandError if this host's node is running."""
     if is_listening(settings):
-        raise CommandError(f"the node of this host ({settings.node_id}) is running: stop it first")
+        raise CommandError(f"This host's node ({settings.node_id}) is running. Stop it first.")
 
 
 def confirm(output: Output, question: str, options: dict[str, Any]) -> None:
-    """Ask on the terminal. Raises CommandError if the answer is not yes, or if nobody can be asked."""
+    """Prompt for confirmation. Raises CommandError unless the answer is yes, or if prompting is impossible."""
     if options["noinput"]:
         return
     if output.as_json:
-        raise CommandError(f"{question} With --json nobody is asked: say --noinput.")
-    if _answer(f"{question} Type 'yes' to go on: ", f"{question} Nobody answers here: say --noinput.") != "yes":
-        raise CommandError("nothing was changed. To go on, run it again and type 'yes'")
+        raise CommandError(f"{question} Cannot prompt with --json. Pass --noinput to confirm.")
+    no_input = f"{question} No input is available. Pass --noinput to confirm."
+    if _answer(f"{question} Type 'yes' to continue: ", no_input) != "yes":
+        raise CommandError("Cancelled; nothing was changed. To continue, run the command again and type 'yes'.")
 
 
 def confirm_loss(output: Output, question: str, loss: Loss, options: dict[str, Any]) -> None:
-    """Ask as confirm() does. If the only copy of some rows would go, the user must type their number, not "yes".
-
-    Raises CommandError if the answer is another one, or if nobody can be asked.
-    """
+    """Like confirm(), but if the only copy of some rows is at stake, the user must type their number, not "yes"."""
     if not loss.count:
-        # --move-aside is an answer too, and an interrupted run may have set the rows aside already.
+        # --move-aside also counts as confirmation, because an interrupted run may already have moved the rows.
         confirm(output, question, options | {"noinput": options["noinput"] or options["move_aside"] is not None})
         return
-    question = f"{question} That sets aside {loss.description}."
+    question = f"{question} This moves aside {loss.description}."
     if options["move_aside"] is not None or options["noinput"] or output.as_json:
         if options["move_aside"] != loss.count:
-            raise CommandError(f"{question} Nothing was changed. To do it all the same, say --move-aside {loss.count}")
+            raise CommandError(f"{question} Nothing was changed. To proceed anyway, pass --move-aside {loss.count}")
         return
-    nobody = f"{question} Nobody answers here: say --move-aside {loss.count}."
-    if _answer(f"{question} Type that number, {loss.count}, to go on: ", nobody).replace(",", "") != str(loss.count):
-        raise CommandError("nothing was changed. To go on, run it again and type the number")
+    no_input = f"{question} No input is available. Pass --move-aside {loss.count} to confirm."
+    answer = _answer(f"{question} Type that number, {loss.count}, to continue: ", no_input)
+    if answer.replace(",", "") != str(loss.count):
+        raise CommandError("Cancelled; nothing was changed. To continue, run the command again and type the number.")
 
 
-def _answer(question: str, nobody: str) -> str:
+def _answer(question: str, no_input_message: str) -> str:
     try:
         return input(question).strip().lower()
     except EOFError:
-        raise CommandError(nobody) from None
+        raise CommandError(no_input_message) from None

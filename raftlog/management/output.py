@@ -1,4 +1,4 @@
-"""The output of verbs: tables, lines and progress bars for people, one JSON object for scripts."""
+"""Subcommand output: tables, lines and progress bars for people, or a single JSON object for scripts."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from rich.text import Text
 
 from raftlog.cluster.conditions import STOP
 
-MEASURED: Final = 1_000  # columns of a terminal in which every table has its full width
+UNLIMITED_WIDTH: Final = 1_000  # columns; enough to measure any table at its natural width
 
 
 class Output:
-    """Prints for one verb, on its thread. result() prints only with `as_json`; line() and show() only without."""
+    """The output of one subcommand. result() prints only with `as_json`; line() and show() only without it."""
 
     def __init__(self, stream: Any, errors: Any = None, *, as_json: bool = False) -> None:
         self.stream: TextIO = getattr(stream, "_out", stream)  # Django's OutputWrapper adds newlines of its own
@@ -36,28 +36,28 @@ class Output:
         return not self.as_json and self.console.is_terminal
 
     def line(self, text: str = "", style: str | None = None) -> None:
-        """A line for people, kept whole however narrow the terminal is."""
+        """Print a line without wrapping it, however narrow the terminal is."""
         if not self.as_json:
             self.console.print(text, style=style, markup=False, soft_wrap=True)
             self.stream.flush()
 
     def show(self, renderable: RenderableType) -> None:
-        """A table or another thing of rich, for people. Outside a terminal it takes the width that it needs."""
+        """Print a table or another rich renderable. Outside a terminal, it takes the width it needs."""
         if self.as_json:
             return
         if self.console.is_terminal:
-            self.console.print(renderable, crop=False)  # a command that is to be copied may be longer than a line
+            self.console.print(renderable, crop=False)  # a command to be copied may be wider than the terminal
         else:
             self.stream.write(_as_text(renderable, max(160, shutil.get_terminal_size().columns)) + "\n")
         self.stream.flush()
 
     def note(self, text: str) -> None:
-        """A line on standard error, for verbs that leave standard output to the command that they run."""
+        """Write to standard error, for subcommands that leave standard output to a child process."""
         self.errors.write(text)
 
     @contextlib.contextmanager
     def progress(self, what: str, *, in_bytes: bool = True) -> Iterator[Callable[..., None]]:
-        """A bar on a terminal, nothing elsewhere. Gives a function that takes (done, total), and a new text if any."""
+        """Show a progress bar on a terminal. Yields a callback that takes (done, total) and an optional new label."""
         counts = (DownloadColumn(), TimeRemainingColumn()) if in_bytes else (MofNCompleteColumn(),)
         columns = (TextColumn("{task.description}"), BarColumn(), *counts)
         with Progress(*columns, console=self.console, disable=not self.is_terminal, transient=True) as progress:
@@ -65,7 +65,7 @@ class Output:
             yield lambda done, total, text=what: progress.update(task, completed=done, total=total, description=text)
 
     def result(self, value: Any) -> None:
-        """The whole answer, for scripts."""
+        """Print the complete result as JSON."""
         if self.as_json:
             self.stream.write(json.dumps(value, default=str) + "\n")
             self.stream.flush()
@@ -90,7 +90,7 @@ def table(columns: Sequence[str], rows: Sequence[Sequence[Any]], title: str = ""
 
 
 class Foldable:
-    """One table where the terminal is wide enough for it, else two, cut before column `at`; both name the rows."""
+    """A table that splits in two before column `at` if the terminal is too narrow. Both keep the first column."""
 
     def __init__(self, columns: Sequence[str], rows: Sequence[Sequence[Any]], at: int) -> None:
         self._whole = table(columns, rows)
@@ -100,12 +100,12 @@ class Foldable:
         )
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        fits = console.measure(self._whole, options=options.update(width=MEASURED)).maximum <= options.max_width
-        yield from [self._whole] if fits else self._parts
+        width = console.measure(self._whole, options=options.update(width=UNLIMITED_WIDTH)).maximum
+        yield from [self._whole] if width <= options.max_width else self._parts
 
 
 def utc(microseconds: int) -> str:
-    """A moment, given in microseconds since the epoch. 0: it is not known."""
+    """Format a time given in microseconds since the epoch. 0 means unknown."""
     return datetime.fromtimestamp(microseconds / 1e6, UTC).strftime("%Y-%m-%d %H:%M:%S UTC") if microseconds else "–"
 
 
@@ -119,13 +119,13 @@ def shown(value: Any) -> str:
     return f"{value:,}" if isinstance(value, int) else str(value)
 
 
-# Conditions (cluster/conditions.py): the words, then the commands that mend them
+# Conditions (cluster/conditions.py): the description, followed by the commands that fix the problem
 
 
 def in_words(condition: dict[str, Any]) -> RenderableType:
-    """A condition, as describe_condition() gives it. Each command has a line of its own, so that it can be copied."""
-    said = " ".join(filter(None, [condition["node_id"], condition["text"]]))
-    lines: list[RenderableType] = [Text(said, style="yellow")]
+    """Render a result of describe_condition(). Each command gets its own line so that it can be copied."""
+    heading = " ".join(filter(None, [condition["node_id"], condition["text"]]))
+    lines: list[RenderableType] = [Text(heading, style="yellow")]
     if condition["advice"]:
         lines.append(Padding(Text(condition["advice"]), (0, 0, 0, 2)))
     return Group(*lines, steps_in_words(condition["steps"]))
@@ -135,15 +135,15 @@ def steps_in_words(steps: Sequence[dict[str, str]]) -> RenderableType:
     lines: list[RenderableType] = []
     for host, on_host in groupby(steps, key=lambda step: step["on"]):
         lines.append(Text(f"  on {host}:", style="dim"))
-        for step in on_host:  # a step that is no command is a comment to a shell
+        for step in on_host:  # a step that is not a command is printed as a shell comment
             text = f"    {'# ' if step['run'] == STOP else ''}{step['run']}"
             lines.append(Text(text, no_wrap=True, overflow="ignore"))
     return Group(*lines)
 
 
 def in_plain_text(condition: dict[str, Any]) -> str:
-    """A condition as in_words() shows it, but as text with unbroken lines, for an error message."""
-    return _as_text(in_words(condition), 100_000, soft_wrap=True)  # rich cuts indented text at the width
+    """Like in_words(), but return unwrapped plain text for an error message."""
+    return _as_text(in_words(condition), 100_000, soft_wrap=True)  # rich crops indented text at the width
 
 
 def _as_text(renderable: RenderableType, width: int, *, soft_wrap: bool = False) -> str:

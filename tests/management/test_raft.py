@@ -137,7 +137,7 @@ def damaged_database():
         (DatabaseExchanged("of another cluster"), "database_unusable"),
         (damaged_database(), "database_unusable"),
         (OperationalError("connection refused"), "ended"),
-        (IdentityMismatch("of node b"), "wrong_folder"),
+        (IdentityMismatch("of node b"), "wrong_directory"),
     ],
     ids=lambda value: value if isinstance(value, str) else type(value).__name__,
 )

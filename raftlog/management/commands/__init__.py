@@ -1,1 +1,1 @@
-"""Django finds raftlog's one management command here: `raft`."""
+"""raftlog's only management command, `raft`."""

@@ -1,8 +1,8 @@
-"""`manage.py raft VERB`: finds the verb and runs it. Without a verb it lists them all.
+"""`manage.py raft SUBCOMMAND`: dispatches to a subcommand, or lists them all if none is given.
 
-Each module of raftlog.management.raft is one verb. The module's docstring is its help. `add_arguments(parser)` adds its
-options. `run(options, output)` does the work, and returns the exit code, or None for 0. A verb of a battery names the
-app that it needs as BATTERY. Verbs run on the main thread.
+Each module in raftlog.management.raft is a subcommand, and its docstring is the help text. `add_arguments(parser)` adds
+its options. `run(options, output)` does the work on the main thread and returns the exit code, or None for 0. A
+subcommand that depends on a contrib app names it in REQUIRED_APP.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from raftlog.exceptions import DirectoryInUse, RaftlogError
 from raftlog.management import raft
 from raftlog.management.output import Output, table
 
-# The end of a verb's help, unless the verb has exit codes of its own.
+# Appended to the help of subcommands that do not document their own exit codes.
 EXIT_CODES = """
 exit codes:
-  0  done
-  1  refused, failed, or not done in time: the message says why, and what is the case now
+  0  success
+  1  refused, failed or timed out; the message gives the reason and the current state
 """
 
 
@@ -35,10 +35,10 @@ class HelpFormatter(DjangoHelpFormatter, argparse.RawDescriptionHelpFormatter):
 
 
 class Command(BaseCommand):
-    help = "Runs and looks after this host's node of the replicated log. `raft VERB --help` explains each verb."
-    requires_system_checks: list[str] = []  # `run` and `check` do them; `status` works in any state
+    help = "Runs and administers this host's raftlog node. Use `raft SUBCOMMAND --help` for details."
+    requires_system_checks: list[str] = []  # `run` and `check` run them; `status` must work in any state
 
-    _wanted = ""  # run_from_argv() sets the word after `raft`; unless that is a verb, all verbs are loaded
+    _wanted = ""  # the argument after `raft`; if it is not a subcommand, all subcommands are loaded
 
     def run_from_argv(self, argv: list[str]) -> None:
         self._wanted = "".join(argv[2:3])
@@ -46,32 +46,32 @@ class Command(BaseCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         self.subcommands = find_subcommands(self._wanted)
-        subcommands = parser.add_subparsers(dest="verb", metavar="VERB")
+        subcommands = parser.add_subparsers(dest="subcommand", metavar="SUBCOMMAND")
         for name, subcommand in self.subcommands.items():
             summary, details = help_of(subcommand)
             subparser = subcommands.add_parser(
                 name, help=summary, description=summary, epilog=details, formatter_class=HelpFormatter
             )
-            if json_help := getattr(subcommand, "JSON_HELP", "print one JSON object instead"):
+            if json_help := getattr(subcommand, "JSON_HELP", "print the result as a JSON object"):
                 subparser.add_argument("--json", action="store_true", help=json_help)
             if hasattr(subcommand, "add_arguments"):
                 subcommand.add_arguments(subparser)
 
     def handle(self, *args: Any, **options: Any) -> None:
         output = Output(self.stdout, self.stderr, as_json=options.get("json", False))
-        if options["verb"] is None:
+        if options["subcommand"] is None:
             output.show(
                 table(
-                    ["verb", "what it does"],
+                    ["subcommand", "description"],
                     [(name, help_of(subcommand)[0]) for name, subcommand in self.subcommands.items()],
                 )
             )
-            output.line("\nmanage.py raft VERB --help explains one. First of all: manage.py raft check")
+            output.line("\nUse `manage.py raft SUBCOMMAND --help` for details. Start with `manage.py raft check`.")
             return
-        subcommand = self.subcommands[options["verb"]]
+        subcommand = self.subcommands[options["subcommand"]]
         try:
-            if hasattr(subcommand, "BATTERY"):
-                require_app(subcommand.BATTERY)
+            if hasattr(subcommand, "REQUIRED_APP"):
+                require_app(subcommand.REQUIRED_APP)
             code = subcommand.run(options, output)
         except DirectoryInUse as error:
             raise CommandError(f"{error}. Stop it first, or set another DATA_DIR") from error
@@ -82,13 +82,13 @@ class Command(BaseCommand):
 
 
 def find_subcommands(wanted: str = "") -> dict[str, Any]:
-    """Name -> module of all verbs, or of the `wanted` one alone: `raft status` starts faster without the others."""
+    """Map names to subcommand modules. If `wanted` is one of them, only it is imported, for a faster start."""
     modules = {module.name.replace("_", "-"): module.name for module in pkgutil.iter_modules(raft.__path__)}
     names = [wanted] if wanted in modules else sorted(modules)
     return {name: import_module(f"{raft.__name__}.{modules[name]}") for name in names}
 
 
 def help_of(subcommand: Any) -> tuple[str, str]:
-    """The first paragraph of the verb's docstring, and the others. `python -OO` leaves none."""
+    """Split the subcommand's docstring into summary and details. There are no docstrings under `python -OO`."""
     summary, _, details = (subcommand.__doc__ or "").partition("\n\n")
     return " ".join(summary.split()), details if "exit codes:" in details else details + EXIT_CODES

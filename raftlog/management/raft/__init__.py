@@ -1,1 +1,1 @@
-"""Each module here is one verb of `manage.py raft`, and runs on the main thread. ../commands/raft.py calls it."""
+"""The subcommands of `manage.py raft`, one per module. See ../commands/raft.py for the interface."""

@@ -1,19 +1,18 @@
-"""Take nodes into the cluster: they learn first, and become voters once they have caught up.
+"""Add nodes to the cluster. They join as learners and become voters once they have caught up.
 
-Start the node on its host first, with an empty folder and database. There NODE_ID is its name, ADDRESS is where the
-others reach it, and MEMBERS names the present members. SECRET_KEYS is the same as theirs. The node then waits to
-be added.
+First start the new node with an empty data directory and database. In its settings, NODE_ID is its name, ADDRESS is
+where its peers reach it, MEMBERS lists the current members, and SECRET_KEYS matches theirs. It then waits to be added.
 
-An added node never costs the cluster its majority, because it counts only once it has caught up. If it makes no
-progress for 30 seconds, the change is given up.
+Adding a node never costs the cluster its majority, because the node only counts once it has caught up. If it makes no
+progress for 30 seconds, the change is abandoned.
 
-Without a name, this verb adds all nodes of MEMBERS that are no members yet, in one change.
+Without arguments, every node in MEMBERS that is not yet a member is added in a single change.
 
 examples:
-  manage.py raft add                                              after `raft init --adopt`: the other hosts
+  manage.py raft add                                              add the other hosts after `raft init --adopt`
   manage.py raft add d ws://10.0.0.4:8000
-  manage.py raft add d ws://10.0.0.4:8000 e ws://10.0.0.5:8000    both in one change
-  manage.py raft add d ws://10.0.0.4:8000 --learner               it gets everything and never votes
+  manage.py raft add d ws://10.0.0.4:8000 e ws://10.0.0.5:8000    add both in a single change
+  manage.py raft add d ws://10.0.0.4:8000 --learner               d replicates everything but never votes
 """
 
 from __future__ import annotations
@@ -34,10 +33,10 @@ def add_arguments(parser: CommandParser) -> None:
         "nodes",
         nargs="*",
         metavar="node_id address",
-        help="NODE_ID of each new node, and its ADDRESS, ws://host:port or wss://host:port; none: all of MEMBERS",
+        help="NODE_ID and ADDRESS (ws://host:port or wss://host:port) of each new node (default: all of MEMBERS)",
     )
-    parser.add_argument("--learner", action="store_true", help="as a learner, until `raft promote`")
-    parser.add_argument("--priority", type=int, default=0, help="who is to lead: see `raft promote` (default: 0)")
+    parser.add_argument("--learner", action="store_true", help="keep them as learners until `raft promote`")
+    parser.add_argument("--priority", type=int, default=0, help="leadership priority; see `raft update` (default: 0)")
     add_change_arguments(parser)
 
 
@@ -53,23 +52,24 @@ def run(options: dict[str, Any], output: Output) -> None:
         known = before.servers.get(node_id)
         if known is not None and known.incarnation != incarnation:
             raise CommandError(
-                f"{node_id} is a member with another folder than the one at {address}: raft replace {node_id} {address}"
+                f"{node_id} is already a member, but the node at {address} has a different data directory. "
+                f"Use `manage.py raft replace {node_id} {address}`."
             )
         server = Server(address, incarnation, options["priority"])
         target = target.with_server(node_id, server, voter=not options["learner"])
-    output.line(f"{tolerance(len(before.voters))}; then {tolerance(len(target.voters))}")
+    output.line(f"Before: {tolerance(len(before.voters))}. After: {tolerance(len(target.voters))}.")
     carry_out(cluster, [target], options, output)
     output.result({"added": list(added), "voters": target.voters, "learners": target.learners})
-    parts = ("learn" if options["learner"] else "vote") + "s" * (len(added) == 1)
-    done = f"{', '.join(added)}: added, and {parts}" if added else "All of MEMBERS are members already"
+    role = ("learner" if options["learner"] else "voter") + "s" * (len(added) > 1)
+    done = f"Added {', '.join(added)} as {role}" if added else "Every node in MEMBERS is already a member"
     output.line(f"{done}: {describe(target)}", style="green")
 
 
-def pairs(words: list[str]) -> dict[str, str]:
-    """{node id: address}. Raises CommandError if an address is missing, or if a node is named twice."""
-    added = dict(zip(words[::2], words[1::2], strict=False))
-    if len(words) % 2:
-        raise CommandError(f"{words[-1]} has no address: write node_id address, for each node")
-    if 2 * len(added) != len(words):
-        raise CommandError(f"a node is named twice: {' '.join(words)}. Name each once")
+def pairs(arguments: list[str]) -> dict[str, str]:
+    """Return {node ID: address}. Raises CommandError if an address is missing or a node is listed twice."""
+    added = dict(zip(arguments[::2], arguments[1::2], strict=False))
+    if len(arguments) % 2:
+        raise CommandError(f"{arguments[-1]} has no address. Pass an ID and an address for each node.")
+    if 2 * len(added) != len(arguments):
+        raise CommandError(f"A node is listed twice: {' '.join(arguments)}. List each node once.")
     return added

@@ -1,30 +1,31 @@
-"""Make a backup of the database in one file, while the database is in use; list, show or verify backups.
+"""Back up the live database to a single file, or list, inspect and verify backups.
 
-The backup is made on this host, of its database, whether its node leads or not. Nobody's writes wait for it. With
---storage it goes to one of Django's STORAGES (object stores, through django-storages), in a folder of this cluster.
+The backup is taken from this host's database, whether or not its node is the leader, and does not block writes. With
+--storage, it is saved in a directory for this cluster in one of Django's STORAGES (use django-storages for an object
+store).
 
-A backup is a snapshot: the database at one entry of the log, with a digest of its content. New members fetch the
-same kind of file from a peer. A snapshot of SQLite is a database, and one of PostgreSQL is compressed SQL. So
-`sqlite3 -readonly FILE` or `zcat < FILE` reads it.
+A backup is a snapshot of the database at one log entry, with a digest of its content; new members fetch the same kind
+of file from a peer. A SQLite snapshot is a database and a PostgreSQL snapshot is compressed SQL, so you can read them
+with `sqlite3 -readonly FILE` and `zcat < FILE`.
 
---verify checks the signature and every checksum, and then restores the backup into a scratch database, which it removes
-again. That takes as much disk space as the database, and on PostgreSQL a role with the CREATEDB privilege.
+--verify checks the signature and every checksum, then restores the backup into a temporary database. This needs as much
+disk space as the database and, on PostgreSQL, a role with the CREATEDB privilege.
 
-ARCHIVE_INTERVAL lets you go back to any moment between two backups: the leader then archives committed entries beside
-the backups. BACKUP_INTERVAL and BACKUP_KEEP make backups regularly. `raft restore` makes a new cluster of it all.
+Set BACKUP_INTERVAL and BACKUP_KEEP for scheduled backups, and ARCHIVE_INTERVAL for point-in-time recovery: the leader
+then archives committed entries next to the backups. `raft restore` creates a new cluster from a backup and the archive.
 
 examples:
   manage.py raft backup /backup/shop.raftlog
-  manage.py raft backup --storage backups --keep 7          for cron: add --if-leader, and run it on every host
-  manage.py raft backup --storage backups --list            what there is
-  manage.py raft backup --storage backups --verify          tests the newest backup, and reads the archive
-  manage.py raft backup --verify /backup/shop.raftlog       tests that this host can restore it
-  manage.py raft backup --show /backup/shop.raftlog         its entry, its members, its tables and their rows
+  manage.py raft backup --storage backups --keep 7          for cron, add --if-leader and run it on every host
+  manage.py raft backup --storage backups --list
+  manage.py raft backup --storage backups --verify          test the newest backup and read the archive
+  manage.py raft backup --verify /backup/shop.raftlog       test that this host can restore the file
+  manage.py raft backup --show /backup/shop.raftlog         show its last entry, members, tables and row counts
 
 exit codes:
-  0  done
-  1  not done, or the backup is damaged: the message says why
-  3  nothing was done: --if-leader, and this host's node does not lead
+  0  success
+  1  failed, or the backup is damaged; the message gives the reason
+  3  skipped because of --if-leader: this host's node is not the leader
 """
 
 from __future__ import annotations
@@ -43,28 +44,28 @@ from raftlog.management.output import Output, table, utc
 from raftlog.snapshots.file import SnapshotHeader, read_header
 
 NOT_LEADER: Final = 3
-SHOWN_TABLES: Final = 20  # for people; --json has all
+SHOWN_TABLES: Final = 20  # --json lists them all
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("file", nargs="?", help="where to write it, or which one to show or verify")
-    parser.add_argument("--storage", metavar="NAME", help="a key of Django's STORAGES, instead of a file")
+    parser.add_argument("file", nargs="?", help="the backup file to write, show or verify")
+    parser.add_argument("--storage", metavar="NAME", help="use this alias in Django's STORAGES instead of a file")
     parser.add_argument(
-        "--keep", type=int, metavar="N", help="afterwards keep the newest N backups and the archive after them"
+        "--keep", type=int, metavar="N", help="afterwards, keep only the newest N backups and their archive"
     )
-    parser.add_argument("--if-leader", action="store_true", help="only if this host's node leads")
+    parser.add_argument("--if-leader", action="store_true", help="do nothing unless this host's node is the leader")
     what = parser.add_mutually_exclusive_group()
     what.add_argument("--list", action="store_true", help="list the backups in --storage")
-    what.add_argument("--show", action="store_true", help="say what is in FILE; reads its end only")
-    what.add_argument("--verify", action="store_true", help="restore the newest backup, or FILE, as a test")
+    what.add_argument("--show", action="store_true", help="describe FILE, reading only the metadata at its end")
+    what.add_argument("--verify", action="store_true", help="test restoring FILE or the newest backup")
 
 
 def run(options: dict[str, Any], output: Output) -> int:
     settings = load_settings()
     if bool(options["file"]) == bool(options["storage"]):
-        raise CommandError("give FILE or --storage NAME, and not both")
+        raise CommandError("Pass either FILE or --storage NAME, but not both.")
     if options["keep"] is not None and (options["keep"] < 1 or not options["storage"]):
-        raise CommandError("--keep needs a number from 1 on, and --storage NAME")
+        raise CommandError("--keep requires --storage NAME and a value of at least 1.")
     if options["list"]:
         list_backups(settings, options["storage"], output)
     elif options["show"]:
@@ -72,7 +73,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     elif options["verify"]:
         verify(settings, options, output)
     elif options["if_leader"] and fetch_status(settings)["role"] != "leader":
-        output.line(f"{settings.node_id} does not lead: nothing was done")
+        output.line(f"Skipped: {settings.node_id} is not the leader.")
         output.result({"done": False, "node_id": settings.node_id})
         return NOT_LEADER
     else:
@@ -83,7 +84,7 @@ def run(options: dict[str, Any], output: Output) -> int:
 def back_up(settings: Settings, options: dict[str, Any], output: Output) -> None:
     if settings.state_machine != "database":
         raise CommandError(
-            f"STATE_MACHINE is {settings.state_machine!r}: there is no database to back up. Remove that setting"
+            f"STATE_MACHINE is {settings.state_machine!r}, so there is no database to back up. Remove that setting."
         )
     describe, name = describe_here(settings), options["file"]
     deleted: list[str] = []
@@ -93,7 +94,7 @@ def back_up(settings: Settings, options: dict[str, Any], output: Output) -> None
         else:
             storage = open_storage_named(options["storage"])
             header, name, deleted = back_up_to_storage(settings, storage, describe, on_progress, options["keep"])
-    output.line(f"{name}: {words(header)}", style="green")
+    output.line(f"{name}: {summary(header)}", style="green")
     for old in deleted:
         output.line(f"deleted {old}")
     output.result({"done": True, "name": name, "deleted": deleted, **as_data(header)})
@@ -101,7 +102,7 @@ def back_up(settings: Settings, options: dict[str, Any], output: Output) -> None
 
 def list_backups(settings: Settings, alias: str | None, output: Output) -> None:
     if not alias:
-        raise CommandError("--list needs --storage NAME")
+        raise CommandError("--list requires --storage NAME.")
     answer = []
     for store in stores_of(open_storage_named(alias), settings.cluster):
         archived_to = max((piece.last_index for piece in store.pieces()), default=None)
@@ -109,21 +110,21 @@ def list_backups(settings: Settings, alias: str | None, output: Output) -> None:
             found = {"cluster_id": store.cluster_id, "name": each.name, "made_at": each.made_at.isoformat()}
             answer.append({**found, "index": each.index, "archived_to": archived_to})
     output.show(
-        table(["cluster id", "backup", "made at", "of entry", "archived up to"], [[*a.values()] for a in answer])
+        table(["cluster id", "backup", "created", "last entry", "archived up to"], [[*a.values()] for a in answer])
     )
     output.result({"backups": answer})
 
 
 def show(file: str | None, output: Output) -> None:
     if not file:
-        raise CommandError("--show needs FILE")
+        raise CommandError("--show requires FILE.")
     header = read_header(file)
     voters = ", ".join(header.base.configuration.voters) or "–"
     facts = [
         ("cluster", f"{header.cluster} ({header.cluster_id or 'no id yet'})"),
         ("last entry", f"{header.index} of term {header.term}, log time {utc(header.base.log_time)}"),
         ("members", f"{voters} (as of entry {header.base.configuration_index})"),
-        ("made", f"{utc(header.created_at)} by raftlog {header.raftlog}, {header.server}"),
+        ("created", f"{utc(header.created_at)} by raftlog {header.raftlog}, {header.server}"),
         ("size", f"{header.content_bytes:,} bytes"),
         ("rows", f"{header.total_rows:,} in {len(header.rows)} tables"),
         *((f"hook {each.name}", f"{each.size:,} bytes") for each in header.attachments),
@@ -137,17 +138,17 @@ def show(file: str | None, output: Output) -> None:
 
 
 def verify(settings: Settings, options: dict[str, Any], output: Output) -> None:
-    with output.progress("verify") as on_progress, tempfile.TemporaryDirectory() as folder:
+    with output.progress("verify") as on_progress, tempfile.TemporaryDirectory() as directory:
         if options["file"]:
             header, entries = verify_file(settings, Path(options["file"]), on_progress), 0
         else:
-            header, entries = verify_storage(settings, options["storage"], Path(folder), on_progress)
+            header, entries = verify_storage(settings, options["storage"], Path(directory), on_progress)
     text = f", and {entries:,} archived entries after it" if options["storage"] else ""
-    output.line(f"whole: {words(header)}{text}", style="green")
+    output.line(f"Verified: {summary(header)}{text}", style="green")
     output.result({"ok": True, "archived_entries": entries, **as_data(header)})
 
 
-def words(header: SnapshotHeader) -> str:
+def summary(header: SnapshotHeader) -> str:
     return (
         f"{header.total_rows:,} rows in {len(header.rows)} tables, {header.content_bytes:,} bytes, entry "
         f"{header.index} of term {header.term}, {utc(header.created_at)}"

@@ -1,11 +1,11 @@
-"""Make this host's certificate for wss://, which encrypts the traffic between the members.
+"""Create this host's TLS certificate, to encrypt traffic between members with wss://.
 
-Run this verb on each host. The authority that signs is derived from the cluster's secret (SECRET_KEYS). So all
-hosts have the same authority, and no file is copied between them. The files stand beside DATA_DIR and never expire.
-Run it again after a change of the secret or of this host's name, and then start the node again.
+Run this on every host. The certificate authority is derived from the cluster's secret (SECRET_KEYS), so all hosts share
+it without copying any files. The files are stored next to DATA_DIR and never expire. If the secret or the host's name
+changes, run the command again and restart the node.
 
-To encrypt a running cluster, run this verb on each host. Then, host by host, write wss:// instead of ws:// into
-MEMBERS (and ADDRESS), and start the node again. It then serves the site by https.
+To encrypt a running cluster, first create the certificates. Then, one host at a time, change ws:// to wss:// in MEMBERS
+(and ADDRESS) and restart the node. From then on, the node serves the site over HTTPS.
 
 If TLS_CERTIFICATE, TLS_KEY and TLS_CA are set, the node uses those files instead.
 
@@ -34,16 +34,16 @@ def run(options: dict[str, Any], output: Output) -> None:
         make_certificates(files, settings.cluster, settings.secret_keys, names)
     except OSError as error:
         raise CommandError(
-            f"{files.folder} could not be written: {error}. Check the folder's owner, and the room on its disk"
+            f"Could not write to {files.folder}: {error}. Check the directory's owner and the free disk space."
         ) from error
-    output.line(f"{settings.node_id}: a certificate for {', '.join(names)} in {files.folder}", style="green")
+    output.line(f"{settings.node_id}: created a certificate for {', '.join(names)} in {files.folder}", style="green")
     if settings.tls_certificate or settings.tls_key or settings.tls_ca:
-        output.line("It is not used: take TLS_CERTIFICATE, TLS_KEY and TLS_CA out of RAFTLOG.", style="yellow")
+        output.line("It is not used until you remove TLS_CERTIFICATE, TLS_KEY and TLS_CA from RAFTLOG.", style="yellow")
     elif not settings.uses_tls:
         output.line(
-            "Once each host has one: write wss:// instead of ws:// into RAFTLOG['MEMBERS'], host by host, and "
-            "start the node again."
+            "Once every host has a certificate, change ws:// to wss:// in RAFTLOG['MEMBERS'] and restart the node, "
+            "one host at a time."
         )
     else:
-        output.line("Start the node again, so that it uses this certificate.")
-    output.result({"node_id": settings.node_id, "folder": files.folder, "names": names})
+        output.line("Restart the node to use this certificate.")
+    output.result({"node_id": settings.node_id, "directory": files.folder, "names": names})

@@ -1,12 +1,12 @@
-"""Check, without changing anything, whether this host's node can run and reach its peers.
+"""Check that this host's node can run and reach its peers, without changing anything.
 
-This verb looks at the settings, the folder of the log, the database's migrations and the port. It also asks every
-other member with this host's secret key, which shows a wrong key, cluster name or address. A peer that is down is
-only a warning, because the nodes of a cluster are started one after the other.
+Checks the settings, the data directory, the database's migrations and the port. It also contacts every other member
+using this host's secret key, which reveals a wrong key, cluster name or address. A peer that is down is only a warning,
+because nodes are started one at a time.
 
 exit codes:
-  0  nothing failed
-  1  something failed; the table says what and how to mend it
+  0  all checks passed
+  1  a check failed; the table explains how to fix it
 """
 
 from __future__ import annotations
@@ -66,25 +66,28 @@ def settings_rows() -> list[Row]:
 
 
 def directory_row(settings: Settings) -> Row:
-    """The folder, or the nearest existing folder above it, must be writable."""
-    folder: Path = settings.data_dir.absolute()
-    existing = next(path for path in (folder, *folder.parents) if path.exists())
+    """The data directory, or its nearest existing ancestor, must be writable."""
+    directory: Path = settings.data_dir.absolute()
+    existing = next(path for path in (directory, *directory.parents) if path.exists())
     if not existing.is_dir() or not os.access(existing, os.W_OK | os.X_OK):
-        return ("folder", FAILED, f"{existing} is no folder that this user may write: change its owner, or DATA_DIR")
-    return ("folder", OK, str(folder) if existing == folder else f"{folder} will be made")
+        return ("directory", FAILED, f"{existing} is not a writable directory. Change its owner, or change DATA_DIR.")
+    return ("directory", OK, str(directory) if existing == directory else f"{directory} will be created")
 
 
 def database_row(settings: Settings) -> Row:
-    """Fails where `raft run` does: rows that no log holds, or with an ENGINE of Django's own, missing tables."""
+    """Fails when `raft run` would: on unreplicated rows or, with a stock ENGINE, on unapplied migrations."""
     alias = settings.database
     try:
         refuse_unreplicated(settings)
         refuse_unapplied_migrations(alias)
     except DatabaseNotAdopted as error:
-        begun = find_member(settings)
-        if begun is None:
+        member = find_member(settings)
+        if member is None:
             return ("database", FAILED, str(error))
-        advice = f"{begun.node_id} has begun the cluster; to join it with nothing: manage.py raft recover --rejoin"
+        advice = (
+            f"{member.node_id} has already created the cluster. To join it with an empty database, run "
+            "`manage.py raft recover --rejoin`."
+        )
         return ("database", FAILED, f"{error.found}. {advice}")
     except (CommandError, DatabaseError) as error:
         return ("database", FAILED, str(error))
@@ -103,7 +106,7 @@ def port_row(settings: Settings) -> Row:
             try:
                 fetch_status(settings, timeout=1)
             except (RaftlogError, OSError):
-                return ("port", FAILED, f"{host}:{port}: {error}; end the process that has it, or change BIND")
+                return ("port", FAILED, f"{host}:{port}: {error}. Stop the process that uses the port, or change BIND.")
             return ("port", OK, f"{host}:{port}: this host's node is running")
     return ("port", OK, f"{host}:{port} is free")
 
@@ -120,6 +123,6 @@ def peer_rows(settings: Settings, ask: Callable[[str], dict[str, Any]]) -> list[
             rows.append((f"peer {node_id}", WARNING, text if address in text else f"{address}: {text}"))
             continue
         right = status["node_id"] == node_id
-        detail = f"{address}: {status['role']}" if right else f"{address} is node {status['node_id']}: mend MEMBERS"
+        detail = f"{address}: {status['role']}" if right else f"{address} is node {status['node_id']}: fix MEMBERS"
         rows.append((f"peer {node_id}", OK if right else FAILED, detail))
     return rows

@@ -1,13 +1,13 @@
-"""Run the project's commands under other conditions, and name by line what makes them differ.
+"""Run the project's commands under varying conditions and report the lines that make them nondeterministic.
 
-A case is a command, its arguments and a database. Each case runs in two processes, on copies of one database. The
-second process has another clock, random seed, host name, hash seed, time zone and locale. Its unordered rows come
-in another order, and other commands run before. If rows or results differ, one condition at a time shows the cause,
-and the line that depends on it.
+A case consists of a command, its arguments and a database. Each case runs in two processes, on copies of that database.
+The second process has a different clock, random seed, host name, hash seed, time zone and locale; it receives unordered
+rows in a different order, and runs other commands first. If the rows or results differ, the conditions are varied one
+at a time to find the cause and the line that depends on it.
 
-Cases come from @example above a command (raftlog.testing.determinism), and run on an empty migrated database with
-the given fixtures. `pytest --raft-record FOLDER` records more cases. This verb needs no node, and does not touch
-your database. Commands without a case are named.
+Cases come from @example decorators (raftlog.testing.determinism) and run on an empty, migrated database with the given
+fixtures. `pytest --raft-record DIRECTORY` records more of them. Commands without a case are listed. The check needs no
+node and does not touch your database.
 
 examples:
   manage.py raft determinism
@@ -15,9 +15,9 @@ examples:
   pytest --raft-record /tmp/cases && manage.py raft determinism --cases /tmp/cases
 
 exit codes:
-  0  all cases are the same under all conditions
-  1  some are not
-  2  there is no case, or no such label, or the commands could not be run
+  0  every case is deterministic
+  1  at least one case is not
+  2  there are no cases, a label is unknown, or the commands could not be run
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ SAME, DIFFERENT, NOT_CHECKED = 0, 1, 2
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("labels", nargs="*", metavar="LABEL", help="apps or commands (default: all of the project)")
-    parser.add_argument("--fixture", action="append", default=[], help="load it before the examples; repeatable")
-    parser.add_argument("--cases", type=Path, metavar="FOLDER", help="cases that `pytest --raft-record` has kept")
+    parser.add_argument("labels", nargs="*", metavar="LABEL", help="apps or commands (default: the whole project)")
+    parser.add_argument("--fixture", action="append", default=[], help="fixture to load first; may be repeated")
+    parser.add_argument("--cases", type=Path, metavar="DIRECTORY", help="cases recorded by `pytest --raft-record`")
     parser.add_argument(
         "--keys",
         action="store_const",
         const=True,
-        help="let automatic keys differ, too (default: on PostgreSQL, whose sequences skip after a rollback)",
+        help="also vary auto-increment primary keys (default on PostgreSQL, whose sequences skip after a rollback)",
     )
 
 
@@ -52,8 +52,8 @@ def run(options: dict[str, Any], output: Output) -> int:
 
     try:
         commands = chosen.commands(options["labels"])
-        with temporary_directory() as folder:
-            cases = chosen.cases_of(commands, options["fixture"], options["cases"], folder)
+        with temporary_directory() as directory:
+            cases = chosen.cases_of(commands, options["fixture"], options["cases"], directory)
             findings, raised = check(cases, keys=options["keys"])
     except (DeterminismError, LookupError, OSError) as error:
         output.line(str(error))
@@ -65,14 +65,14 @@ def run(options: dict[str, Any], output: Output) -> int:
         {
             "cases": len(cases),
             "findings": [report.data(finding) for finding in findings],
-            "raised": [{"case": case.describe(), "words": words} for case, words in raised],
+            "raised": [{"case": case.describe(), "error": text} for case, text in raised],
             "untried": [command.name for command in untried],
         }
     )
     if findings:
         output.line(report.text(findings))
-    for case, words in raised:
-        output.line(f"{case.describe()} raised {words}; was it given the rows that it needs?")
+    for case, text in raised:
+        output.line(f"{case.describe()} raised {text}; does its database have the rows it needs?")
     if untried:
         output.line(f"without a case: {', '.join(command.name for command in untried)}")
     differing = len({id(finding.case) for finding in findings})

@@ -1,9 +1,8 @@
-"""Compare the rows of all nodes: each hashes every replicated table.
+"""Compare the data on all nodes by hashing every replicated table.
 
-Each node takes a snapshot of its database where it stands, goes on with its work, and reads every row of the snapshot.
-Writes go on meanwhile. For each difference the verb names the table, the keys, both values, and the entry since which
-they differ. It also compares what each host computes for itself: generated columns, index expressions and
-materialized views.
+Each node takes a snapshot of its database and hashes every row of it, without blocking writes. For each difference, the
+report shows the table, the keys, both values and the entry at which they diverged. Values that each host computes
+locally are compared too: generated columns, index expressions and materialized views.
 
 examples:
   manage.py raft digest
@@ -11,9 +10,9 @@ examples:
   manage.py raft digest --json | jq .differences
 
 exit codes:
-  0  all nodes are alike
-  1  rows differ, or nothing could be compared; heal a node with `manage.py raft repair --database` on its host
-  2  those that could be compared are alike; others did not answer, or apply no more entries
+  0  all nodes are identical
+  1  rows differ, or nothing could be compared; fix a node with `manage.py raft repair --database` on its host
+  2  the nodes that could be compared are identical; others did not respond or have stopped applying entries
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from raftlog.management.output import Output, table
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("--tables", nargs="+", default=[], metavar="TABLE", help="only these (default: all)")
+    parser.add_argument("--tables", nargs="+", default=[], metavar="TABLE", help="tables to compare (default: all)")
     parser.add_argument("--timeout", type=float, default=30.0, help="seconds to wait for each answer (default: 30)")
 
 
@@ -46,7 +45,7 @@ def run(options: dict[str, Any], output: Output) -> int:
 
 
 def progress_of(members: list[MemberDigest]) -> tuple[int, None, str]:
-    """The rows that all members have hashed, how many there are (not known), and each member's state."""
+    """Return the number of rows hashed so far, the total (unknown), and each member's state."""
     states = ", ".join(f"{each.node_id}: {each.error or each.status.get('state', '')}" for each in members)
     return sum(each.status.get("rows", 0) for each in members), None, states
 
@@ -54,8 +53,8 @@ def progress_of(members: list[MemberDigest]) -> tuple[int, None, str]:
 def show(found: dict[str, Any], output: Output) -> None:
     rows = []
     for node_id, node in found["nodes"].items():
-        rows.append([node_id, node["index"], node["rows"], node["verdict"], node["error"] or node["standing"]])
-    output.show(table(["node", "entry", "rows", "", "why"], rows))
+        rows.append([node_id, node["index"], node["rows"], node["result"], node["error"] or node["standing"]])
+    output.show(table(["node", "entry", "rows", "result", "reason"], rows))
     for difference in found["differences"]:
         for line in difference_lines(difference, found["reference"]):
             output.line(line)

@@ -1,23 +1,22 @@
-"""Adopt a database that has data: its rows become the first state of a new cluster. This host is its first member.
+"""Create a cluster from an existing database, with this host as its first member.
 
-A cluster whose databases are empty needs no command: start its first members. This verb is for a database that
-Django made without raftlog. Set its ENGINE to raftlog's, end all other processes that use it, and run this verb on
-its host. Rows stay where they are, and raftlog's own tables are made beside them. Take a copy of the database
-first.
+You only need this for a database that Django created without raftlog; if the databases are empty, just start the nodes.
+Back up the database, change its ENGINE to raftlog's, stop every process that uses it, and run this command on its host.
+Your rows stay where they are, and raftlog's own tables are created next to them.
 
-MEMBERS names all hosts, and is the same on each of them. The others start with empty folders and databases, and
-wait. `raft add` adds them, and they get a snapshot of the database.
+MEMBERS lists all hosts and is the same on each of them. The other hosts start with empty data directories and
+databases, and wait until `raft add` adds them. They then receive a snapshot of the database.
 
-This host may have a log already, for example because its node was started with an empty database by mistake. Then
-the log is set aside, and the cluster begins anew with the rows that are here. The other hosts must join with
-nothing: the last lines of the output say how.
+If this host already has a log, for example because its node was started with an empty database by mistake, the log is
+moved aside and a new cluster is created from this host's rows. The other hosts must then rejoin with empty databases;
+the output ends with instructions.
 
 If the command is interrupted, run it again.
 
 examples:
   manage.py raft init --adopt
   manage.py raft run                                       on each host
-  manage.py raft add                                       here: takes in all of MEMBERS that wait
+  manage.py raft add                                       on this host, to add the waiting nodes in MEMBERS
 """
 # Its tests are in tests/processes/test_setup_paths.py.
 
@@ -40,28 +39,28 @@ from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refu
 from raftlog.management.output import Output, in_plain_text, steps_in_words
 from raftlog.snapshots.unreplicated import count_rows, look, rows_in_words
 
-# Tables that `migrate` fills, on any database.
+# Tables that `migrate` populates in any database.
 DETERMINISTIC: Final = ("django_migrations", "django_content_type", "auth_permission", "django_site")
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("--adopt", action="store_true", help="the data in the database is the first state")
+    parser.add_argument("--adopt", action="store_true", help="use the database's data as the initial state")
     add_confirm_arguments(parser)
 
 
 def run(options: dict[str, Any], output: Output) -> None:
     if not options["adopt"]:
-        raise CommandError("say --adopt; a cluster whose databases are empty is begun by `raft run` on its members")
+        raise CommandError("Pass --adopt to use existing data. If the databases are empty, just use `raft run`.")
     settings = load_settings()
     refuse_running_node(settings)
-    BaseCommand().check(databases=[])  # as `raft run`
+    BaseCommand().check(databases=[])  # the same checks as `raft run`
     if settings.state_machine != "database":
         raise CommandError(
-            f"STATE_MACHINE is {settings.state_machine!r}: there is no database to adopt. Remove that setting"
+            f"STATE_MACHINE is {settings.state_machine!r}, so there is no database to adopt. Remove that setting."
         )
     tables = prepare(settings, options, output)
     configuration = adopt(settings)
-    output.line(f"{settings.node_id} is the cluster {configuration.cluster_id}, with {len(tables)} tables.", "green")
+    output.line(f"Created cluster {configuration.cluster_id} on {settings.node_id} with {len(tables)} tables.", "green")
     steps = next_steps(settings)
     output.line("Then:")
     output.show(steps_in_words(steps))
@@ -71,22 +70,22 @@ def run(options: dict[str, Any], output: Output) -> None:
 
 
 def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list[str]:
-    """Ask first, and set an earlier log aside. Returns the tables that will be adopted."""
+    """Ask for confirmation and move any earlier log aside. Returns the tables that will be adopted."""
     alias = settings.database
     found = look(alias)
     if not found.tables:
         raise AdoptError(
-            f"DATABASES[{alias!r}] has no tables: there is nothing to adopt. For a new project, start the nodes with "
-            "`manage.py raft run`, then `manage.py migrate`"
+            f"DATABASES[{alias!r}] has no tables, so there is nothing to adopt. For a new project, start the nodes "
+            "with `manage.py raft run`, then run `manage.py migrate`."
         )
     name = connections[alias].settings_dict["NAME"]
     rows = rows_in_words(len(found.tables), count_rows(alias, found.tables))
     earlier = earlier_log(settings, found.applied_index)
     if not earlier and not has_begun(settings):
         refuse_second_cluster(settings, found.tables)
-    question = f"Make {name}, {rows}, the first state of the cluster {settings.cluster}?"
+    question = f"Create the cluster {settings.cluster} from {name} ({rows})?"
     if earlier:
-        question = f"Set {earlier} aside, and make {name}, {rows}, the first state of a new cluster?"
+        question = f"Move {earlier} aside and create a new cluster from {name} ({rows})?"
     confirm_loss(output, question, entries_not_applied(settings) if earlier else Loss(), options)
     if earlier:
         for line in move_directory(settings, now_stamp()):
@@ -95,7 +94,7 @@ def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list
 
 
 def refuse_second_cluster(settings: Settings, tables: list[tuple[str, str]]) -> None:
-    """Raises AdoptError if another host has a cluster with rows of this database, because the database was copied."""
+    """Raise AdoptError if another host has already created a cluster from a copy of this database."""
     member = find_member(settings)
     if member is None:
         return
@@ -103,14 +102,14 @@ def refuse_second_cluster(settings: Settings, tables: list[tuple[str, str]]) -> 
     rows = count_rows(settings.database, tables)
     if sum(count_missing(member, settings.database, tables).values()) < rows:
         fields = {"address": settings.address, "member": member.node_id}
-        detail = f"{member.node_id} has rows that are here too"
+        detail = f"{member.node_id} already has rows of this database"
         raise AdoptError(
             in_plain_text(describe_condition("not_adopted_here", settings.node_id, **fields, detail=detail))
         )
 
 
 def next_steps(settings: Settings) -> list[dict[str, str]]:
-    """The commands that bring all of MEMBERS into the cluster, each with its host."""
+    """Return the commands that bring all of MEMBERS into the cluster, each with the host to run it on."""
     here = settings.node_id
     steps = [raft_step(here, "run")]
     others = {node_id: address for node_id, address in settings.members.items() if node_id != here}
@@ -120,7 +119,7 @@ def next_steps(settings: Settings) -> list[dict[str, str]]:
         except (RaftlogError, OSError):
             steps.append(raft_step(node_id, "run"))
             continue
-        if cluster_id:  # else it waits already
+        if cluster_id:  # otherwise it is already waiting to be added
             steps.append({"on": node_id, "run": STOP})
             steps += [raft_step(node_id, "recover --rejoin"), raft_step(node_id, "run")]
     return [*steps, raft_step(here, "add")] if others else steps

@@ -1,12 +1,12 @@
-"""Take raftlog out of this host's database, which Django's own ENGINE then opens as any other.
+"""Remove raftlog from this host's database, so that you can return to Django's stock ENGINE.
 
-The project's tables stay as they are. This verb removes raftlog's own tables, and its functions and triggers in
-PostgreSQL. It sets the folder of the log aside. If it is interrupted, run it again.
+Your tables are left unchanged. The command drops raftlog's own tables (and its functions and triggers on PostgreSQL)
+and moves the data directory aside. If it is interrupted, run it again.
 
-First stop the site on every host, then the node of this host. Leave the other nodes running, because the command
-asks them whether this database has every acknowledged write. It refuses if they have later writes, or if too few of
-them answer. With --force it continues anyway, for example because they are gone for good, or because the cluster
-carries on without this host (run `raft remove` first in that case).
+First stop the site on every host, then this host's node. Leave the other nodes running, because the command asks them
+whether this database has every acknowledged write. It refuses if they have later writes, or if too few of them respond.
+Use --force to continue anyway, for example if they are permanently gone, or if the cluster carries on without this host
+(run `raft remove` first in that case).
 
 examples:
   manage.py raft leave
@@ -49,7 +49,7 @@ def run(options: dict[str, Any], output: Output) -> None:
                 "it is, use --force."
             )
         output.line(warning, style="yellow")
-    question = f"Take raftlog out of {name}? It is replicated no more."
+    question = f"Remove raftlog from {name}? The database will no longer be replicated."
     confirm_loss(output, question, entries_not_applied(settings), options)
     done = leave(settings, now_stamp())
     for line in done:
@@ -57,7 +57,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     ours = connections[settings.database].settings_dict["ENGINE"]
     engine = next((stock for stock, name in ENGINES.items() if name == ours), ours)
     output.line(
-        f"Now set the ENGINE of DATABASES[{settings.database!r}] to {engine!r}, and take raftlog out of "
+        f"Now set the ENGINE of DATABASES[{settings.database!r}] to {engine!r}, and remove raftlog from "
         "MIDDLEWARE, DATABASE_ROUTERS and INSTALLED_APPS. Writes on other hosts no longer reach this database.",
         style="green",
     )

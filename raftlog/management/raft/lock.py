@@ -1,26 +1,26 @@
-"""Run a command while holding a lock of the whole cluster.
+"""Run a command while holding a cluster-wide lock.
 
-This verb waits for the lock, in the order of those who ask. Then it runs the command, and ends with its exit code. It
-renews the lock meanwhile. The lock can still be lost, if there is no majority for most of --ttl. Then the command gets
-SIGTERM and later SIGKILL, before another process can have the lock. That works even if this process is stopped or
-killed. The command finds the fencing token in RAFTLOG_FENCE. SIGTERM, SIGHUP and SIGINT are passed on.
+Waits for the lock (first come, first served), runs the command while renewing the lock, and exits with the command's
+exit code. The lock can still be lost if there is no majority for most of --ttl. In that case the command receives
+SIGTERM and then SIGKILL before another process can acquire the lock, even if this process is stopped or killed. The
+fencing token is passed in RAFTLOG_FENCE. SIGTERM, SIGHUP and SIGINT are forwarded.
 
-One container of many runs the deployment step. The others wait for it, see that it is done, and skip it:
+With --once, one of many containers runs a deployment step, while the others wait for it to finish and then skip it:
 
   manage.py raft lock deploy --once "$RELEASE" -- python manage.py migrate
 
-If the tables of locks are missing, this verb makes them first (`migrate raftlog_locks`). A migration holds back
-renewals: --ttl must be longer than twice the longest single migration.
+If the lock tables are missing, they are created first (`migrate raftlog_locks`). Migrations delay renewals, so --ttl
+must be more than twice as long as the longest single migration.
 
 examples:
-  manage.py raft lock nightly --wait 0 -- python manage.py report     not while another host does it
+  manage.py raft lock nightly --wait 0 -- python manage.py report     skip it if another host is running it
   manage.py raft lock import --ttl 30 -- ./import.sh
 
 exit codes:
-  0 to 255  the command's (128 + N: ended by signal N; 127: it could not be started); 0 too if --once was done before
-  75        the lock was not to be had within --wait; the command was not run
-  76        the lock was lost, and the command was ended
-  1         no node, no majority, a mistake in the arguments: the message says which
+  0 to 255  the command's own (128 + N: killed by signal N; 127: could not be started); 0 if skipped by --once
+  75        the lock was not acquired within --wait, and the command was not run
+  76        the lock was lost, and the command was terminated
+  1         no node, no majority, or invalid arguments; the message says which
 """
 
 from __future__ import annotations
@@ -40,25 +40,25 @@ from raftlog.exceptions import NotMigrated, RaftlogError
 from raftlog.management.output import Output
 from raftlog.runtime import clock
 
-BATTERY = "raftlog.contrib.locks"
-JSON_HELP = ""  # it has no --json
-PREPARE_TIMEOUT: Final = 60.0  # seconds to make the tables of locks
-LONGEST_PAUSE: Final = 1.0  # seconds between two attempts
+REQUIRED_APP = "raftlog.contrib.locks"
+JSON_HELP = ""  # no --json option
+PREPARE_TIMEOUT: Final = 60.0  # seconds to create the lock tables
+LONGEST_PAUSE: Final = 1.0  # seconds between attempts
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("lock", metavar="NAME", help="the lock")
-    parser.add_argument("--ttl", type=float, default=60.0, help="seconds after which a dead holder is forgotten")
+    parser.add_argument("lock", metavar="NAME", help="name of the lock")
+    parser.add_argument("--ttl", type=float, default=60.0, help="seconds until a dead holder's lock expires")
     waiting = parser.add_mutually_exclusive_group()
-    waiting.add_argument("--wait", type=float, help="seconds to wait for it (default: for ever)")
-    waiting.add_argument("--nonblocking", action="store_const", const=0.0, dest="wait", help="as --wait 0")
-    parser.add_argument("--once", metavar="KEY", help="run it once for each KEY, in the whole cluster")
+    waiting.add_argument("--wait", type=float, help="seconds to wait for the lock (default: forever)")
+    waiting.add_argument("--nonblocking", action="store_const", const=0.0, dest="wait", help="same as --wait 0")
+    parser.add_argument("--once", metavar="KEY", help="run the command only once per KEY across the cluster")
     add_command(parser)
 
 
 def add_command(parser: CommandParser) -> None:
-    # PARSER keeps a "--" of the command's own, and options that follow its name.
-    parser.add_argument("command", nargs=argparse.PARSER, metavar="-- CMD", help="what to run, with its arguments")
+    # PARSER preserves the command's own "--" and any options after its name.
+    parser.add_argument("command", nargs=argparse.PARSER, metavar="-- CMD", help="the command and its arguments")
 
 
 def command_of(options: dict[str, Any]) -> list[str]:
@@ -76,9 +76,9 @@ def run(options: dict[str, Any], output: Output) -> int:
         output.note(f"raft lock: {text}")
 
     name, key = options["lock"], options["once"]
-    # Checked first: with a wrong key the command would run, and could not be noted as done.
+    # Validate the key first, or the command would run but could not be recorded as done.
     if key is not None and (not 0 < len(key) <= NAME_LENGTH or "\0" in key):
-        raise CommandError(f"the key of a step has {len(key)} characters; give it 1 to {NAME_LENGTH}, no NUL")
+        raise CommandError(f"The --once key has {len(key)} characters. It must have 1 to {NAME_LENGTH}, and no NUL.")
     try:
         wanted = Wanted(name, options["ttl"], options["wait"])
     except ValueError as error:
@@ -91,26 +91,26 @@ def run(options: dict[str, Any], output: Output) -> int:
         except LockNotAcquired as error:
             say(str(error))
             return NOT_HELD
-        except Stopped:  # the end of this process also takes back the request for the lock
+        except Stopped:  # exiting also cancels the pending lock request
             return 128 + signals.received
         try:
             # This host has applied the log at least up to the entry that gave it the lock.
             if key and Done.objects.filter(name=fence.name, key=key).exists():
-                say(f"{key!r} is done already")
+                say(f"{key!r} is already done")
                 return 0
             code = run_under(fence, command_of(options), signals, say=say)
             if key and code == 0:
                 try:
                     commands.complete.propose(name=name, owner=fence.owner, key=key)
                 except RaftlogError as error:
-                    raise CommandError(f"the command has run, but {key!r} may not be noted as done: {error}") from error
+                    raise CommandError(f"The command ran, but {key!r} may not be recorded as done: {error}") from error
             return code
         finally:
             api.release(fence)
 
 
 def prepare(say: Callable[[str], None]) -> None:
-    """Make the tables of locks if they are missing. Many hosts may try it at once, and one of them succeeds."""
+    """Create the lock tables if they are missing. If several hosts try at once, one of them succeeds."""
     deadline = clock.monotonic() + PREPARE_TIMEOUT
     while True:
         try:
@@ -118,10 +118,10 @@ def prepare(say: Callable[[str], None]) -> None:
         except NotMigrated as error:
             missing: Exception = error
         try:
-            say("the tables of locks are made first")
+            say("creating the lock tables")
             call_command("migrate", "raftlog_locks", verbosity=0, interactive=False, skip_checks=True)
-        except DatabaseError as error:  # another host was faster, or no leader is there yet
+        except DatabaseError as error:  # another host was faster, or there is no leader yet
             missing = error
         if clock.monotonic() >= deadline:
-            raise CommandError(f"the tables of locks could not be made: {missing}. See `raft status`") from missing
+            raise CommandError(f"Could not create the lock tables: {missing}. See `raft status`.") from missing
         clock.sleep(random.SystemRandom().uniform(0, LONGEST_PAUSE))

@@ -1,11 +1,10 @@
-"""List the locks: holders, waiters, fencing tokens, when they expire; or take one away.
+"""List locks with their holders, waiters, fencing tokens and expiry, or force one to be released.
 
-The list comes from this host's database. `expires in` counts from the last command of any lock, because the clock
-of the locks stands still between commands. A lock whose value is below zero is free for the next process that asks.
+The list is read from this host's database. `expires in` is relative to the most recent lock operation, because the lock
+clock only advances with those. A negative value means that the next process to ask will get the lock.
 
---release NAME takes the lock from its holder. The holder notices that at its next renewal, within a third of its
-ttl. Until then two processes may hold the lock. So use it only if the holder is gone, or if fencing tokens protect
-your data.
+--release NAME takes the lock away from its holder, which notices at its next renewal, within a third of its TTL. Until
+then, two processes may hold the lock, so only do this if the holder is gone or fencing tokens protect your data.
 
 examples:
   manage.py raft locks
@@ -22,12 +21,12 @@ from django.core.management.base import CommandError, CommandParser
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table
 
-BATTERY = "raftlog.contrib.locks"
+REQUIRED_APP = "raftlog.contrib.locks"
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("--release", metavar="NAME", help="take this lock from its holders; asks first")
-    parser.add_argument("--token", type=int, default=0, help="with --release: only from the holder with this token")
+    parser.add_argument("--release", metavar="NAME", help="force this lock to be released, after confirmation")
+    parser.add_argument("--token", type=int, default=0, help="with --release, only release the holder with this token")
     add_noinput_argument(parser)
 
 
@@ -51,7 +50,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         for each in found
     ]
     if rows:
-        output.show(table(("lock", "", "token", "who", "since (UTC)", "expires in"), rows))
+        output.show(table(("lock", "state", "token", "process", "since (UTC)", "expires in"), rows))
     else:
         output.line("no locks are held")
 
@@ -63,11 +62,11 @@ def _release(found: list[dict[str, Any]], options: dict[str, Any], output: Outpu
     held = [each for each in found if each["name"] == name and each["state"] == "holds" and token in (0, each["token"])]
     if not held:
         what = f" with token {token}" if token else ""
-        raise CommandError(f"nobody holds {name!r}{what}: `manage.py raft locks` lists the locks")
+        raise CommandError(f"Lock {name!r} is not held{what}. Run `manage.py raft locks` to list the locks.")
     for each in held:
         output.line(f"{name}: held by {each['who']} since {each['since']}, token {each['token']}")
-    confirm(output, "Take it away? The holder may go on until its next renewal.", options)
-    # By their tokens: another process may have got the lock while the question was open.
+    confirm(output, "Release the lock? Its holder may keep working until its next renewal.", options)
+    # Release by token, because another process may have acquired the lock during the prompt.
     count = sum(force_release(name, each["token"]) for each in held)
     output.result({"released": count})
-    output.line(f"{name}: taken away from {count}", style="green")
+    output.line(f"{name}: released {count} holder(s)", style="green")

@@ -1,21 +1,20 @@
-"""Show entries of the log, decoded: commands with their arguments, transactions with their rows.
+"""Show decoded log entries: commands with their arguments, and transactions with their rows.
 
-The entries come from this host's node, from another one (--node), or from a folder (--data-dir). If no node
-answers, they come from DATA_DIR. A folder is only read, and not locked. So this works beside a running node, and on
-a copy.
+Entries are read from this host's node, another node (--node) or a data directory (--data-dir). If the local node does
+not respond, they are read from DATA_DIR. A directory is neither changed nor locked, so it may be a copy or belong to a
+running node.
 
-Without --from it shows the newest entries, the oldest of them first. A * marks an entry that is not committed:
-another leader may still replace it. Values of a row have the names of their columns, or numbers if the table had
-another shape then.
+Without --from, the most recent entries are shown, oldest first. A * marks an uncommitted entry, which a new leader may
+still replace. Row values are labeled with column names, or with positions if the table's schema has changed since.
 
 examples:
-  manage.py raft log                                     the newest 50 entries
-  manage.py raft log --from 1200 --limit 200             a page, from an index on
+  manage.py raft log                                     the last 50 entries
+  manage.py raft log --from 1200 --limit 200             200 entries, starting at index 1200
   manage.py raft log --command shop.buy --since "2026-03-01 12:00"
   manage.py raft log --kind transaction --grep 'shop_item.*id=7'
-  manage.py raft log --follow                            new entries as they are committed; Ctrl-C ends it
-  manage.py raft log --data-dir /tmp/copy/raft --json    a copied folder, as JSON lines
-  manage.py raft log --no-arguments                      no value of the application's, to show to others
+  manage.py raft log --follow                            new entries as they are committed, until Ctrl-C
+  manage.py raft log --data-dir /tmp/copy/raft --json    a copied data directory, as JSON lines
+  manage.py raft log --no-arguments                      hide application data, so that you can share the output
 """
 
 from __future__ import annotations
@@ -35,26 +34,24 @@ from raftlog.conf import load_settings
 from raftlog.management.output import Output
 from raftlog.runtime import clock
 
-FOLLOW_INTERVAL: Final = 0.3  # seconds between two looks for new entries
-
-
-JSON_HELP = "print one JSON object a line, one for each entry"
+FOLLOW_INTERVAL: Final = 0.3  # seconds between polls for new entries
+JSON_HELP = "print each entry as a JSON object on its own line"
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("--from", type=int, dest="first", metavar="INDEX", help="the first entry to look at")
-    parser.add_argument("--to", type=int, dest="last", metavar="INDEX", help="the last one")
-    parser.add_argument("--limit", type=int, default=50, help="show at most so many (default: 50)")
-    parser.add_argument("--term", type=int, help="only of this term")
-    parser.add_argument("--kind", choices=sorted(KIND_NAMES.values()), help="only of this kind")
-    parser.add_argument("--command", metavar="NAME", help="only this command")
-    parser.add_argument("--since", metavar="TIME", help="only from this log time on, such as 2026-03-01T12:00:00")
-    parser.add_argument("--until", metavar="TIME", help="only up to it")
-    parser.add_argument("--grep", metavar="REGEX", help="only where the line shown matches")
-    parser.add_argument("--no-arguments", action="store_true", help="hide arguments and values of rows")
-    parser.add_argument("--follow", action="store_true", help="go on with new entries")
-    parser.add_argument("--node", metavar="ID", help="ask this member")
-    parser.add_argument("--data-dir", metavar="PATH", help="read this folder")
+    parser.add_argument("--from", type=int, dest="first", metavar="INDEX", help="start at this index")
+    parser.add_argument("--to", type=int, dest="last", metavar="INDEX", help="stop at this index")
+    parser.add_argument("--limit", type=int, default=50, help="maximum number of entries to show (default: 50)")
+    parser.add_argument("--term", type=int, help="only entries of this term")
+    parser.add_argument("--kind", choices=sorted(KIND_NAMES.values()), help="only entries of this kind")
+    parser.add_argument("--command", metavar="NAME", help="only calls of this command")
+    parser.add_argument("--since", metavar="TIME", help="earliest log time, such as 2026-03-01T12:00:00")
+    parser.add_argument("--until", metavar="TIME", help="latest log time")
+    parser.add_argument("--grep", metavar="REGEX", help="only entries whose output line matches")
+    parser.add_argument("--no-arguments", action="store_true", help="hide command arguments and row values")
+    parser.add_argument("--follow", action="store_true", help="keep printing new entries")
+    parser.add_argument("--node", metavar="ID", help="read from this member")
+    parser.add_argument("--data-dir", metavar="PATH", help="read from this data directory")
 
 
 def run(options: dict[str, Any], output: Output) -> None:
@@ -105,12 +102,12 @@ def rendered(entry: dict[str, Any]) -> str:
 
 
 def matching(options: dict[str, Any]) -> Matches:
-    """The filter that the options describe. Raises CommandError if one of them cannot be read."""
+    """Build the entry filter from the options. Raises CommandError if one of them is invalid."""
     since, until = moment(options["since"], "--since"), moment(options["until"], "--until")
     try:
         pattern = re.compile(options["grep"]) if options["grep"] else None
     except re.error as error:
-        raise CommandError(f"--grep {options['grep']}: {error}. Give a regular expression of Python") from error
+        raise CommandError(f"--grep {options['grep']}: {error}. Use a Python regular expression.") from error
 
     def matches(entry: dict[str, Any]) -> bool:
         return (
@@ -124,12 +121,12 @@ def matching(options: dict[str, Any]) -> Matches:
 
 
 def moment(text: str | None, option: str) -> datetime.datetime | None:
-    """The value of an option that is a time. Raises CommandError if the text is no time."""
+    """Parse the value of a date and time option. Raises CommandError if it is invalid."""
     if text is None:
         return None
     try:
         parsed = parse_datetime(text) or datetime.datetime.strptime(text, "%Y-%m-%d")
     except ValueError as error:
-        hint = "write it as 2026-03-01T12:00:00, in the time zone of the settings or with +00:00"
+        hint = "use the format 2026-03-01T12:00:00, in TIME_ZONE or with an offset such as +00:00"
         raise CommandError(f"{option} {text}: {hint}") from error
     return timezone.make_aware(parsed) if timezone.is_naive(parsed) else parsed

@@ -1,18 +1,18 @@
-"""Show the members as the leader knows them: voters, learners, and a change under way.
+"""Show the leader's view of the membership: voters, learners and any change in progress.
 
-A voter counts for majorities. A learner gets the log, and does not count. An added node learns first, and becomes a
-voter by itself once it has caught up.
+Voters count toward the majority. Learners receive the log but do not count. A new node starts as a learner and becomes
+a voter automatically once it has caught up.
 
 columns:
-  priority   the voter with the highest one gets the leadership, if it may lead (raft promote ID --priority N)
-  may lead   no: its disk is full or does not answer, or its database is not the log's (raft status says what)
+  priority   the eligible voter with the highest priority becomes the leader (raft update ID --priority N)
+  may lead   "no" if its disk is full or stalled, or its database does not match the log (see raft status)
 
 examples:
   manage.py raft members
-  manage.py raft members --abandon       give up a change whose new voters still learn
+  manage.py raft members --abandon       cancel a change whose new voters are still catching up
   manage.py raft members --json
 
-see also: raft add, raft remove, raft replace, raft promote, raft transfer
+see also: raft add, raft remove, raft replace, raft promote, raft update, raft transfer
 """
 
 from __future__ import annotations
@@ -27,28 +27,28 @@ from raftlog.consensus.configuration import Configuration
 from raftlog.management.confirm import add_noinput_argument
 from raftlog.management.output import Output, table
 
-COLUMNS = ("node", "part", "leads", "priority", "may lead", "connected", "lag", "address")
+COLUMNS = ("node", "role", "leader", "priority", "may lead", "connected", "lag", "address")
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("--abandon", action="store_true", help="give up the change that is under way")
+    parser.add_argument("--abandon", action="store_true", help="cancel the membership change in progress")
 
 
 def add_change_arguments(parser: CommandParser) -> None:
-    """For a verb that calls carry_out()."""
-    parser.add_argument("--timeout", type=float, default=60.0, help="seconds to follow the change (default: 60)")
+    """Add the options that carry_out() reads."""
+    parser.add_argument("--timeout", type=float, default=60.0, help="seconds to wait for the change (default: 60)")
     add_noinput_argument(parser)
 
 
 def settled_cluster(options: dict[str, Any]) -> Cluster:
-    """The cluster, once the change that an interrupted command may have begun is over."""
+    """Return the cluster once any change started by an interrupted command has finished."""
     cluster = Cluster(load_settings())
     cluster.settle(options["timeout"])
     return cluster
 
 
 def carry_out(cluster: Cluster, steps: list[Configuration], options: dict[str, Any], output: Output) -> None:
-    """Make each step in turn, and follow it until it is done. A step that is in force already is skipped."""
+    """Apply each configuration in turn and wait for it to commit, skipping one that is already in effect."""
     with output.progress("entries", in_bytes=False) as on_progress:
         for step in steps:
             if step != cluster.configuration:
@@ -65,15 +65,17 @@ def run(options: dict[str, Any], output: Output) -> None:
     configuration = cluster.configuration
     rows = []
     for node_id, member in cluster.members.items():
-        part = "voter" if member["voter"] else "learner"
+        role = "voter" if member["voter"] else "learner"
         if node_id in configuration.goal_voters and node_id not in configuration.voters:
-            part = "learner, to become a voter"
+            role = "learner, becoming a voter"
         elif configuration.goal_members and node_id not in configuration.goal_members:
-            part = f"{part}, to leave"
+            role = f"{role}, leaving"
         is_leader = node_id == cluster.leader_id
         connected = is_leader or member["connected"]
-        fit = member["may_lead"] if member["voter"] else None
-        rows.append([node_id, part, is_leader, member["priority"], fit, connected, member["lag"], member["address"]])
+        may_lead = member["may_lead"] if member["voter"] else None
+        rows.append(
+            [node_id, role, is_leader, member["priority"], may_lead, connected, member["lag"], member["address"]]
+        )
     output.result(
         {"leader_id": cluster.leader_id, "index": cluster.status["configuration_index"]}
         | {"configuration": cluster.status["configuration"], "members": cluster.members}

@@ -1,10 +1,10 @@
-"""Print the metrics of this host's node, in Prometheus's text format.
+"""Print the metrics of this host's node in the Prometheus text format.
 
-The view "metrics" of raftlog.urls serves the same text (docs/reference/metrics.md).
+The "metrics" view in raftlog.urls serves the same text.
 
 examples:
   manage.py raft metrics
-  manage.py raft metrics > /var/lib/node_exporter/raftlog.prom      by cron, for the textfile collector
+  manage.py raft metrics > /var/lib/node_exporter/raftlog.prom      from cron, for the textfile collector
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.output import Output
 
-JSON_HELP = ""  # it has no --json
+JSON_HELP = ""  # no --json option
 
 
 def add_arguments(parser: CommandParser) -> None:

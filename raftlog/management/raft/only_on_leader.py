@@ -1,20 +1,20 @@
-"""Keep a command running on exactly one host: the one that wins an election of its own.
+"""Keep a command running on exactly one host, chosen by an election of its own.
 
-Start this verb on every host, with systemd, supervisor or in a container. One host runs the command, and the others
-wait. When the command ends, a host that waits may win, or this one starts it again. If the host dies, another one
-starts it within about --ttl seconds. A host that is cut off loses the election. Its command gets SIGTERM and then
-SIGKILL before another host can win, even if this process is stopped or killed. RAFTLOG_FENCE holds a number that grows
-from run to run.
+Start this on every host, under systemd, supervisor or in a container. One host runs the command while the others wait.
+When the command exits, either a waiting host takes over or this one restarts it. If the host dies, another starts the
+command within about --ttl seconds. A host that is cut off loses its leadership: its command receives SIGTERM and then
+SIGKILL before another host can win, even if this process is stopped or killed. RAFTLOG_FENCE holds a fencing token that
+increases with every run.
 
-`raft lock --once KEY` is for cron: it runs a command once for each key.
+For cron jobs, see `raft lock --once KEY`, which runs a command once per key.
 
 examples:
   manage.py raft only-on-leader -- celery -A shop beat
   manage.py raft only-on-leader --name mails -- python manage.py send_mails
 
 exit codes:
-  0  told to stop by a signal, and the command ended
-  1  a mistake in the arguments, or the tables are missing
+  0  stopped by a signal, and the command has exited
+  1  invalid arguments, or the lock tables are missing
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ from raftlog.management.output import Output
 from raftlog.management.raft.lock import add_command, command_of
 from raftlog.runtime import clock
 
-BATTERY = "raftlog.contrib.locks"
-JSON_HELP = ""  # it has no --json
-PAUSE: Final = 1.0  # seconds after the end of the command, in which another host may win
+REQUIRED_APP = "raftlog.contrib.locks"
+JSON_HELP = ""  # no --json option
+PAUSE: Final = 1.0  # seconds to wait after the command exits, so that another host can win
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("--name", default="leader", help="of the election: one for each command (default: leader)")
-    parser.add_argument("--ttl", type=float, default=DEFAULT_TTL, help=f"seconds (default: {DEFAULT_TTL:g})")
+    parser.add_argument("--name", default="leader", help="election name; use one per command (default: leader)")
+    parser.add_argument("--ttl", type=float, default=DEFAULT_TTL, help=f"lease in seconds (default: {DEFAULT_TTL:g})")
     add_command(parser)
 
 

@@ -1,18 +1,18 @@
-"""After a majority is gone for good: begin a new cluster with the log of a survivor.
+"""Create a new cluster from a survivor's log after a majority has been permanently lost.
 
-Use this verb only if the other hosts will never come back. If a majority can be started, start it instead. Stop the
-nodes of all survivors first. Without --execute nothing is changed. The verb then shows what each survivor has, what
-may be lost, and what would be done.
+Use this only if the other hosts will never come back; if you can start a majority, do that instead. Stop all surviving
+nodes first. Without --execute, this is a dry run that shows what each survivor has, what may be lost and what would be
+done.
 
-The survivor with the newest log becomes the only voter, under a new cluster id. Then the other survivors join with
-an empty folder. Nodes of the old cluster that come back are refused, since they have the old id. They can join in
-the same way.
+The survivor with the most recent log becomes the only voter of a cluster with a new ID, and the other survivors then
+join it with empty data directories. Nodes of the old cluster that come back are rejected because they have the old ID,
+but they can rejoin in the same way.
 
 examples:
-  manage.py raft recover --report > b.json                 on b: what its folder has; copy it to a
-  manage.py raft recover --survivor b.json                 on a: a dry run
-  manage.py raft recover --survivor b.json --execute       on a: asks, then does it; then `raft run`
-  manage.py raft recover --rejoin                          on b: sets folder and database aside; then `raft run`
+  manage.py raft recover --report > b.json                 on b: describe its log; copy the file to a
+  manage.py raft recover --survivor b.json                 on a: dry run
+  manage.py raft recover --survivor b.json --execute       on a: confirm and recover; then `raft run`
+  manage.py raft recover --rejoin                          on b: move its log and database aside; then `raft run`
   manage.py raft add b ws://10.0.0.2:8000                  on a
 """
 
@@ -41,17 +41,17 @@ def add_arguments(parser: CommandParser) -> None:
         action="append",
         default=[],
         metavar="PATH",
-        help="another survivor: its DATA_DIR or a copy of it, or a report of --report; may be repeated",
+        help="another survivor's DATA_DIR, a copy of it, or its --report output; may be repeated",
     )
     what = parser.add_mutually_exclusive_group()
-    what.add_argument("--report", action="store_true", help="print what this node's folder has, as JSON")
-    what.add_argument("--execute", action="store_true", help="do it, after asking")
+    what.add_argument("--report", action="store_true", help="describe this node's data directory as JSON")
+    what.add_argument("--execute", action="store_true", help="perform the recovery, after confirmation")
     what.add_argument(
-        "--rejoin", action="store_true", help="set this host's folder and database aside, so that it can be added"
+        "--rejoin", action="store_true", help="move this host's data directory and database aside so it can be added"
     )
     add_confirm_arguments(parser)
     parser.add_argument(
-        "--timeout", type=float, default=2.0, help="seconds to wait whether a lost member answers (default: 2)"
+        "--timeout", type=float, default=2.0, help="seconds to wait for each lost member to respond (default: 2)"
     )
 
 
@@ -67,7 +67,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         return
     others = [read(path) for path in options["survivor"]]
     if options["execute"] and local.configuration.recovered_from and local.configuration_index == local.last_index:
-        # An earlier run has written its last step, and may have been killed before it could say so.
+        # An earlier run completed its last step, but may have been killed before reporting it.
         output.line(f"Already done: the new cluster's id is {local.cluster_id}. Then:", style="green")
         output.show(steps_in_words(steps := next_steps(local, others)))
         output.result({"done": True, "cluster_id": local.cluster_id, "steps": steps})
@@ -77,28 +77,28 @@ def run(options: dict[str, Any], output: Output) -> None:
     show(plan, output)
     answer = as_data(plan) | {"done": False}
     if not options["execute"]:
-        output.line("Nothing was changed. With --execute this is done.", style="bold")
+        output.line("Nothing was changed. Add --execute to perform the recovery.", style="bold")
     else:
-        confirm(output, f"Begin a new cluster without {', '.join(plan.lost)}, for good?", options)
+        confirm(output, f"Create a new cluster that permanently excludes {', '.join(plan.lost)}?", options)
         configuration = carry_out(plan, settings)
         answer |= {"done": True, "cluster_id": configuration.cluster_id}
         output.line(f"Done: the new cluster's id is {configuration.cluster_id}.", style="green")
     output.line("Then:")
     output.show(steps_in_words(steps := next_steps(local, others)))
     output.line(
-        f"{', '.join(plan.lost)}, should they come back, are refused: `raft recover --rejoin` there, too, before "
-        "their nodes are started. Together they could still serve whoever reaches only them."
+        f"The new cluster rejects {', '.join(plan.lost)}. If they come back, run `raft recover --rejoin` on them "
+        "before starting their nodes, because together they could still serve clients that reach only them."
     )
     output.result(answer | {"steps": steps})
 
 
 def rejoin(settings: Settings, options: dict[str, Any], output: Output) -> None:
-    question = f"Set the folder and the database of {settings.node_id} aside, so that it can join with nothing?"
+    question = f"Move the data directory and database of {settings.node_id} aside so that it can rejoin empty?"
     confirm_loss(output, question, rows_that_no_member_has(settings), options)
     notes: list[str] = []
     try:
         move_aside(settings, notes.append)
-    finally:  # after an error, too: the folder may have moved
+    finally:  # the directory may have been moved even if there was an error
         for note in notes:
             output.line(note)
     member = next((each for each in settings.members if each != settings.node_id), "a member")
@@ -109,52 +109,52 @@ def rejoin(settings: Settings, options: dict[str, Any], output: Output) -> None:
 
 
 def refuse_if_alive(plan: Plan, settings: Settings, timeout: float) -> None:
-    """Raises SurvivorError if a lost member answers, at its address in the log or in MEMBERS."""
+    """Raise SurvivorError if a lost member responds at its address in the log or in MEMBERS."""
     lost = [(node_id, plan.configuration.servers[node_id].address) for node_id in plan.lost]
     moved = [(node_id, settings.members[node_id]) for node_id in plan.lost if node_id in settings.members]
     for node_id, address in dict.fromkeys(lost + moved):
         try:
             status = fetch_status(settings, address, timeout=timeout)
         except (RaftlogError, OSError) as error:
-            if "close code" in str(error) or "no answer" in str(error):  # somebody takes connections there
+            if "close code" in str(error) or "no answer" in str(error):  # something is accepting connections
                 raise SurvivorError(
-                    f"{node_id} may not be gone: {error}. End its process, or turn its host off, first"
+                    f"{node_id} may not be gone: {error}. Stop its process or shut down its host first."
                 ) from error
             continue
         if status["node_id"] == node_id and status["cluster_id"] == plan.configuration.cluster_id:
             raise SurvivorError(
-                f"{node_id} is not gone: it answers at {address}. Start this node, too, and see `raft status`; or stop "
-                "it for good, or name it as a --survivor"
+                f"{node_id} is not gone: it responds at {address}. Start this node too and check `raft status`. "
+                f"Otherwise, stop {node_id} permanently or pass it as a --survivor."
             )
 
 
 def show(plan: Plan, output: Output) -> None:
     survivors = [plan.survivor, *plan.others]
     rows = [
-        (each.node_id, each.last_index, each.last_term, utc(each.last_log_time), each.current_term, part(plan, each))
+        (each.node_id, each.last_index, each.last_term, utc(each.last_log_time), each.current_term, role(plan, each))
         for each in survivors
     ]
-    columns = ["survivor", "last entry", "of term", "log time", "has seen term", "then"]
+    columns = ["survivor", "last entry", "entry term", "log time", "current term", "after recovery"]
     output.show(table(columns, rows, title=f"cluster {plan.survivor.cluster}, id {plan.configuration.cluster_id}"))
-    output.line(f"lost for good: {', '.join(plan.lost)}")
+    output.line(f"Permanently lost: {', '.join(plan.lost)}")
     output.line(what_may_be_lost(plan), style="yellow" if plan.may_lose else None)
 
 
 def what_may_be_lost(plan: Plan) -> str:
     if not plan.may_lose:
-        return "Nothing that was acknowledged is lost: no majority was without one of these survivors."
+        return "No acknowledged write is lost, because every majority included one of these survivors."
     survivor = plan.survivor
     text = (
-        f"May be lost: whatever was acknowledged after entry {survivor.last_index}, from "
-        f"{utc(survivor.last_log_time)} on. {', '.join(plan.lost)} could commit without these survivors."
+        f"May be lost: any write acknowledged after entry {survivor.last_index} ({utc(survivor.last_log_time)}), "
+        f"because {', '.join(plan.lost)} could commit without these survivors."
     )
     if plan.later_term:
-        text += f" An election of term {plan.later_term} was seen later, so somebody may have led and written since."
+        text += f" A later election (term {plan.later_term}) was seen, so another leader may have accepted writes."
     return text
 
 
-def part(plan: Plan, survivor: Survivor) -> str:
-    return "the only voter at first" if survivor is plan.survivor else "joins with an empty folder"
+def role(plan: Plan, survivor: Survivor) -> str:
+    return "initially the only voter" if survivor is plan.survivor else "joins with an empty data directory"
 
 
 def next_steps(local: Survivor, others: list[Survivor]) -> list[dict[str, str]]:

@@ -1,11 +1,11 @@
-"""Take nodes out of the cluster. They stop once they hear of it.
+"""Remove nodes from the cluster. A node stops when it learns that it was removed.
 
-The nodes may be up or down. A leader that is removed hands leadership over first. The verb refuses unless
-a majority of the remaining voters can be reached.
+The nodes may be up or down. A leader transfers leadership before it is removed. The change is refused unless a majority
+of the remaining voters is reachable.
 
 examples:
   manage.py raft remove d
-  manage.py raft remove d e --noinput     both in one step
+  manage.py raft remove d e --noinput     remove both in a single change
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         if node_id in target.servers:
             target = target.without(node_id)
     names = ", ".join(node_ids)
-    change = f"{tolerance(len(before.voters))}; then {tolerance(len(target.voters))}"
+    change = f"Before: {tolerance(len(before.voters))}. After: {tolerance(len(target.voters))}"
     if target != before:
         cluster.refuse_impossible(target)
         confirm(output, f"Remove {names}? {change}.", options)

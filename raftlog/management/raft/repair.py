@@ -1,31 +1,31 @@
-"""Mend this host's damaged log, or with --database a database that differs from the majority's.
+"""Repair this host's damaged log or, with --database, rebuild a database that has diverged.
 
-Stop the node first, and look for the cause of the damage.
+Stop the node first, and investigate the cause of the damage.
 
-The log is damaged if the node refuses to start with LogDamaged, or if its status says so. Without --execute this verb
-changes nothing. It shows what is damaged, which entries are lost, and what would be done. With --execute it keeps the
-damaged files in DATA_DIR/damaged-…, and cuts the log before the first damaged entry. Then start the node as usual.
-The node may have acknowledged the entries that it lost. So it neither votes nor counts until it has them again, and
-status says "repairing: does not vote …". The other servers must elect a leader for that. This verb cannot mend a log
-of which a majority of the servers, or the only one, has lost a part.
+The log is damaged if the node fails to start with LogDamaged, or if its status says so. Without --execute, this is a
+dry run that shows what is damaged, which entries are lost and what would be done. With --execute, the damaged files are
+saved in DATA_DIR/damaged-… and the log is truncated before the first damaged entry. Then start the node as usual.
+Because it may have acknowledged the lost entries, it neither votes nor counts toward the majority until it has fetched
+them again, which requires the other nodes to elect a leader. Meanwhile, `raft status` shows it as repairing. A log
+cannot be repaired if a majority of the nodes, or the only node, has lost part of it.
 
-The database differs if `raft status` or `raft digest` says so. Stop the application of this host, too. When the node
-starts, it makes its database anew. The rows come from its own log, which is checked before, or from a snapshot of a
-healthy peer. The old database is kept: an SQLite file under another name beside the new one, PostgreSQL's tables in a
-file of pg_dump. A command may be the cause, and would do the same when the log is applied again: then use --from-peers.
-A snapshot is fetched and restored as a test first. If that fails, the old database stays.
+The database has diverged if `raft status` or `raft digest` says so. Stop the application on this host as well. When the
+node starts, it rebuilds the database from its own log, which is verified first, or from a healthy peer's snapshot. The
+old database is kept, as a renamed SQLite file or a pg_dump file. If a command caused the divergence and would do so
+again when the log is replayed, use --from-peers. A snapshot is fetched and test-restored first; if that fails, the old
+database stays in place.
 
 examples:
-  manage.py raft repair                     is the log damaged, and what would be done
-  manage.py raft repair --execute           asks, then does it; then `raft run`
+  manage.py raft repair                     dry run
+  manage.py raft repair --execute           confirm and repair; then `raft run`
   manage.py raft repair --execute --noinput --json
   manage.py raft repair --database
   manage.py raft repair --database --from-peers
 
 exit codes:
-  0  nothing is damaged, or it is done: start the node
-  1  the log is damaged (without --execute), or refused: nothing was changed, and the message says why
-  2  this log cannot be repaired: the message says what to do instead
+  0  nothing is damaged, or the repair succeeded; start the node
+  1  the log is damaged (dry run), or the repair was refused; nothing was changed, and the message gives the reason
+  2  the log cannot be repaired; the message says what to do instead
 """
 
 from __future__ import annotations
@@ -55,17 +55,17 @@ from raftlog.storage.raft_log import load_raft_log
 from raftlog.storage.repair import RepairPlan, carry_out, plan_repair
 
 DONE, DAMAGED, IMPOSSIBLE = 0, 1, 2
-WAY_OUT: Final = (
-    "No other server has what is lost, so it cannot be fetched again. The database has what was applied: go on with it "
-    "(`manage.py raft leave`, then `raft init --adopt`), or restore the last backup (`manage.py raft restore`)"
+NO_OTHER_COPY: Final = (
+    "No other node has the lost entries. The database has everything that was applied, so either continue with it "
+    "(`manage.py raft leave`, then `raft init --adopt`) or restore the latest backup (`manage.py raft restore`)."
 )
 
 
 def add_arguments(parser: CommandParser) -> None:
     what = parser.add_mutually_exclusive_group()
-    what.add_argument("--database", action="store_true", help="make the database anew")
-    parser.add_argument("--from-peers", action="store_true", help="the database's rows: from a peer, not the own log")
-    what.add_argument("--execute", action="store_true", help="mend the log, after asking")
+    what.add_argument("--database", action="store_true", help="rebuild the database")
+    parser.add_argument("--from-peers", action="store_true", help="rebuild from a peer instead of this node's log")
+    what.add_argument("--execute", action="store_true", help="repair the log, after confirmation")
     add_confirm_arguments(parser)
     parser.add_argument("--timeout", type=float, default=2.0, help="seconds to wait for each peer (default: 2)")
 
@@ -76,15 +76,15 @@ def run(options: dict[str, Any], output: Output) -> int:
         output.result(repair_database(settings, output, options))
         return DONE
     if options["from_peers"]:
-        raise CommandError("--from-peers needs --database. Add that, or leave both out to repair the log")
+        raise CommandError("--from-peers requires --database. To repair the log, omit both.")
     directory, filesystem = os.fspath(settings.data_dir), RealFileSystem()
     if not os.path.isdir(directory):
-        raise CommandError(f"{directory} is not there: this host has no log to repair. Check DATA_DIR")
+        raise CommandError(f"{directory} does not exist, so this host has no log to repair. Check DATA_DIR.")
     lock = filesystem.lock(f"{directory}/{LOCK}")
     try:
         return repair_log(filesystem, plan_repair(filesystem, directory), settings, options, output)
     except (OSError, StorageError) as error:
-        raise CommandError(f"{error}. Call it again: what it has done so far is kept") from error
+        raise CommandError(f"{error}. Run the command again to resume the repair.") from error
     finally:
         lock.release()
 
@@ -95,39 +95,39 @@ def run(options: dict[str, Any], output: Output) -> int:
 def repair_log(
     filesystem: RealFileSystem, plan: RepairPlan, settings: Settings, options: dict[str, Any], output: Output
 ) -> int:
-    """Show the plan, and carry it out with --execute. The folder is locked. Returns the exit code."""
+    """Show the plan and, with --execute, carry it out. The caller locks the directory. Returns the exit code."""
     report = as_data(plan)
     if not plan.is_needed:
         is_recovering = read_directory(plan.directory).is_recovering
         output.result({**report, "repairing": is_recovering, "done": False})
         output.line(f"{plan.directory}: nothing is damaged", style="green")
         if is_recovering:
-            output.line("The node still lacks entries that its disk has lost. Start it, and it fetches them.")
+            output.line("The node is still missing entries that its disk lost. It will fetch them when you start it.")
         return DONE
     show(plan, output)
     others = addresses_of_others(plan, settings)
     if not others and not plan.impossible:
-        plan.impossible = report["impossible"] = WAY_OUT
+        plan.impossible = report["impossible"] = NO_OTHER_COPY
     if plan.impossible:
         output.result({**report, "done": False})
         output.line(plan.impossible, style="red")
         return IMPOSSIBLE
     if not options["execute"]:
         output.result({**report, "done": False})
-        output.line(leader_in_words(settings, others, options["timeout"]))
-        output.line("Nothing was changed. Do it with: manage.py raft repair --execute")
+        output.line(describe_leader(settings, others, options["timeout"]))
+        output.line("Nothing was changed. To repair the log, run: manage.py raft repair --execute")
         return DAMAGED
     confirm(output, f"Repair {plan.directory} as shown?", options)
     aside = f"damaged-{now_stamp()}"
     carry_out(filesystem, plan, recovery_id=secrets.randbits(62) + 1, aside=aside)
     output.result({**report, "done": True, "aside": f"{plan.directory}/{aside}"})
     output.line(f"Repaired. The damaged files are kept in {plan.directory}/{aside}.", style="green")
-    output.line("Start this node (manage.py raft run): it votes and counts again once it has what it lost.")
+    output.line("Start this node (manage.py raft run). It will vote again once it has fetched the lost entries.")
     return DONE
 
 
 def addresses_of_others(plan: RepairPlan, settings: Settings) -> list[str]:
-    """Addresses of the newest members that the log names. If none can be read, those of MEMBERS."""
+    """Return the other members' addresses from the log's latest configuration, or from MEMBERS if it is unreadable."""
     members = {node_id: server.address for node_id, server in plan.configuration.servers.items()} or settings.members
     return [address for node_id, address in members.items() if node_id != settings.node_id]
 
@@ -147,35 +147,35 @@ def show(plan: RepairPlan, output: Output) -> None:
     for finding in plan.findings:
         output.line(str(finding), style="red")
     if plan.restarts:
-        output.line(f"Lost here: the whole log, from entry {plan.cut_from} on; the other servers are asked for it.")
+        output.line(f"Lost here: the whole log from entry {plan.cut_from}, which will be fetched from the other nodes.")
     elif plan.cut_from > plan.promised_index:
         output.line(f"No entry is known to be lost: the log ends at {plan.promised_index}.")
     elif plan.cut_from:
-        output.line(f"Lost here: entries {plan.cut_from}-{plan.promised_index}, which the other servers are asked for.")
+        output.line(f"Lost here: entries {plan.cut_from}-{plan.promised_index}, which will be fetched from peers.")
     if plan.hard_state is not None:
-        output.line(f"Lost here: perhaps a vote; known is term {plan.hard_state.current_term}.")
+        output.line(f"Lost here: possibly a vote. The last known term is {plan.hard_state.current_term}.")
 
 
-def leader_in_words(settings: Settings, others: list[str], timeout: float) -> str:
-    """Say whether the others have a leader. The node needs one after the repair, not for it."""
+def describe_leader(settings: Settings, others: list[str], timeout: float) -> str:
+    """Say whether the other nodes have a leader. The node needs one after the repair, not during it."""
     for address in others:
         try:
             status = fetch_status(settings, address, timeout=timeout)
         except (RaftlogError, OSError):
             continue
         if status["leader_id"] not in ("", settings.node_id):
-            return f"{status['leader_id']} leads: what is lost can be fetched again."
-    return "No leader answers now: what is lost is fetched once the other servers have one."
+            return f"{status['leader_id']} is the leader, so the lost entries can be fetched again."
+    return "No leader is reachable. The lost entries will be fetched once the other nodes have elected one."
 
 
 # The database
 
 
 def repair_database(settings: Settings, output: Output, options: dict[str, Any]) -> dict[str, Any]:
-    """Set the database aside, so that the node makes it anew when it starts. Returns what was done.
+    """Move the database aside so that the node rebuilds it at startup, and return a summary.
 
-    With --from-peers the log first gives up the entries that the database has applied, as a compacted log does. Then
-    the node must fetch a snapshot from a peer. Raises CommandError if nothing was done.
+    With --from-peers, the log is first compacted up to the last applied entry, which forces the node to fetch a
+    snapshot from a peer. Raises CommandError if nothing was done.
     """
     from_peers = options["from_peers"]
     try:
@@ -183,20 +183,20 @@ def repair_database(settings: Settings, output: Output, options: dict[str, Any])
     except DirectoryInUse:
         raise
     except StorageError as error:
-        raise CommandError(f"the log must be repaired first: {error}. Run `manage.py raft repair`") from error
+        raise CommandError(f"The log must be repaired first: {error}. Run `manage.py raft repair`.") from error
     try:
         applied = applied_index(settings.database) if from_peers else 0
-        if from_peers and not applied and not storage.log.base.index:  # else an earlier run has done its part
-            raise CommandError("the database has applied no entry: repair without --from-peers")
+        if from_peers and not applied and not storage.log.base.index:  # a base means an earlier run compacted the log
+            raise CommandError("The database has not applied any entries. Repair it without --from-peers.")
         if applied > storage.log.last_index:
-            raise CommandError(f"the database has entry {applied}, which the log lacks: repair without --from-peers")
+            raise CommandError(f"The database has entry {applied}, which the log lacks. Repair without --from-peers.")
         source = find_source(settings, storage, output, from_peers=from_peers)
-        output.line("comparing the tables with what the log made of them …")
+        output.line("Comparing the tables with the state recorded by the log…")
         loss = rows_that_no_log_holds(settings, storage)
         name = connections[settings.database].settings_dict["NAME"]
-        question = f"Set the database {name} aside? The node makes it anew when it starts, from {source}."
+        question = f"Move the database {name} aside? At startup, the node will rebuild it from {source}."
         if loss.count:
-            question += " (To keep its rows, and begin the cluster anew with them: manage.py raft init --adopt.)"
+            question += " (To keep its rows and create a new cluster from them, use `manage.py raft init --adopt`.)"
         confirm_loss(output, question, loss, options)
         if needed := max(applied, storage.log.base.index):
             healthy, _ = healthy_peers(settings)
@@ -208,43 +208,45 @@ def repair_database(settings: Settings, output: Output, options: dict[str, Any])
         kept = "; ".join(empty_database(settings, now_stamp()))
     finally:
         storage.close()
-    output.line(f"{kept or 'There is no database to set aside'}.")
-    output.line("Start the node (manage.py raft run); `raft status` shows how far it is.", style="green")
+    output.line(f"{kept or 'There is no database to move aside'}.")
+    output.line("Start the node (manage.py raft run) and follow its progress with `raft status`.", style="green")
     return {"kept": kept, "source": source}
 
 
 def applied_index(alias: str) -> int:
-    """The last entry that the database has applied. That entry is committed."""
+    """Return the index of the last entry that the database has applied. That entry is committed."""
     try:
         return look(alias).applied_index
     except DatabaseError as error:
-        text = f"what this database has applied cannot be read: {error}; repair without --from-peers"
+        text = f"Could not read the database's applied index: {error}. Repair it without --from-peers."
         raise CommandError(text) from error
 
 
 def find_source(settings: Settings, storage: Storage, output: Output, *, from_peers: bool) -> str:
-    """Name the source of the new rows. Raises CommandError if there is none."""
+    """Describe what the database will be rebuilt from. Raises CommandError if there is no source."""
     if not storage.log.last_index:
-        text = "this node has no log yet, from which the database could be made anew. To begin one with it"
-        raise CommandError(f"{text}: manage.py raft init --adopt")
+        raise CommandError(
+            "This node has no log yet to rebuild the database from. To create a cluster from the database, run "
+            "`manage.py raft init --adopt`."
+        )
     if storage.log.base.index == 0 and not from_peers:
         if findings := verify_data_directory(storage.filesystem, storage.directory, output).findings:
             damage = "; ".join(map(str, findings))
             raise CommandError(
-                f"this node's log is damaged, so the database is left as it is: {damage}. Run `raft repair`"
+                f"This node's log is damaged, so the database was left unchanged: {damage}. Run `raft repair`."
             )
         return f"this node's log, entries 1-{storage.log.last_index}"
     healthy, reasons = healthy_peers(settings)
     if not healthy:
-        text = "the rows would have to come from a peer, and no healthy one answers"
         raise CommandError(
-            f"{text} ({'; '.join(reasons) or 'there is none'}); the database is left as it is. Start one"
+            "The database must be rebuilt from a peer, but no healthy peer responds "
+            f"({'; '.join(reasons) or 'there is none'}). It was left unchanged. Start a peer and try again."
         )
     return f"a snapshot of {' or '.join(healthy)}"
 
 
 def healthy_peers(settings: Settings) -> tuple[list[str], list[str]]:
-    """Peers that answer and have no problem, and for each other peer why it does not count."""
+    """Return the peers that respond and report no problem, and the reason why each of the others was excluded."""
     healthy, reasons = [], []
     for node_id, address in other_members(settings).items():
         try:

@@ -1,14 +1,14 @@
-"""Put a new node in the place of a member whose host or folder is gone.
+"""Replace a member whose host or data directory is gone with a new node.
 
-If the new node has another name, both changes are one step: the old member leaves at the moment at which the new
-one votes. If it has the same name, there are two steps. The old incarnation is removed first, because a node with
-an emptied folder has forgotten its votes. Then the new one learns, and becomes a voter.
+If the new node has a different ID, this is a single change: the old member leaves at the moment the new one becomes a
+voter. If it has the same ID, the old incarnation is removed first, because a node with an empty data directory has
+forgotten its votes. The new node then catches up and becomes a voter.
 
-Start the new node first, as for `raft add`. Its MEMBERS lists the present members.
+Start the new node first, as for `raft add`, with the current members in its MEMBERS.
 
 examples:
-  manage.py raft replace c ws://10.0.0.3:8000                 c again, with an empty folder
-  manage.py raft replace c ws://10.0.0.9:8000 --by c2         another node instead
+  manage.py raft replace c ws://10.0.0.3:8000                 the same ID, with an empty data directory
+  manage.py raft replace c ws://10.0.0.9:8000 --by c2         a different node
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     steps = [without, target] if is_there and old == new and member["voter"] else [target]
     if target != before:
         cluster.refuse_impossible(steps[0])
-        confirm(output, f"Replace {old} by {new} at {address}? {tolerance(len(before.voters))} now.", options)
+        confirm(output, f"Replace {old} with {new} at {address}? Currently {tolerance(len(before.voters))}.", options)
     carry_out(cluster, steps, options, output)
     output.result({"replaced": old, "by": new, "voters": target.voters, "learners": target.learners})
-    output.line(f"{new} is in the place of {old}: {describe(target)}", style="green")
+    output.line(f"Replaced {old} with {new}: {describe(target)}", style="green")

@@ -1,13 +1,13 @@
-"""Make this host the first node of a new cluster, out of a backup and the archive after it.
+"""Create a new cluster from a backup and its archived entries, with this host as the first node.
 
-The new cluster has another id. So it refuses nodes of the old cluster, and does not have what they wrote after the
-backup. When the node starts, it applies the archived entries as it applies any log. The other hosts join with empty
-folders and databases, by `raft add`.
+The new cluster has a different ID, so it rejects nodes of the old cluster and does not have what they wrote after the
+backup. When the node starts, it applies the archived entries like any other log. The other hosts then join with empty
+data directories and databases, through `raft add`.
 
---to-time and --to-index name the last moment, or the last entry, that is restored. Each entry has the log time that
-its leader gave it. Without these options the whole archive is applied. A time without a zone is in TIME_ZONE.
+By default, the whole archive is applied. For point-in-time recovery, --to-time and --to-index set the last entry to
+restore. An entry's time is the log time that its leader assigned. A time without an offset is interpreted in TIME_ZONE.
 
-Backup and archive must be signed with a secret of this cluster (SECRET_KEYS), so that nobody else can add rows.
+The backup and the archive must be signed with one of this cluster's SECRET_KEYS, so that nobody else can add rows.
 
 If the command is interrupted, run it again with the same arguments.
 
@@ -55,26 +55,26 @@ INCOMING = "restore-incoming"
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("file", nargs="?", help="a backup in a file")
-    parser.add_argument("--storage", metavar="NAME", help="a key of Django's STORAGES, instead of a file")
-    parser.add_argument("--snapshot", metavar="NAME", default="", help="this backup in --storage, and not the newest")
-    parser.add_argument("--cluster-id", metavar="ID", help="where --storage has more than one cluster of this name")
-    parser.add_argument("--to-time", metavar="TIME", help="up to this moment, ISO 8601")
-    parser.add_argument("--to-index", metavar="N", type=int, help="up to this entry")
-    parser.add_argument("--replace", action="store_true", help="set aside what this host has")
-    parser.add_argument("--unsigned", action="store_true", help="check no signature: only for a storage that you trust")
+    parser.add_argument("file", nargs="?", help="the backup file to restore")
+    parser.add_argument("--storage", metavar="NAME", help="use this alias in Django's STORAGES instead of a file")
+    parser.add_argument("--snapshot", metavar="NAME", default="", help="the backup in --storage (default: the newest)")
+    parser.add_argument("--cluster-id", metavar="ID", help="required if --storage has several clusters with this name")
+    parser.add_argument("--to-time", metavar="TIME", help="restore up to this time (ISO 8601)")
+    parser.add_argument("--to-index", metavar="N", type=int, help="restore up to this entry")
+    parser.add_argument("--replace", action="store_true", help="move this host's existing data aside")
+    parser.add_argument("--unsigned", action="store_true", help="skip signature checks; only for storage you trust")
     add_confirm_arguments(parser)
 
 
 def run(options: dict[str, Any], output: Output) -> None:
     settings = load_settings()
     if bool(options["file"]) == bool(options["storage"]):
-        raise CommandError("give FILE or --storage NAME, and not both")
+        raise CommandError("Pass either FILE or --storage NAME, but not both.")
     refuse_running_node(settings)
     time = moment(options["to_time"], "--to-time")
     goal = Goal(options["to_index"], round(time.timestamp() * 1e6) if time else None)
     if goal.is_set and not options["storage"]:
-        raise BackupError("--to-time and --to-index need --storage NAME: a file has no archive beside it")
+        raise BackupError("--to-time and --to-index require --storage NAME, because a backup file has no archive.")
     keys = None if options["unsigned"] else signing_keys(settings.secret_keys)
     with source(settings, goal, keys, options, output) as (path, entries):
         if keys is not None:
@@ -91,18 +91,18 @@ def run(options: dict[str, Any], output: Output) -> None:
 def source(
     settings: Settings, goal: Goal, keys: Keys, options: dict[str, Any], output: Output
 ) -> Iterator[tuple[Path, Entries]]:
-    """Gives the snapshot as a file of this host, and a function that reads the entries after it."""
+    """Yield the path of a local copy of the snapshot, and a function that reads the entries after it."""
     if options["file"]:
         yield Path(options["file"]), lambda header: iter(())
         return
     store = choose_store(settings, options)
     snapshot = choose_snapshot(store, goal, options["snapshot"])
     pieces = choose_pieces(store, snapshot.index, goal, keys)
-    output.line(f"{snapshot.name} of {store.directory}, and {len(pieces)} archived pieces of the log")
+    output.line(f"Using {snapshot.name} from {store.directory} and {len(pieces)} archived log files")
 
-    folder = settings.data_dir.absolute().parent
-    folder.mkdir(parents=True, exist_ok=True)
-    path = folder / f"{settings.data_dir.name}.{INCOMING}"
+    directory = settings.data_dir.absolute().parent
+    directory.mkdir(parents=True, exist_ok=True)
+    path = directory / f"{settings.data_dir.name}.{INCOMING}"
     try:
         with output.progress("fetch") as on_progress:
             store.fetch(snapshot.name, path, on_progress)
@@ -116,16 +116,16 @@ def choose_store(settings: Settings, options: dict[str, Any]) -> BackupStore:
     found = {store.cluster_id: store for store in stores if store.snapshots()}
     cluster_id = options["cluster_id"] or ("".join(found) if len(found) == 1 else "")
     if not found:
-        raise BackupError(f"there is no backup of {settings.cluster} in {options['storage']}; `raft backup` makes one")
+        raise BackupError(f"{options['storage']} has no backup of {settings.cluster}. Create one with `raft backup`.")
     if not cluster_id:
         raise BackupError(
-            f"{options['storage']} has backups of more than one cluster {settings.cluster}: say --cluster-id, one of "
-            f"{', '.join(found)} (`raft backup --storage {options['storage']} --list` shows their backups)"
+            f"{options['storage']} has backups of several clusters named {settings.cluster}. Pass --cluster-id with "
+            f"one of {', '.join(found)} (`raft backup --storage {options['storage']} --list` shows their backups)."
         )
     if cluster_id not in found:
         raise BackupError(
-            f"{options['storage']} has no backup of cluster {cluster_id}, but of {', '.join(found)}. "
-            "Give one of these as --cluster-id"
+            f"{options['storage']} has no backup of cluster {cluster_id}. "
+            f"Pass --cluster-id with one of {', '.join(found)}."
         )
     return found[cluster_id]
 
@@ -140,7 +140,7 @@ def make_room(settings: Settings, header: SnapshotHeader, options: dict[str, Any
     if not options["replace"]:
         refuse_data(settings)
         return
-    question = f"Set the folder and the database of {settings.node_id} aside, and make them anew out of the backup?"
+    question = f"Move the data directory and database of {settings.node_id} aside and restore them from the backup?"
     confirm_loss(output, question, Loss() if is_repeated else rows_that_no_log_holds(settings), options)
 
 
@@ -152,7 +152,7 @@ def show_result(settings: Settings, made: Restored, output: Output) -> None:
         + f" ({utc(made.last_log_time)}); the new cluster's id is {made.configuration.cluster_id}.",
         style="green",
     )
-    output.line("Now `manage.py raft run` here, which replays them; then start the others, empty, and `raft add` them.")
+    output.line("Run `manage.py raft run` here to apply the log. Then start the other nodes, empty, and add them.")
     output.result(
         {
             "node_id": settings.node_id,

@@ -1,18 +1,18 @@
-"""Run this host's node: it keeps the log, applies it to the database, and serves the site.
+"""Run this host's node, which replicates the log, applies it to the database and serves the site.
 
-The node serves the site's own ASGI application (ASGI_APPLICATION) at the same address. It runs until SIGTERM or
-Ctrl-C. A leader hands leadership over first. One node runs on each host, and other processes (gunicorn, Celery,
-shell) propose through it.
+The node serves the project's ASGI_APPLICATION on the address that its peers use. It runs until SIGTERM or Ctrl-C, and a
+leader transfers leadership before it stops. Run one node per host; other processes (gunicorn, Celery, the shell) send
+their writes through it.
 
 examples:
-  manage.py raft run                        with the settings of RAFTLOG
-  manage.py raft run --bind 0.0.0.0:8000    listen on all interfaces, whatever BIND and ADDRESS say
+  manage.py raft run                        use the RAFTLOG settings
+  manage.py raft run --bind 0.0.0.0:8000    listen on all interfaces, overriding BIND and ADDRESS
 
 exit codes:
-  0  stopped as asked
-  1  not started: the message says what is wrong with the settings, the folder or the database
-  2  stopped by itself: a disk, database or thread failed; the last lines of the log say which
-  3  this node was removed from the cluster (to come back: empty its folder, start it, and `raft add` it)
+  0  stopped on request
+  1  could not start; the message says what is wrong with the settings, data directory or database
+  2  stopped because a disk, database or thread failed; the last lines of output say which
+  3  removed from the cluster (to rejoin, empty the data directory, start the node and `raft add` it)
 """
 
 from __future__ import annotations
@@ -56,18 +56,18 @@ from raftlog.storage.data_directory import METADATA
 
 logger = logging.getLogger("raftlog.node")
 
-# Error that keeps a node from starting -> its condition in cluster/conditions.py, which says how to mend it.
+# Maps each startup error to the condition in cluster/conditions.py that explains how to fix it.
 CONDITIONS: Final[dict[type, str]] = {
     AddressInUse: "address_in_use",
     DatabaseExchanged: "database_unusable",
     DatabaseNotAdopted: "not_adopted",
-    IdentityMismatch: "wrong_folder",
+    IdentityMismatch: "wrong_directory",
     LogDamaged: "log_unusable",
     LogLost: "log_lost",
 }
 
 
-JSON_HELP = ""  # it has no --json
+JSON_HELP = ""  # no --json option
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -75,14 +75,14 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> int:
-    # Without the checks that look at a database: the node makes it, or waits until it answers.
+    # Skip the database checks, because the node creates the database or waits until it is available.
     BaseCommand().check(databases=[])
     settings = load_settings()
     if options["bind"]:
         try:
             settings = dataclasses.replace(settings, bind=conf.parse_bind(options["bind"]))
         except ValueError as error:
-            raise CommandError(f"--bind {options['bind']}: {error}. Write HOST:PORT") from error
+            raise CommandError(f"--bind {options['bind']}: {error}. Use HOST:PORT.") from error
     if settings.state_machine == "database":
         refuse_unapplied_migrations(settings.database)
 
@@ -102,44 +102,44 @@ def run(options: dict[str, Any], output: Output) -> int:
         site = pages.beside(site_application())
         return run_node(settings, site, requests_of(pages), on_ready=on_ready, on_waiting=output.line)
     except DirectoryInUse:
-        raise  # another node runs here, and so there is nothing to keep for `raft status`
+        raise  # another node is running here, so there is no exit reason to record for `raft status`
     except (RaftlogError, OSError, DatabaseError) as error:
         condition, reason, member = refusal(settings, error)
         keep_last_end(settings, condition, reason)
         if logger.hasHandlers():  # without a handler, logging would print the error a second time
             fields = log_fields("start_refused", node=settings.node_id, reason=str(error))
-            logger.critical("%s is not started: %s", settings.node_id, error, extra=fields)
-        words = describe_condition(condition, settings.node_id, address=settings.address, member=member, detail=reason)
-        raise CommandError(in_plain_text(words)) from error
+            logger.critical("%s could not start: %s", settings.node_id, error, extra=fields)
+        found = describe_condition(condition, settings.node_id, address=settings.address, member=member, detail=reason)
+        raise CommandError(in_plain_text(found)) from error
 
 
 def refusal(settings: conf.Settings, error: Exception) -> tuple[str, str, str]:
-    """Why the node did not start: the name of a condition, the reason in words, and a member that can help."""
+    """Explain why the node did not start. Returns the condition's name, the reason, and a member that can help."""
     condition, reason = condition_of(error), f"{type(error).__name__}: {error}"
     member = next((each for each in settings.members if each != settings.node_id), settings.node_id)
     if condition == "log_lost" and member == settings.node_id:
         condition = "only_log_lost"
     if isinstance(error, DatabaseNotAdopted):
-        reason, begun = error.found, find_member(settings)
-        if begun is not None:
-            return "not_adopted_here", reason, begun.node_id
+        reason, founder = error.found, find_member(settings)
+        if founder is not None:
+            return "not_adopted_here", reason, founder.node_id
     return condition, reason, member
 
 
 def condition_of(error: Exception) -> str:
-    """The condition (cluster/conditions.py) that tells how to mend this error."""
+    """Return the condition (cluster/conditions.py) that explains how to fix this error."""
     if isinstance(error, DatabaseError) and is_damage(error):
         return "database_unusable"
     if isinstance(error, LogDamaged) and error.path.endswith(f"/{METADATA}"):
-        return "log_lost"  # nobody knows whose folder it is
+        return "log_lost"  # without the metadata, the directory's owner is unknown
     return next((CONDITIONS[kind] for kind in type(error).__mro__ if kind in CONDITIONS), "ended")
 
 
 def site_application() -> Any:
-    """The project's own ASGI application, as `raft run` serves it.
+    """Return the project's ASGI application as `raft run` serves it.
 
-    With DEBUG and staticfiles it also serves static files, as runserver does. With the admin it also serves the
-    WebSocket by which the admin's pages follow the cluster.
+    With DEBUG and staticfiles, it also serves static files, like runserver. If the admin is installed, it also serves
+    the WebSocket that keeps the admin's cluster pages up to date.
     """
     path = getattr(django_settings, "ASGI_APPLICATION", None)
     application = import_string(path) if path else get_asgi_application()
@@ -156,9 +156,9 @@ def site_application() -> Any:
 
 
 def refuse_unapplied_migrations(alias: str) -> None:
-    """Raises CommandError if the database lacks tables that the log will change.
+    """Raise CommandError if the database lacks tables that the log will change.
 
-    With an ENGINE of raftlog's, migrations come through the log like everything else.
+    This only concerns a stock ENGINE. With a raftlog ENGINE, migrations are replicated like any other write.
     """
     if port_of(connections[alias]).captures:
         return

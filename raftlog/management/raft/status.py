@@ -1,33 +1,33 @@
-"""Show every member: role, term, indices, lag, database release, and whether there is a leader.
+"""Show the cluster's health and each member's role, term, indexes, lag and database release.
 
-This verb asks the node of this host and every member directly. So it works from any host, and without a leader. If
-this host's node is down, the log in DATA_DIR names the members.
+Every member is contacted directly, so this works from any host and without a leader. If this host's node is down, the
+list of members is read from the log in DATA_DIR.
 
-A voter is up if it answers, its leader hears it, and it has no problem. A voter that hangs or has diverged is not
-up. Below the table stand the problems, and the commands that mend them, in the right order, each with its host. The
-admin's Cluster page shows the same, and --json has it as "conditions".
+A voter is up if it responds, is in contact with the leader and reports no problem; one that hangs or has diverged is
+not. Problems are listed below the table, with the commands that fix them and the host to run each on. The admin's
+Cluster page shows the same information, and --json includes it as "conditions".
 
 columns:
-  committed  highest index that this node knows to be on a majority
-  applied    last index whose effects are in that node's database
-  behind     entries that the leader has committed and this node has not applied
-  backlog    entries that this node knows to be committed, and has not applied yet
-  contact    seconds since the leader heard from it
-  trip       from a message of the leader to its answer, smoothed
-  log        size of its log's files
-  folder     size of all that it keeps
-  free       space that its disk has left
-  snapshot   the snapshot of the database that it fetches or makes now, and how far it is
+  committed  highest index that the node knows to be stored on a majority
+  applied    last index applied to the node's database
+  behind     entries that the leader has committed and the node has not applied
+  backlog    entries that the node knows to be committed and has not applied
+  contact    seconds since the leader last heard from the node
+  trip       smoothed round-trip time from the leader
+  log        size of the log files
+  data       size of the data directory
+  free       free disk space
+  snapshot   progress of the snapshot that the node is fetching or creating
 
 examples:
   manage.py raft status
-  manage.py raft status --watch            refreshed every second; Ctrl-C ends it
+  manage.py raft status --watch            refresh every second until Ctrl-C
   manage.py raft status --json | jq .leader_id
 
 exit codes:
   0  there is a leader, and a majority of the voters is up
-  1  there is not
-  2  no member answers
+  1  there is no leader or no majority
+  2  no member responds
 """
 
 from __future__ import annotations
@@ -50,18 +50,18 @@ from raftlog.runtime import clock
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("--watch", action="store_true", help="show it again every second, cut to the terminal")
+    parser.add_argument("--watch", action="store_true", help="refresh every second, cropped to the terminal")
     parser.add_argument("--timeout", type=float, default=2.0, help="seconds to wait for each node (default: 2)")
 
 
 def run(options: dict[str, Any], output: Output) -> int:
     settings, timeout = load_settings(), options["timeout"]
-    look = partial(collect, settings, partial(fetch_status, settings, timeout=timeout), timeout)
-    report = look()
+    poll = partial(collect, settings, partial(fetch_status, settings, timeout=timeout), timeout)
+    report = poll()
     if not options["watch"]:
         show(report, output)
         return int(report["exit_code"])
-    # In a terminal the table is redrawn in place. Elsewhere one follows the other.
+    # On a terminal, the table is redrawn in place. Otherwise, each one is printed after the last.
     screen = Live(console=output.console, auto_refresh=False) if output.is_terminal else nullcontext()
     with suppress(KeyboardInterrupt), screen as live:
         while True:
@@ -70,7 +70,7 @@ def run(options: dict[str, Any], output: Output) -> int:
             else:
                 show(report, output)
             clock.sleep(1)
-            report = look()
+            report = poll()
     return int(report["exit_code"])
 
 
@@ -80,7 +80,7 @@ def show(report: dict[str, Any], output: Output) -> None:
 
 
 def rendered(report: dict[str, Any]) -> RenderableType:
-    """A table, a sentence that says whether the cluster can write, and what needs attention."""
+    """Render a health summary, the table of members, and anything that needs attention."""
     columns = [
         "node",
         "role",
@@ -92,7 +92,7 @@ def rendered(report: dict[str, Any]) -> RenderableType:
         "contact",
         "trip",
         "log",
-        "folder",
+        "data",
         "free",
         "snapshot",
         "address",
@@ -110,14 +110,14 @@ def rendered(report: dict[str, Any]) -> RenderableType:
             milliseconds(row["round_trip"]),
             size(row["log_bytes"]),
             *(size((row["disk"] or {}).get(name)) for name in ("taken", "free")),
-            snapshot_words(row),
+            snapshot_progress(row),
             row["address"],
         ]
         for row in report["members"]
     ]
-    said = " ".join(filter(None, [sentence(report), health(report), write_lock_sentence(report)]))
+    summary = " ".join(filter(None, [sentence(report), health(report), write_lock_sentence(report)]))
     shown = Foldable(columns, rows, at=columns.index("trip"))
-    return Group(Text(said, style="bold"), shown, *releases(report), *map(in_words, report["conditions"]))
+    return Group(Text(summary, style="bold"), shown, *releases(report), *map(in_words, report["conditions"]))
 
 
 def releases(report: dict[str, Any]) -> list[Text]:
@@ -142,7 +142,7 @@ def size(count: int | None) -> str | None:
     return None if count is None else decimal(count)
 
 
-def snapshot_words(row: dict[str, Any]) -> str | None:
+def snapshot_progress(row: dict[str, Any]) -> str | None:
     snapshot = snapshot_of(row)
     if snapshot is None:
         return None

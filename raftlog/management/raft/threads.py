@@ -1,12 +1,11 @@
-"""Show each thread of a node: what it is doing or waiting for, and since when.
+"""Show what each of a running node's threads is doing or waiting for, and for how long.
 
-The running node answers. Its own threads say what they do. For other threads of the process the list has the name,
-and with --stacks the place in the code. Look at a thread that does one thing for long, or whose stack is always the
-same.
+The node's own threads report their activity. Other threads in the process are listed by name and, with --stacks, with
+their stack. To find a hang, look for a thread whose activity or stack does not change.
 
 examples:
   manage.py raft threads
-  manage.py raft threads --stacks                 with each one's stack, the innermost call last
+  manage.py raft threads --stacks                 include stack traces, most recent call last
   manage.py raft threads --node b --json
 """
 
@@ -23,8 +22,8 @@ from raftlog.management.output import Output, table
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("--stacks", action="store_true", help="show where in the code each one is")
-    parser.add_argument("--node", metavar="ID", help="ask this member instead of the node of this host")
+    parser.add_argument("--stacks", action="store_true", help="show each thread's stack")
+    parser.add_argument("--node", metavar="ID", help="query this member instead of this host's node")
     parser.add_argument("--timeout", type=float, default=5.0, help="seconds to wait for the answer (default: 5)")
 
 
@@ -35,9 +34,9 @@ def run(options: dict[str, Any], output: Output) -> None:
     output.result(threads)
     if options["stacks"]:
         for thread in threads:
-            output.line(f"{thread['name']}: {thread['doing'] or 'not the node itself'}", style="bold")
+            output.line(f"{thread['name']}: {thread['doing'] or 'not a raftlog thread'}", style="bold")
             for frame in thread["stack"]:
                 output.line(f"    {frame}")
     else:
         rows = [[each["name"], each["doing"], each["seconds"], each["native_id"]] for each in threads]
-        output.show(table(["thread", "doing", "for seconds", "native id"], rows))
+        output.show(table(["thread", "activity", "seconds", "native id"], rows))

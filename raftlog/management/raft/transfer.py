@@ -1,9 +1,9 @@
-"""Hand leadership to a named voter, or to the best.
+"""Transfer leadership to the given voter, or to the best candidate.
 
-Use it before you take the leader's host down. Writes wait meanwhile, for less than an election timeout. The best
-voter is one that is connected, has all committed entries and may lead (`raft members`). Among those the highest
-priority wins, then the longest log. A voter with a higher priority than the new leader gets leadership back after a
-while: see `raft promote`.
+Use this before you take the leader's host down. Writes pause for less than an election timeout. A candidate must be
+connected, have all committed entries and be eligible to lead (see `raft members`). Among candidates, the highest
+priority wins, then the longest log. A voter with a higher priority than the new leader takes leadership back after a
+while; see `raft update`.
 
 examples:
   manage.py raft transfer
@@ -25,7 +25,7 @@ from raftlog.runtime import clock
 
 
 def user_name() -> str:
-    """The user who types the command. A container may know no names."""
+    """Return the name of the user who runs the command, or the UID in a container without user names."""
     try:
         return getpass.getuser()
     except (KeyError, OSError):
@@ -33,8 +33,8 @@ def user_name() -> str:
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("node_id", nargs="?", default="", help="the voter that is to lead")
-    parser.add_argument("--timeout", type=float, default=10.0, help="seconds to wait for it (default: 10)")
+    parser.add_argument("node_id", nargs="?", default="", help="the voter that should become the leader")
+    parser.add_argument("--timeout", type=float, default=10.0, help="seconds to wait for the transfer (default: 10)")
 
 
 def run(options: dict[str, Any], output: Output) -> None:
@@ -42,7 +42,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     before = cluster.leader_id
     if options["node_id"] == before:
         output.result({"leader_id": before, "changed": False})
-        output.line(f"{before} leads already")
+        output.line(f"{before} is already the leader")
         return
     to = cluster.hand_over(options["node_id"], user_name())
     deadline = clock.monotonic() + options["timeout"]

@@ -1,9 +1,9 @@
-"""Read the whole log again and check every checksum; with --database check the database, too.
+"""Verify every checksum in the log and, with --database, the integrity of the database.
 
-This verb changes nothing and takes no lock. So it works beside a running node, and on a copy of its folder. It reads
-all records of all segments, their footers, the term and vote, and the folder's identity. That is more than a start
-reads, because a start trusts the footers. A running node does the same by itself, slowly, once an hour. Its pace is
-SCRUB_BYTES_PER_SECOND, and `raft status --json` shows it as "scrub". `raft repair` mends what is damaged.
+This changes nothing and takes no lock, so you can use it on a running node or on a copy of its data directory. It reads
+every record and footer of every segment, the term and vote, and the directory's identity. That is more than a node
+reads at startup, when it trusts the footers. A running node performs the same check in the background once an hour, at
+SCRUB_BYTES_PER_SECOND; `raft status --json` reports it as "scrub". Use `raft repair` to fix any damage.
 
 examples:
   manage.py raft verify
@@ -12,9 +12,9 @@ examples:
   manage.py raft verify --json | jq '.findings[].path'
 
 exit codes:
-  0  everything is whole
-  1  something is damaged: each line names the file, the offset and the entries
-  2  there is no log to look at
+  0  everything is intact
+  1  damage was found; each line gives the file, the offset and the entries
+  2  there is no log to verify
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ from raftlog.storage.data_directory import METADATA
 from raftlog.storage.filesystem import FileSystem, RealFileSystem
 from raftlog.storage.verify import Finding, check_directory, still_found, total_bytes
 
-WHOLE, DAMAGED, NOTHING_THERE = 0, 1, 2
-LOOK_AGAIN: Final = (0.2, 1.0)  # seconds before a finding is checked again, if a running write may explain it
-MAX_PROBLEMS: Final = 20  # of each kind, in a database
+INTACT, DAMAGED, NO_LOG = 0, 1, 2
+RECHECK_DELAYS: Final = (0.2, 1.0)  # seconds before rechecking a finding that a concurrent write may explain
+MAX_PROBLEMS: Final = 20  # reported per kind of database check
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("--data-dir", metavar="PATH", help="another folder than DATA_DIR, such as a copy")
+    parser.add_argument("--data-dir", metavar="PATH", help="the directory to verify (default: DATA_DIR)")
     parser.add_argument("--database", action="store_true", help="check the database as well")
 
 
@@ -52,35 +52,35 @@ def run(options: dict[str, Any], output: Output) -> int:
     filesystem = RealFileSystem()
     names = filesystem.list_directory(directory) if os.path.isdir(directory) else []
     if METADATA not in names and not any(name.endswith(".segment") for name in names):
-        output.result({"ok": False, "directory": directory, "error": "no log is there"})
-        output.line(f"{directory} holds no log: name a node's folder with --data-dir", style="red")
-        return NOTHING_THERE
+        output.result({"ok": False, "directory": directory, "error": "no log found"})
+        output.line(f"{directory} contains no log. Pass a node's data directory with --data-dir.", style="red")
+        return NO_LOG
     checked = verify_data_directory(filesystem, directory, output)
     for finding in checked.findings:
         output.line(str(finding), style="red")
     if checked.findings:
-        output.line("Stop the node of this folder, then: manage.py raft repair", style="red")
+        output.line("Stop the node that uses this directory, then run: manage.py raft repair", style="red")
     else:
         read = f"{checked.segments} segments, {checked.entries:,} entries, {checked.read_bytes:,} bytes"
-        output.line(f"{directory}: {read}: all whole", style="green")
+        output.line(f"{directory}: {read}: all intact", style="green")
     problems: list[str] = []
     database = None
     if options["database"]:
-        words, problems = check_database(settings.database, output)
-        database = {"vendor": connections[settings.database].vendor, "checked": words, "problems": problems}
-        for text in problems or [words]:
+        summary, problems = check_database(settings.database, output)
+        database = {"vendor": connections[settings.database].vendor, "checked": summary, "problems": problems}
+        for text in problems or [summary]:
             output.line(f"database {settings.database}: {text}", style="red" if problems else "green")
         if problems:
             output.line("If the database is damaged, stop the node, then: manage.py raft repair --database", "red")
     ok = not checked.findings and not problems
     findings = [finding_as_data(finding) for finding in checked.findings]
     output.result({"ok": ok, "directory": directory, **asdict(checked), "findings": findings, "database": database})
-    return WHOLE if ok else DAMAGED
+    return INTACT if ok else DAMAGED
 
 
 @dataclass(slots=True)
 class CheckedDirectory:
-    """verify_data_directory() alone fills this in. `entries` also counts entries that a truncation has removed."""
+    """The result of verify_data_directory(). `entries` includes entries that a truncation has removed."""
 
     findings: list[Finding] = field(default_factory=list)
     segments: int = 0
@@ -89,7 +89,7 @@ class CheckedDirectory:
 
 
 def verify_data_directory(filesystem: FileSystem, directory: str, output: Output) -> CheckedDirectory:
-    """Read everything, then look again at damage that may be a running node's unfinished write. Raises OSError."""
+    """Read everything, then recheck damage that may be a running node's unfinished write. Raises OSError."""
     checked = CheckedDirectory()
     paths = set()
     total = total_bytes(filesystem, directory)
@@ -103,7 +103,7 @@ def verify_data_directory(filesystem: FileSystem, directory: str, output: Output
             checked.entries += seen.entries
             on_progress(checked.read_bytes, total)
     checked.segments = len(paths)
-    for wait in LOOK_AGAIN:
+    for wait in RECHECK_DELAYS:
         if any(finding.is_in_use for finding in checked.findings):
             clock.sleep(wait)
             checked.findings = still_found(filesystem, directory, checked.findings)
@@ -129,17 +129,17 @@ def check_database(alias: str, output: Output) -> tuple[str, list[str]]:
 
 
 def _check_sqlite(alias: str, path: str) -> tuple[str, list[str]]:
-    """Check by a connection of its own that only reads, so that writers go on."""
+    """Use a separate read-only connection, so that writers are not blocked."""
     with closing(connect(alias, path, "ro")) as connection:
         rows = connection.execute(f"PRAGMA integrity_check({MAX_PROBLEMS})").fetchall()
         problems = [f"integrity_check: {text}" for (text,) in rows if text != "ok"]
         for table, row_id, parent, _ in connection.execute("PRAGMA foreign_key_check").fetchmany(MAX_PROBLEMS):
-            problems.append(f"foreign_key_check: row {row_id} of {table} has no row of {parent} that it refers to")
+            problems.append(f"foreign_key_check: row {row_id} of {table} refers to a missing row of {parent}")
     return "integrity_check and foreign_key_check are ok", problems
 
 
 def _check_postgresql(alias: str) -> tuple[str, list[str]]:
-    """Ask for checksum failures that the server has counted, and check every B-tree index if amcheck is installed."""
+    """Report the server's checksum failures, and check every B-tree index if amcheck is installed."""
     problems = []
     with connections[alias].cursor() as cursor:
         cursor.execute("SELECT checksum_failures FROM pg_stat_database WHERE datname = current_database()")
@@ -148,8 +148,7 @@ def _check_postgresql(alias: str) -> tuple[str, list[str]]:
             problems.append(f"the server counted {failures} blocks with a wrong checksum")
         cursor.execute("SELECT 1 FROM pg_extension WHERE extname = 'amcheck'")
         if cursor.fetchone() is None:
-            words = "no checksum failures; indexes were not checked (CREATE EXTENSION amcheck lets them be)"
-            return words, problems
+            return "no checksum failures; indexes were not checked (that requires CREATE EXTENSION amcheck)", problems
         cursor.execute(
             "SELECT i.indexrelid::regclass::text FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid "
             "JOIN pg_am a ON a.oid = c.relam JOIN pg_namespace n ON n.oid = c.relnamespace "

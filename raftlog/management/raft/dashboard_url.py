@@ -1,13 +1,13 @@
-"""Print a link to the cluster's pages that opens without a login.
+"""Print a single-use link to the cluster dashboard that works without logging in.
 
-A login to the admin writes, and so needs a majority. The node itself serves the pages Cluster, Members and
-Elections without the database. They change nothing. If this host's node does not run, another member serves them.
-The link opens once, within 5 minutes. The browser that opened it may see the pages for 60 minutes.
+Logging in to the admin writes to the database, so it needs a majority. The node serves read-only Cluster, Members and
+Elections pages without using the database. If this host's node is not running, another member serves them. The link
+must be opened within 5 minutes, and gives that browser access for 60 minutes.
 
 examples:
-  manage.py raft page
-  manage.py raft page b          served by the node b
-  manage.py raft page --json
+  manage.py raft dashboard-url
+  manage.py raft dashboard-url b          served by node b
+  manage.py raft dashboard-url --json
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ TIMEOUT = 2.0  # seconds for a node's answer
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument(
-        "node_id", nargs="?", default="", help="whose node serves it (default: this host's, if it runs)"
+        "node_id", nargs="?", default="", help="the node that serves the dashboard (default: this host's, if running)"
     )
 
 
@@ -40,15 +40,15 @@ def run(options: dict[str, Any], output: Output) -> None:
     url = f"http{address.removeprefix('ws')}{path}"
     output.result({"url": url, "node_id": node_id, "opens_within": KEY_LIFE, "shows_for": COOKIE_LIFE})
     output.line(url, style="bold")
-    output.line(f"It opens once, within {KEY_LIFE / 60:.0f} minutes.")
+    output.line(f"The link works once and expires in {KEY_LIFE / 60:.0f} minutes.")
     if node_id == settings.node_id:
         tunnel = f"ssh -L 8000:{settings.socket_path} {socket.gethostname()}"
-        output.line(f"Where your browser does not reach {address}: {tunnel}")
-        output.line(f"and then http://127.0.0.1:8000{path}")
+        output.line(f"If your browser cannot reach {address}, run: {tunnel}")
+        output.line(f"and then open http://127.0.0.1:8000{path}")
 
 
 def make_key(settings: Settings, wanted: str) -> tuple[str, str, str]:
-    """(node id, its address, the key) of the node that is `wanted`, or else of the first that answers.
+    """Return (node ID, address, key) from the `wanted` node, or else from the first one that responds.
 
     Raises CommandError.
     """
@@ -58,12 +58,10 @@ def make_key(settings: Settings, wanted: str) -> tuple[str, str, str]:
         except (RaftlogError, OSError) as error:
             problem = f"{settings.node_id}: {error}"
             if wanted:
-                raise CommandError(f"{problem}. Start this node, or name another one") from error
+                raise CommandError(f"{problem}. Start this node, or choose another one.") from error
     rows = report_of_cluster(settings)["members"]
     if wanted and wanted not in [row["node_id"] for row in rows]:
-        raise CommandError(
-            f"{wanted} is no member; there are {', '.join(row['node_id'] for row in rows)}. Name one of them"
-        )
+        raise CommandError(f"{wanted} is not a member. Choose one of {', '.join(row['node_id'] for row in rows)}.")
     for row in rows:
         if row["node_id"] == wanted or (not wanted and row["reachable"]):
             try:
@@ -71,4 +69,4 @@ def make_key(settings: Settings, wanted: str) -> tuple[str, str, str]:
                 return row["node_id"], row["address"], str(key)
             except (RaftlogError, OSError) as error:
                 problem = f"{row['node_id']}: {error}"
-    raise CommandError(f"no page can be opened ({problem}): start the node with `manage.py raft run`")
+    raise CommandError(f"No node can serve the dashboard ({problem}). Start one with `manage.py raft run`.")
