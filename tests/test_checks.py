@@ -21,11 +21,11 @@ def ids(messages):
 
 
 @override_settings(RAFTLOG={"NODEID": "a"})
-def test_a_mistake_in_the_settings_becomes_an_error_with_hint_and_anchor():
+def test_a_mistake_in_the_settings_becomes_an_error_with_a_hint():
     [message] = checks.check_settings(None)
     assert message.id == "raftlog.E002"
     assert "'NODE_ID'" in message.hint
-    assert message.hint.endswith("docs/reference/checks.md#e002")
+    assert "docs/" not in message.hint  # the documentation is not installed
     assert checks.check_database(None) == []  # the mistake is reported once
 
 

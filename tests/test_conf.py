@@ -62,7 +62,7 @@ def test_bind_says_where_to_listen(bind, expected):
         ({"ADDRESS": "http://x:1"}, "E006", "ADDRESS", ["http", "ws://host:port"]),
         ({"ADDRESS": "ws://x"}, "E006", "ADDRESS", ["port is missing"]),
         ({"ADDRESS": "ws://x:99999"}, "E006", "ADDRESS", ["65535"]),
-        ({"ADDRESS": "ws://x:1/path"}, "E006", "ADDRESS", ["follow the port"]),
+        ({"ADDRESS": "ws://x:1/path"}, "E006", "ADDRESS", ["must not have a path"]),
         ({"BIND": "host:http"}, "E006", "BIND", ["number"]),
         ({"NODE_ID": "a", "MEMBERS": MEMBERS, "ADDRESS": "ws://x:1"}, "E007", "ADDRESS", ["ws://10.0.0.1:8000"]),
         ({"NODE_ID": "a", "MEMBERS": {"a": "ws://x:1", "b": "ws://x:1"}}, "E007", "MEMBERS", ["ws://x:1"]),
@@ -70,7 +70,7 @@ def test_bind_says_where_to_listen(bind, expected):
         ({"SECRET_KEYS": ["short"]}, "E008", "SECRET_KEYS", ["5 bytes", "16"]),
         ({"SECRET_KEYS": [1]}, "E008", "SECRET_KEYS", ["int"]),
         ({"HEARTBEAT_INTERVAL": 0.2}, "E009", "HEARTBEAT_INTERVAL", ["0.1667"]),
-        ({"TLS_CA": "no/such/file"}, "E010", "TLS_CA", ["no file"]),
+        ({"TLS_CA": "no/such/file"}, "E010", "TLS_CA", ["not a file"]),
         (
             {"NODE_ID": "a", "MEMBERS": {"a": "ws://x:1", "b": "wss://x:2"}},
             "E010",

@@ -17,7 +17,7 @@ def test_every_setting_is_documented():
     assert documented == set(conf.KNOWN_KEYS)
 
 
-def test_every_check_is_documented_under_the_anchor_that_its_hint_names():
+def test_every_check_is_documented():
     modules = (conf, checks, migration_checks, conditions)
     source = "".join(Path(module.__file__).read_text() for module in modules)
     used = set(re.findall(r'"([EW]0\d\d)"', source))

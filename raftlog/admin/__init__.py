@@ -6,7 +6,7 @@ answer, they say so. They work without JavaScript. With it they follow the clust
 
 from django.apps import apps
 
-if apps.is_installed("django.contrib.admin"):  # else there are the pages of `raft page` alone (links.py)
+if apps.is_installed("django.contrib.admin"):  # else there are the pages of `raft dashboard-url` alone (links.py)
     from django.contrib import admin
 
     from raftlog.admin.site import ClusterAdmin

@@ -1,4 +1,4 @@
-"""The cluster's pages by a link of `raft page`: they need neither a login, nor the database, nor the admin.
+"""The cluster's pages by a link of `raft dashboard-url`: they need neither a login, nor the database, nor the admin.
 
 A login writes, and so needs a majority. These pages are for the time without one. A link names the node that made it,
 and opens once, within KEY_LIFE. A node that gets a link asks the node that made it. Then the browser gets a cookie,
@@ -52,7 +52,8 @@ HEADERS: Final = {
     ),
 }
 REFUSED: Final = (
-    "This page needs a link, which opens once and within 5 minutes. On any host of the cluster: manage.py raft page\n"
+    "This page needs a link, which opens once and within 5 minutes. On any host of the cluster: "
+    "manage.py raft dashboard-url\n"
 )
 
 
@@ -68,7 +69,7 @@ class LinkedPages:
         salt = f"raftlog.page.{settings.cluster}"
         self._signer = TimestampSigner(key=settings.secret_keys[0], salt=salt, fallback_keys=others)
 
-    # `raft page` and the other nodes send these requests. Only holders of the cluster's secret can.
+    # `raft dashboard-url` and the other nodes send these requests. Only holders of the cluster's secret can.
 
     @request("make_page_key")
     def make_key(self, arguments: dict[str, Any]) -> str:
@@ -148,7 +149,7 @@ class LinkedPages:
         except (RaftlogError, OSError) as error:
             reason = f"{made_by} does not answer: {error}"
             logger.warning(
-                "a link is not opened: %s. Make a new one with `manage.py raft page` on a host whose node runs",
+                "a link is not opened: %s. Make a new one with `manage.py raft dashboard-url` where a node runs",
                 reason,
                 extra=log_fields("link_refused", reason=reason),
             )

@@ -197,7 +197,7 @@ def begin_and_record(request: HttpRequest, change: Change) -> None:
 
 def record(request: HttpRequest, change: Change, said: str) -> Any:
     """Write a row into the admin's history. The row is durable when this returns."""
-    # Imported here, because `raft page` uses this module in projects without these apps.
+    # Imported here, because `raft dashboard-url` uses this module in projects without these apps.
     from django.contrib.admin.models import CHANGE, LogEntry
     from django.contrib.contenttypes.models import ContentType
 

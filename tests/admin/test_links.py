@@ -1,4 +1,4 @@
-"""`raft page` prints a link to the cluster's pages. They need no login, no database, and no installed admin."""
+"""`raft dashboard-url` prints a link to the cluster's pages, which need no login, database or installed admin."""
 
 import asyncio
 from types import SimpleNamespace
@@ -82,7 +82,7 @@ def test_a_visitor_without_a_link_or_cookie_sees_nothing(pages, cookie):
     for path in ("", "members/", "?key=", "?key=a.x", "?key=c.x", "?key=%00"):
         answer = get(pages, f"/raft/page/{path}", cookie=cookie)
         assert answer.status == 403
-        assert "manage.py raft page" in answer.text
+        assert "manage.py raft dashboard-url" in answer.text
         assert "ws://" not in answer.text
 
 

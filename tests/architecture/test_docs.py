@@ -1,4 +1,4 @@
-"""The reference lists all errors that an application can meet, in the words of the code, and all verbs of `raft`."""
+"""The reference lists every error that an application can meet, as the code words it, and every `raft` subcommand."""
 
 from pathlib import Path
 
@@ -38,7 +38,7 @@ def test_each_error_stands_in_the_reference(name, text):
     assert text in REFERENCE, f"docs/reference/exceptions.md has other words for {name} than its docstring"
 
 
-def test_each_verb_stands_in_the_reference():
+def test_each_subcommand_is_in_the_reference():
     paths = (ROOT / "raftlog/management/raft").glob("[a-z]*.py")
     names = {path.stem.replace("_", "-") for path in paths}
     text = (ROOT / "docs/reference/management.md").read_text()

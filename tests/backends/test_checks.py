@@ -82,7 +82,7 @@ ONCE = "raftlog.middleware.Idempotency"
     [
         ([RETRY, OWN, SESSIONS, ONCE], ""),
         ([RETRY, SESSIONS, ONCE], ""),
-        ([RETRY, SESSIONS, OWN, ONCE], f"{OWN} stands after {SESSIONS} in"),
+        ([RETRY, SESSIONS, OWN, ONCE], f"{OWN} comes after {SESSIONS} in"),
         ([RETRY, SESSIONS, "other", ONCE, OWN], f"after {SESSIONS} and {ONCE} in"),
     ],
 )
@@ -189,4 +189,4 @@ def test_a_missing_program_for_snapshots_of_postgresql_gives_a_warning(options, 
     monkeypatch.setattr(checks.shutil, "which", lambda name: None if name == "pg_dump" else name)
     [message] = checks.check_snapshots(None)
     assert message.id == "raftlog.W008"
-    assert message.msg.startswith("pg_dump cannot be found")
+    assert message.msg.startswith("pg_dump was not found")

@@ -129,7 +129,9 @@ def test_a_missing_sqlite_file_has_no_tables_and_is_not_made(tmp_path, settings,
     path = tmp_path / "missing.sqlite3"
     with django_db_blocker.unblock(), default_database({"ENGINE": "django.db.backends.sqlite3", "NAME": str(path)}):
         assert look("default").tables == []
-        with pytest.raises(AdoptError, match=r"For a new project, .*`manage.py raft run`, then `manage.py migrate`"):
+        with pytest.raises(
+            AdoptError, match=r"For a new project, .*`manage.py raft run`, then run `manage.py migrate`"
+        ):
             init.prepare(settings, {}, None)
         assert not path.exists()
         sqlite3.connect(path).close()

@@ -33,7 +33,7 @@ def path(tmp_path, monkeypatch):
         yield path
 
 
-def test_a_locked_database_ends_the_verb(count, settings, path, monkeypatch):
+def test_a_locked_database_ends_the_subcommand(count, settings, path, monkeypatch):
     connect = sqlite3.connect
     monkeypatch.setattr(sqlite3, "connect", lambda *arguments, **options: connect(*arguments, **options, timeout=0))
     with closing(connect(path)) as holder:

@@ -206,9 +206,9 @@ def test_a_report_can_be_read_from_a_file(settings, folder, tmp_path):
     report.write_text(survivors.encode_report(found))
     assert survivors.read(report) == found
     report.write_text("{}")
-    with pytest.raises(SurvivorError, match="no report"):
+    with pytest.raises(SurvivorError, match="not a valid report"):
         survivors.read(report)
-    with pytest.raises(SurvivorError, match="no folder of a node"):
+    with pytest.raises(SurvivorError, match="not a node's data directory"):
         survivors.read(tmp_path)
     hard_state = folder / "hard_state"
     hard_state.write_bytes(b"\x01" + hard_state.read_bytes()[1:])

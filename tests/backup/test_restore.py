@@ -159,7 +159,7 @@ def test_a_restored_database_that_was_edited_is_no_leftover(backup, settings):
                 raw.execute("SET session_replication_role = replica; UPDATE warehouse_item SET stock = 77")
         with pytest.raises(CommandError, match="pass --replace"):
             call_command(*arguments)
-        with pytest.raises(CommandError, match="say --move-aside 1"):
+        with pytest.raises(CommandError, match="pass --move-aside 1"):
             call_command(*arguments, "--replace")
 
 

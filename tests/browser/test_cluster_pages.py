@@ -91,8 +91,8 @@ def test_a_node_is_added_and_goes_from_learner_to_voter_on_the_page(browser, all
     tab.page.fill("#id_node_id", "d")
     tab.page.fill("#id_address", node.address)
     tab.page.click("input[value='Add…']")
-    assert "3 voters, of which 1 may be lost" in tab.text(".rl-confirm")
-    assert "4 voters, of which 1 may be lost" in tab.text(".rl-confirm")
+    assert "3 voters, of which 1 may fail" in tab.text(".rl-confirm")
+    assert "4 voters, of which 1 may fail" in tab.text(".rl-confirm")
     tab.shoot(tmp_path, "confirm")
     tab.page.click("input[value='Yes, I’m sure']")
     tab.wait_for_text(".messagelist", "Add d: begun.")
@@ -122,7 +122,7 @@ def test_a_removal_that_would_lose_the_majority_is_refused(browser, all_up):
     tab.wait_until_live()
     tab.wait_for_text(f"tr[data-node={down.node_id}]", "cannot be reached")
     tab.page.click(f"button[aria-label='Remove {alive.node_id}']")
-    tab.wait_for_text(".messagelist .error", "cannot be reached now, so nothing could be written any more")
+    tab.wait_for_text(".messagelist .error", "cannot be reached, so the cluster could no longer accept writes")
     assert len(all_up.leader.status()["configuration"]["voters"]) == 3
     tab.page.context.close()
 
@@ -280,7 +280,7 @@ def test_rows_of_all_nodes_are_compared_from_the_page(browser, all_up):
     tab = open_tab(browser, all_up.other)
     tab.open("consistency")
     tab.page.click("input[value='Compare the rows of all nodes']")
-    tab.wait_for_text(".rl-health", "a, b, c are alike at entry")
+    tab.wait_for_text(".rl-health", "a, b, c are identical at entry")
     tab.page.context.close()
 
 
@@ -304,7 +304,7 @@ def test_without_a_majority_the_pages_say_so_nobody_can_log_in_and_a_link_opens_
     assert (login.value.status, login.value.header_value("retry-after")) == (503, "1")
     errors = []
     page.on("console", lambda message: errors.append(message.text))
-    link = json.loads(node.manage("raft", "page", "--json"))["url"]
+    link = json.loads(node.manage("raft", "dashboard-url", "--json"))["url"]
     page.goto(link)
     page.wait_for_selector(".rl-live.rl-on")
     assert "1 of 3 up: no majority" in page.inner_text("#rl-health")

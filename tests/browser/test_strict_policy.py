@@ -61,7 +61,7 @@ def test_no_page_of_the_cluster_does_anything_against_it(open_tab):
     tab.page.click(".rl-what summary")
     tab.open("consistency")
     tab.page.click("input[value='Compare the rows of all nodes']")
-    tab.wait_for_text(".rl-health", "a, b, c are alike at entry")
+    tab.wait_for_text(".rl-health", "a, b, c are identical at entry")
     assert violations == []
 
 

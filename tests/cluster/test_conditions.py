@@ -78,7 +78,7 @@ DIVERGED = "this node's database has diverged since entry 5: "
             RESTART,
         ),
         ("cluster is 'x', here it is 'y' (close code 4402)", "wrong_name", RESTART),
-        (status("a"), "stranger", RESTART),
+        (status("a"), "wrong_node", RESTART),
         ({"cluster_id": "", "incarnation": "new"}, "emptied", ["b$ replace c ws://h:3"]),
         ({"cluster_id": "bad"}, "other_cluster", [f"c$ {STOP}", "c$ recover --rejoin", "c$ run", "b$ add c ws://h:3"]),
         ({"problems": ["the disk is full: no room"]}, "disk_full", []),
@@ -136,7 +136,7 @@ def test_the_exit_code_is_1_if_a_majority_writes_but_is_not_up():
     report = report_of(settings(), a=status("a", **diverged), b=status("b", role="leader"), c=status("c", **diverged))
     assert (report["exit_code"], health(report)) == (
         1,
-        "1 of 3 up: it still writes, but mend the others before one more fails.",
+        "1 of 3 up: writes still succeed, but fix the others before one more fails.",
     )
 
 
@@ -147,7 +147,7 @@ def test_a_cluster_whose_databases_have_all_diverged_begins_anew_with_one_of_the
     )
     (condition,) = report["conditions"]
     assert (condition["name"], steps_of(condition)) == ("all_diverged", [f"b$ {STOP}", "b$ init --adopt", "b$ run"])
-    assert health(report) == "0 of 3 up: mend them."
+    assert health(report) == "0 of 3 up: fix the problems below."
 
 
 def test_a_refused_host_without_a_leader_has_the_wrong_secret():
@@ -304,8 +304,8 @@ def test_status_shows_each_database_release_and_warns_if_they_differ():
 def test_the_reference_lists_the_conditions_with_which_a_voter_is_up():
     page = (Path(__file__).parents[2] / "docs/reference/management.md").read_text()
     section = page.partition("## What `raft status` says is wrong")[2].partition("\n## ")[0]
-    not_up, _, rest = section.partition("With these it is up:")
-    up, _, of_cluster = rest.partition("About the cluster")
+    not_up, _, rest = section.partition("A voter still counts as up")
+    up, _, of_cluster = rest.partition("The conditions ")
     names = [set(re.findall(r"`(\w+)`", part)) & set(CONDITIONS) for part in (not_up, up, of_cluster)]
     assert set.union(*names) == set(CONDITIONS)
     assert names[1] == {name for name, condition in CONDITIONS.items() if condition.is_up} - names[2]

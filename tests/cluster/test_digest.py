@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftlog.cluster.digest import ALIKE, DIFFERENT, INCOMPLETE, ClusterDigest, difference_lines, report, sentence
+from raftlog.cluster.digest import DIFFERENT, IDENTICAL, INCOMPLETE, ClusterDigest, difference_lines, report, sentence
 from raftlog.exceptions import NodeUnavailable
 from raftlog.fingerprints.differences import ANSWERS, MAX_ROWS, Row, sum_rows
 from raftlog.fingerprints.digest import FAILED, Digest, PinnedReader
@@ -94,10 +94,10 @@ class FakeDigest:
 ROWS = {1: "one", 2: "two", 3: "three"}
 
 
-def test_nodes_with_equal_rows_are_alike():
+def test_nodes_with_equal_rows_are_identical():
     found = report(FakeDigest(*(FakeMember(name, ROWS) for name in "abc")))
-    assert (found["alike"], found["exit_code"], found["differences"]) == (["a", "b", "c"], ALIKE, [])
-    assert sentence(found) == "a, b, c are alike at entry 9: 1 tables, 3 rows."
+    assert (found["identical"], found["exit_code"], found["differences"]) == (["a", "b", "c"], IDENTICAL, [])
+    assert sentence(found) == "a, b, c are identical at entry 9: 1 tables, 3 rows."
 
 
 @pytest.mark.parametrize(
@@ -141,7 +141,7 @@ def test_a_node_with_edited_rows_is_named_even_without_a_majority():
     found = report(FakeDigest(edited, FakeMember("a", ROWS), voters="ab"))
     assert (found["reference"], found["majority"]) == ("a", False)
     assert [(d["node"], len(d["rows"])) for d in found["differences"]] == [("b", 1)]
-    assert "no majority is alike" in sentence(found)
+    assert "no majority agrees" in sentence(found)
     alone = report(FakeDigest(edited, voters="b"))
     assert alone["exit_code"] == DIFFERENT
 
@@ -155,16 +155,16 @@ def test_a_stopped_node_is_compared_by_rows_that_no_later_entry_has_written():
     behind = FakeMember("b", {1: "old", 2: "two", 3: "three"}, index=6, standing="it waits for newer code")
     found = report(FakeDigest(*healthy, behind))
     assert (found["exit_code"], found["incomplete"]) == (INCOMPLETE, ["b"])
-    assert found["nodes"]["b"]["verdict"] == "alike so far"
+    assert found["nodes"]["b"]["result"] == "identical so far"
 
 
-def test_nodes_at_different_entries_are_alike_by_their_running_hashes():
+def test_nodes_at_different_entries_are_identical_by_their_running_hashes():
     behind = FakeMember("b", {1: "one"}, index=6)
     found = report(FakeDigest(FakeMember("a", ROWS), behind, FakeMember("c", ROWS)))
-    assert (found["alike"], found["index"], found["exit_code"]) == (["a", "b", "c"], 6, ALIKE)
+    assert (found["identical"], found["index"], found["exit_code"]) == (["a", "b", "c"], 6, IDENTICAL)
 
 
-def test_a_node_behind_with_rows_that_its_log_did_not_make_is_not_alike():
+def test_a_node_behind_with_rows_that_its_log_did_not_make_is_not_identical():
     behind = FakeMember("b", ROWS | {2: "zwei"}, index=6, kept=b"something else")
     found = report(FakeDigest(FakeMember("a", ROWS), behind, FakeMember("c", ROWS)))
     [difference] = found["differences"]
@@ -174,12 +174,12 @@ def test_a_node_behind_with_rows_that_its_log_did_not_make_is_not_alike():
 def test_a_node_with_equal_rows_and_another_result_of_an_entry_differs():
     other = FakeMember("b", ROWS, index=6, hashes="xxxxyy", standing="it has diverged")
     found = report(FakeDigest(FakeMember("a", ROWS), other, FakeMember("c", ROWS)))
-    assert (found["exit_code"], found["nodes"]["b"]["verdict"]) == (DIFFERENT, "differs")
+    assert (found["exit_code"], found["nodes"]["b"]["result"]) == (DIFFERENT, "differs")
     [difference] = found["differences"]
     assert difference_lines(difference, "a") == ["b, what an entry returned: differs since entry 5, by an entry"]
 
 
-def test_a_node_that_did_not_answer_is_not_called_alike():
+def test_a_node_that_did_not_answer_is_not_called_identical():
     found = report(FakeDigest(FakeMember("a", ROWS), FakeMember("b", ROWS), FakeMember("c", ROWS, error="is down")))
     assert (found["exit_code"], found["incomplete"]) == (INCOMPLETE, ["c"])
     assert sentence(found).endswith("c could not be compared there.")
@@ -190,7 +190,7 @@ def test_running_hashes_that_began_at_two_entries_are_not_compared():
     other = FakeMember("b", ROWS, hashes="yyyyyyyyy")
     other.since = 4
     found = report(FakeDigest(FakeMember("a", ROWS), other, FakeMember("c", ROWS)))
-    assert (found["exit_code"], found["differences"]) == (ALIKE, [])
+    assert (found["exit_code"], found["differences"]) == (IDENTICAL, [])
 
 
 def test_at_most_ten_rows_of_a_table_are_named():
@@ -207,14 +207,12 @@ def test_the_cause_is_unknown_without_running_hashes_that_can_be_compared(hashes
     assert difference["cause"] == "unknown"
 
 
-@pytest.mark.parametrize(
-    ("index", "exit_code", "verdict"), [(6, INCOMPLETE, "not compared"), (9, DIFFERENT, "differs")]
-)
-def test_a_node_whose_rows_cannot_be_fetched_differs_only_by_sums_at_the_same_entry(index, exit_code, verdict):
+@pytest.mark.parametrize(("index", "exit_code", "result"), [(6, INCOMPLETE, "not compared"), (9, DIFFERENT, "differs")])
+def test_a_node_whose_rows_cannot_be_fetched_differs_only_by_sums_at_the_same_entry(index, exit_code, result):
     stopped = FakeMember("b", {1: "one"}, index=index, standing="it waits for newer code")
     stopped.ask_about_rows = Mock(side_effect=NodeUnavailable("no answer"))
     found = report(FakeDigest(FakeMember("a", ROWS), stopped, FakeMember("c", ROWS)))
-    assert (found["exit_code"], found["nodes"]["b"]["verdict"]) == (exit_code, verdict)
+    assert (found["exit_code"], found["nodes"]["b"]["result"]) == (exit_code, result)
     assert "no answer" in found["nodes"]["b"]["error"]
 
 
@@ -222,12 +220,12 @@ def test_a_node_whose_rows_cannot_be_fetched_differs_only_by_sums_at_the_same_en
 def test_with_equal_rows_and_other_results_the_minority_is_named(odd):
     found = report(FakeDigest(*(FakeMember(name, ROWS, hashes="xxxxyyyyy" if name == odd else "") for name in "abc")))
     assert sentence(found).startswith(f"{odd} differ from the majority")
-    assert odd not in found["alike"]
+    assert odd not in found["identical"]
 
 
 def test_two_voters_with_equal_rows_and_other_results_have_no_majority():
     found = report(FakeDigest(FakeMember("a", ROWS), FakeMember("b", ROWS, hashes="xxxxyyyyy"), voters="ab"))
-    assert "no majority is alike" in sentence(found)
+    assert "no majority agrees" in sentence(found)
 
 
 def test_noted_running_hashes_show_a_difference_though_the_node_answers_no_more():

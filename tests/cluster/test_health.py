@@ -17,7 +17,7 @@ from raftlog.runtime.measures import BUCKETS, Histogram, Versions
         (3, 3, "a", "3 of 3 up; one more may fail."),
         (5, 3, "a", "3 of 5 up; none may fail."),
         (5, 5, "a", "5 of 5 up; 2 more may fail."),
-        (3, 2, None, "2 of 3 up, and an election is going on."),
+        (3, 2, None, "2 of 3 up, and an election is in progress."),
         (3, 1, None, "1 of 3 up: no majority, nothing can be written; bring one more back."),
         (5, 1, "a", "1 of 5 up: no majority, nothing can be written; bring 2 more back."),
         (1, 1, "a", "1 of 1 up; it is the only one: nothing is replicated."),

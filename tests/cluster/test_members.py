@@ -18,19 +18,19 @@ def test_a_change_after_which_no_majority_could_be_reached_is_refused():
     three = Configuration("c" * 32, servers, ("a", "b", "c"))
     cluster = types.SimpleNamespace(leader_id="a", members=reached, configuration=Configuration("c" * 32))
     Cluster.refuse_impossible(cluster, three)
-    with pytest.raises(ConfigurationChangeRefused, match=r"would be a, b\. But b cannot be reached now"):
+    with pytest.raises(ConfigurationChangeRefused, match=r"would be a, b, but b cannot be reached"):
         Cluster.refuse_impossible(cluster, three.without("c"))
-    with pytest.raises(ConfigurationChangeRefused, match="nobody would be left to vote"):
+    with pytest.raises(ConfigurationChangeRefused, match="would leave no voters"):
         Cluster.refuse_impossible(cluster, three.without("a").without("b").without("c"))
     cluster.configuration = three
-    with pytest.raises(ConfigurationChangeRefused, match="it is so already: voters a, b, c"):
+    with pytest.raises(ConfigurationChangeRefused, match="already has voters a, b, c"):
         Cluster.refuse_impossible(cluster, three)
 
 
 @pytest.mark.parametrize(
     ("error", "raised", "words"),
     [
-        (NodeUnavailable("the connection was lost"), ChangeUnconfirmed, "a gave no answer, and may have done it"),
+        (NodeUnavailable("the connection was lost"), ChangeUnconfirmed, "a did not respond, but may have made"),
         (RequestFailed("change_members", "NotLeader", "not the leader"), ConfigurationChangeRefused, "a refused"),
     ],
 )

@@ -79,7 +79,7 @@ def test_a_peer_is_tried_at_its_address_in_the_log_then_its_own_then_the_setting
     known.found(hello(found_at="b:settings"))
     assert known.of("b") == "b:settings"
     assert [known.next("b") for _ in range(4)] == ["b:log", "b:named", "b:settings", "b:log"]
-    with pytest.raises(TransportError, match="no address of x"):
+    with pytest.raises(TransportError, match="no address is known for x"):
         known.next("x")
 
 
@@ -122,7 +122,7 @@ def test_a_copy_is_refused_at_once_where_the_member_answers_at_its_address(known
     known.found(hello("member", found_at="b:log"))
     clock.now += 1_000
     for _ in range(3):  # the copy is refused each time, although the member stays connected
-        with pytest.raises(HandshakeRefused, match="b runs twice: stop the copy; the member is member"):
+        with pytest.raises(HandshakeRefused, match="b is running twice: stop the copy; the member is member"):
             admit(known, "copy")
         clock.now += REMEMBERED - 1
     assert known.runs_of("b") == ["member", "copy"]
@@ -149,5 +149,5 @@ def test_a_peer_is_accepted_if_no_process_answers_at_the_members_address(known, 
 def test_a_peer_is_refused_if_its_address_cannot_be_checked_in_time(known, answering, monkeypatch):
     answering.clear()
     monkeypatch.setattr(module, "MAX_LOOK", -1)
-    with pytest.raises(HandshakeRefused, match="b was looked for at its address for -1 s; try again"):
+    with pytest.raises(HandshakeRefused, match="probing the address of b took over -1 s; try again"):
         admit(known, "member")

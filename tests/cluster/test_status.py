@@ -89,7 +89,7 @@ def test_an_election_and_a_lost_majority_are_reported_differently(config):
     candidates = asking(status_of("a", role="candidate", leader=""), b=status_of("b", leader=""))
     report = module.collect(config, candidates)
     assert (report["exit_code"], report["leader_id"]) == (1, None)
-    assert "election is going on" in module.health(report)
+    assert "election is in progress" in module.health(report)
     report = module.collect(config, asking(status_of("a", leader="")))
     assert (report["exit_code"], report["majority"]) == (1, False)
     assert module.health(report).startswith("1 of 3 up: no majority, nothing can be written")
@@ -154,11 +154,11 @@ def test_the_terminal_shows_the_same_facts_as_the_cluster_page(config):
     lines = text.getvalue().splitlines()
     assert lines[0].endswith("c has the write lock for a schema change.")
     columns, row = lines[1], next(line for line in lines if line.startswith("a "))
-    for name in ("behind", "backlog", "trip", "log", "folder", "free", "snapshot"):
+    for name in ("behind", "backlog", "trip", "log", "data", "free", "snapshot"):
         assert name in columns.split()
     for value in ("3", "2", "1.23 ms", "2.0 MB", "3.0 MB", "8.0 GB", "pulling a snapshot from b, 42 %"):
         assert f" {value} " in row
-    assert lines[lines.index("a the disk is full: no room") + 1].startswith("  Make room on its host")
+    assert lines[lines.index("a the disk is full: no room") + 1].startswith("  Free some disk space")
     assert any(line.startswith("c cannot be reached") for line in lines)
     assert lines[-2:] == ["  on c:", "    python manage.py raft run"]
 

@@ -74,7 +74,7 @@ def test_a_lock_that_is_not_free_gives_exit_code_75_and_runs_no_command(lock_nod
 
 @pytest.mark.parametrize("key", ["", "k" * 201], ids=["empty", "long"])
 def test_a_wrong_key_is_refused_before_the_command_runs(lock_node, tmp_path, key):
-    with pytest.raises(CommandError, match=rf"key of a step has {len(key)} characters; give it 1 to 200"):
+    with pytest.raises(CommandError, match=rf"key has {len(key)} characters\. It must have 1 to 200"):
         raft("lock", "deploy", "--once", key, "--", "touch", str(tmp_path / "ran"))
     assert not (tmp_path / "ran").exists()
 
@@ -86,7 +86,7 @@ def test_a_step_runs_once_for_each_key_and_again_after_a_failure(lock_node, tmp_
     assert raft(*step, f"echo done >> {log}")[0] == 0
     code, _, errors = raft(*step, f"echo again >> {log}")
     assert code == 0
-    assert "'v1' is done already" in errors
+    assert "'v1' is already done" in errors
     assert raft("lock", "deploy", "--once", "v2", "--", "sh", "-c", f"echo v2 >> {log}")[0] == 0
     assert log.read_text().split() == ["failed", "done", "v2"]
     assert sorted(Done.objects.values_list("key", flat=True)) == ["v1", "v2"]
@@ -163,13 +163,13 @@ def test_raft_locks_lists_locks_and_releases_them(lock_node, monkeypatch):
     with pytest.raises(CommandError, match="nothing was changed"):
         raft("locks", "--release", "nightly")
     monkeypatch.setattr("builtins.input", nobody_answers)
-    with pytest.raises(CommandError, match="say --noinput"):
+    with pytest.raises(CommandError, match="Pass --noinput"):
         raft("locks", "--release", "nightly")
-    with pytest.raises(CommandError, match=f"nobody holds 'nightly' with token {held.token + 1}"):
+    with pytest.raises(CommandError, match=f"'nightly' is not held with token {held.token + 1}"):
         raft("locks", "--release", "nightly", "--token", str(held.token + 1))
-    assert "taken away from 1" in raft("locks", "--release", "nightly", "--noinput")[1]
+    assert "released 1 holder" in raft("locks", "--release", "nightly", "--noinput")[1]
     assert not Claim.objects.exists()
-    with pytest.raises(CommandError, match="nobody holds 'nightly'"):
+    with pytest.raises(CommandError, match="'nightly' is not held"):
         raft("locks", "--release", "nightly", "--noinput")
     api.release(held)
 
@@ -183,7 +183,7 @@ def test_release_spares_a_holder_that_came_while_the_question_was_open(lock_node
         return "yes"
 
     monkeypatch.setattr("builtins.input", answer_late)
-    assert "taken away from 0" in raft("locks", "--release", "nightly")[1]
+    assert "released 0 holder" in raft("locks", "--release", "nightly")[1]
     assert Claim.objects.get().token == held[0].token
     api.release(held[0])
 
@@ -292,5 +292,5 @@ def test_a_command_that_ends_is_started_again_until_a_signal_comes(lock_node, tm
 def test_a_step_that_cannot_be_noted_as_done_says_that_it_has_run(lock_node, monkeypatch):
     monkeypatch.setattr(running, "run_under", lambda *arguments, say: 0)
     monkeypatch.setattr(commands, "complete", mock.Mock(**{"propose.side_effect": NoLeader("nothing was proposed")}))
-    with pytest.raises(CommandError, match=r"the command has run, but 'v1' may not be noted as done"):
+    with pytest.raises(CommandError, match=r"The command ran, but 'v1' may not be recorded as done"):
         raft("lock", "deploy", "--once", "v1", "--", "true")

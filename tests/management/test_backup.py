@@ -53,7 +53,7 @@ def test_a_backup_is_made_shown_and_verified(applied, tmp_path):
         "warehouse_item",
     ):
         assert words in shown
-    assert "whole: " in raft("backup", "--verify", str(path))
+    assert "Verified: " in raft("backup", "--verify", str(path))
     answer = json.loads(raft("backup", "--show", "--json", str(path)))
     assert (answer["index"], answer["tables"]["warehouse_item"]) == (4, 1)
     with pytest.raises(CommandError, match="already exists"):

@@ -1,4 +1,4 @@
-"""The verbs of backup, restore, recover, init and leave: what they refuse, and their exit codes."""
+"""The subcommands backup, restore, recover, init and leave: what they refuse, and their exit codes."""
 
 import io
 import json
@@ -36,23 +36,23 @@ def settings_of(tmp_path):
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        (["backup"], "give FILE or --storage NAME"),
-        (["backup", "x", "--storage", "y"], "and not both"),
-        (["backup", "x", "--keep", "3"], "--keep needs"),
-        (["backup", "--storage", "y", "--keep", "0"], "--keep needs"),
-        (["backup", "x", "--list"], "--list needs --storage"),
-        (["backup", "--storage", "y", "--show"], "--show needs FILE"),
+        (["backup"], "Pass either FILE or --storage NAME"),
+        (["backup", "x", "--storage", "y"], "but not both"),
+        (["backup", "x", "--keep", "3"], "--keep requires"),
+        (["backup", "--storage", "y", "--keep", "0"], "--keep requires"),
+        (["backup", "x", "--list"], "--list requires --storage"),
+        (["backup", "--storage", "y", "--show"], "--show requires FILE"),
         (["backup", "--storage", "none-such"], "STORAGES has no 'none-such'"),
         (["backup", "--verify", "/none/such"], "/none/such"),
-        (["restore"], "give FILE or --storage NAME"),
-        (["restore", "x", "--to-index", "7"], "need --storage"),
+        (["restore"], "Pass either FILE or --storage NAME"),
+        (["restore", "x", "--to-index", "7"], "require --storage"),
         (["restore", "--storage", "none-such"], "STORAGES has no 'none-such'"),
         (["restore", "--storage", "default", "--to-time", "noon"], "--to-time noon"),
-        (["recover"], "is no folder of a node"),
-        (["recover", "--rejoin"], "Nobody answers here: say --noinput"),
-        (["recover", "--rejoin", "--json"], "With --json nobody is asked"),
-        (["init"], "say --adopt"),
-        (["leave"], "Nobody answers here: say --noinput"),
+        (["recover"], "is not a node's data directory"),
+        (["recover", "--rejoin"], "No input is available. Pass --noinput"),
+        (["recover", "--rejoin", "--json"], "Cannot prompt with --json"),
+        (["init"], "Pass --adopt"),
+        (["leave"], "No input is available. Pass --noinput"),
     ],
 )
 def test_errors_name_the_wrong_or_missing_option(settings_of, monkeypatch, arguments, text):
@@ -67,9 +67,9 @@ def test_errors_name_the_wrong_or_missing_option(settings_of, monkeypatch, argum
 @pytest.mark.parametrize(
     "arguments", [["recover"], ["restore", "x"], ["init", "--adopt"], ["leave"]], ids=lambda arguments: arguments[0]
 )
-def test_verbs_that_replace_data_refuse_a_running_node(settings_of, monkeypatch, arguments):
+def test_subcommands_that_replace_data_refuse_a_running_node(settings_of, monkeypatch, arguments):
     monkeypatch.setattr(confirm, "is_listening", lambda settings: True)
-    with settings_of(), pytest.raises(CommandError, match=r"the node of this host \(a\) is running: stop it first"):
+    with settings_of(), pytest.raises(CommandError, match=r"This host's node \(a\) is running\. Stop it first"):
         raft(*arguments)
 
 
@@ -119,7 +119,7 @@ def test_recover_chooses_the_survivor_with_the_newest_log(tmp_path):
 
 @pytest.mark.parametrize(
     ("hangs", "text"),
-    [(False, r"c is not gone: it answers at ws://127\.0\.0\.1:9"), (True, r"c may not be gone: no answer within")],
+    [(False, r"c is not gone: it responds at ws://127\.0\.0\.1:9"), (True, r"c may not be gone: no answer within")],
 )
 def test_a_member_that_is_there_at_a_new_address_is_not_taken_for_lost(tmp_path, monkeypatch, hangs, text):
     """All hosts have new addresses. The log still has the old ones, and the settings have the new ones."""

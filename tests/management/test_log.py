@@ -138,10 +138,10 @@ def test_follow_shows_new_entries(folder, monkeypatch):
     ("options", "match"),
     [
         (["--grep", "("], "--grep"),
-        (["--since", "yesterday"], "--since yesterday: write it as"),
+        (["--since", "yesterday"], "--since yesterday: use the format"),
         (["--until", "2026-13-01T00:00"], "--until"),
         (["--data-dir", "/nowhere/at/all"], "nowhere"),
-        (["--node", "b"], "no member|cannot be reached"),
+        (["--node", "b"], "not a member|cannot be reached"),
     ],
 )
 def test_errors_name_the_wrong_option(options, match):

@@ -24,8 +24,8 @@ def cluster(monkeypatch):
 def test_the_table_says_who_is_to_leave_and_who_is_to_vote(cluster):
     call_command("raft", "members", stdout=(output := io.StringIO()))
     shown = " ".join(output.getvalue().split())
-    assert "b voter, to leave" in shown
-    assert "c learner, to become a voter" in shown
+    assert "b voter, leaving" in shown
+    assert "c learner, becoming a voter" in shown
     cluster.request.assert_not_called()
 
 
@@ -34,10 +34,10 @@ def test_abandon_asks_the_leader_and_then_reads_the_members_again(cluster):
     assert cluster.mock_calls == [mock.call.request("abandon_change", {}), mock.call.refresh()]
 
 
-def test_promote_writes_no_impossible_address_into_the_log(cluster):
+def test_update_writes_no_impossible_address_into_the_log(cluster):
     cluster.member = cluster.members.get
     with pytest.raises(CommandError, match=r"--address 10\.0\.0\.7:8000: it must begin with ws://"):
-        call_command("raft", "promote", "b", "--address", "10.0.0.7:8000", stdout=io.StringIO())
+        call_command("raft", "update", "b", "--address", "10.0.0.7:8000", stdout=io.StringIO())
     cluster.change_to.assert_not_called()
-    call_command("raft", "promote", "b", "--address", "ws://10.0.0.7:8000", stdout=io.StringIO())
+    call_command("raft", "update", "b", "--address", "ws://10.0.0.7:8000", stdout=io.StringIO())
     assert cluster.change_to.call_args.args[0].servers["b"].address == "ws://10.0.0.7:8000"

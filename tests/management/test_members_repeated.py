@@ -94,5 +94,5 @@ def test_a_second_run_completes_the_change(leader_that_kills_at, command, wanted
 @pytest.mark.parametrize("command", ["remove x", "replace x ws://x:1"])
 def test_a_name_that_was_never_a_member_is_refused(leader_that_kills_at, command):
     leader_that_kills_at(0)
-    with pytest.raises(CommandError, match="x is no member"):
+    with pytest.raises(CommandError, match="x is not a member"):
         raft(command)

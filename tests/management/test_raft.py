@@ -1,4 +1,4 @@
-"""`manage.py raft`: the verbs are found, teach with --help, and end with exit codes that scripts can use."""
+"""`manage.py raft`: the subcommands are found, teach with --help, and end with exit codes that scripts can use."""
 
 import io
 import json
@@ -44,7 +44,7 @@ def raft(*arguments):
 
 
 @pytest.mark.parametrize("name", find_subcommands())
-def test_each_verb_has_help_with_its_exit_codes(name):
+def test_each_subcommand_has_help_with_its_exit_codes(name):
     parser = Command().create_parser("manage.py", "raft")
     with pytest.raises(SystemExit) as ended:
         parser.parse_args([name, "--help"])
@@ -55,7 +55,7 @@ def test_each_verb_has_help_with_its_exit_codes(name):
     assert {"run", "status", "only-on-leader", "check"} <= find_subcommands().keys()
 
 
-def test_raft_without_a_verb_lists_all_verbs():
+def test_raft_without_a_subcommand_lists_all_subcommands():
     code, output = raft()
     assert code == 0
     lines = output.splitlines()
@@ -64,7 +64,7 @@ def test_raft_without_a_verb_lists_all_verbs():
 
 
 @pytest.mark.parametrize(("wanted", "found"), [("status", 1), ("only-on-leader", 1), ("stat", None), ("-h", None)])
-def test_a_known_verb_is_loaded_without_the_others(wanted, found):
+def test_a_known_subcommand_is_loaded_without_the_others(wanted, found):
     assert len(find_subcommands(wanted)) == (found or len(find_subcommands()))
 
 
@@ -218,7 +218,7 @@ def test_nodes_to_add_come_in_pairs():
     assert add.pairs(["d", "ws://d:1", "e", "ws://e:1"]) == {"d": "ws://d:1", "e": "ws://e:1"}
     with pytest.raises(CommandError, match="e has no address"):
         add.pairs(["d", "ws://d:1", "e"])
-    with pytest.raises(CommandError, match="named twice"):
+    with pytest.raises(CommandError, match="listed twice"):
         add.pairs(["d", "ws://d:1", "d", "ws://e:1"])
 
 
@@ -231,7 +231,7 @@ def settings(tmp_path):
 
 
 def test_a_folder_that_can_be_made_is_fine_and_a_file_in_its_place_is_not(settings, tmp_path):
-    assert check.directory_row(settings)[1:] == ("ok", f"{tmp_path / 'raft'} will be made")
+    assert check.directory_row(settings)[1:] == ("ok", f"{tmp_path / 'raft'} will be created")
     (tmp_path / "raft").write_text("")
     assert check.directory_row(settings)[1] == "failed"
 

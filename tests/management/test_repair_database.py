@@ -181,7 +181,7 @@ def test_from_peers_takes_a_database_that_is_older_than_the_log(settings, databa
 
 def test_from_peers_refuses_a_database_that_is_ahead_of_the_log(settings, database, peers, monkeypatch):
     monkeypatch.setattr(module, "applied_index", lambda alias: 31)
-    with pytest.raises(CommandError, match=r"entry 31, which the log lacks: repair without --from-peers"):
+    with pytest.raises(CommandError, match=r"entry 31, which the log lacks\. Repair without --from-peers"):
         repair(settings, from_peers=True)
     assert database.exists()
 

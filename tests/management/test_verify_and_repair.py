@@ -58,7 +58,7 @@ def test_verify_says_that_all_is_whole(folder):
     code, output = raft("verify")
     assert code == 0
     assert "200 entries" in output
-    assert "all whole" in output
+    assert "all intact" in output
 
 
 def test_verify_names_file_offset_and_entries(folder):
@@ -100,7 +100,7 @@ def test_repair_without_execute_changes_nothing(folder):
     assert code == 1
     lost_from = parse_segment_name(names(folder)[1])[1]
     assert f"entries {lost_from}-200" in output
-    assert "No leader answers now" in output
+    assert "No leader is reachable" in output
     assert "--execute" in output
     assert {path.name: path.read_bytes() for path in folder.iterdir() if path.name != "lock"} == before
 
@@ -123,7 +123,7 @@ def test_repair_cuts_the_log_and_keeps_the_damaged_file(folder):
     code, output = raft("repair")
     assert code == 0
     assert "nothing is damaged" in output
-    assert "Start it, and it fetches them" in output
+    assert "It will fetch them when you start it" in output
 
 
 def test_repair_begins_a_missing_log_anew(folder):
@@ -131,7 +131,7 @@ def test_repair_begins_a_missing_log_anew(folder):
         (folder / name).unlink()
     code, output = raft("repair", "--timeout", "0.1")
     assert code == 1
-    assert "Lost here: the whole log, from entry 1 on" in output
+    assert "Lost here: the whole log from entry 1," in output
     assert raft("repair", "--execute", "--noinput")[0] == 0
     storage = opened(folder, node_id="a")
     assert (storage.log.last_index, bool(storage.hard_state.load().recovery_id)) == (0, True)
@@ -142,7 +142,7 @@ def test_repair_mends_a_damaged_term_and_vote(folder):
     flip(folder / "hard_state", IN_FIRST_SLOT)
     code, output = raft("repair", "--timeout", "0.1")
     assert code == 1
-    assert "perhaps a vote" in output
+    assert "possibly a vote" in output
     assert raft("repair", "--execute", "--noinput")[0] == 0
     storage = opened(folder, node_id="a")
     assert storage.hard_state.load().current_term == 3
@@ -168,7 +168,7 @@ def test_repair_names_a_way_out_if_it_cannot_mend_the_log(folder, settings):
     with override_settings(RAFTLOG={**settings.RAFTLOG, "MEMBERS": {"a": MEMBERS["a"]}}):
         code, output = raft("repair", "--execute", "--noinput")
     assert code == 2
-    assert "No other server has what is lost" in output
+    assert "No other node has the lost entries" in output
     assert raft("verify")[0] == 1
 
 
@@ -206,9 +206,9 @@ def test_database_check_finds_a_broken_reference(tmp_path, monkeypatch, name):
     plain.close()
     monkeypatch.setitem(connection.settings_dict, "NAME", str(path))
     _, problems = check_database("default", Output(io.StringIO()))
-    assert problems == ["foreign_key_check: row 1 of b has no row of a that it refers to"]
+    assert problems == ["foreign_key_check: row 1 of b refers to a missing row of a"]
 
 
 def test_from_peers_is_refused_without_database(folder):
-    with pytest.raises(CommandError, match="--from-peers needs --database"):
+    with pytest.raises(CommandError, match="--from-peers requires --database"):
         raft("repair", "--from-peers")

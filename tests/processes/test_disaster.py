@@ -85,8 +85,8 @@ def two_of_three_hosts_are_gone_for_good(cluster, a, c):
     cluster.kill("bc")
     a.kill()
     shown, done = follow("recover", cluster)
-    assert "lost for good: b, c" in shown
-    assert "May be lost: whatever was acknowledged after entry" in shown
+    assert "Permanently lost: b, c" in shown
+    assert "May be lost: any write acknowledged after entry" in shown
     assert "Nothing was changed" in shown
     assert "Done: the new cluster's id is" in done
     a.start()
@@ -109,12 +109,12 @@ def restored_to_the_second_before_a_delete(cluster, a, c):
     made, listed, verified = follow("backup", cluster)
     assert "rows in" in made
     assert "snapshot-0000" in listed
-    assert "whole:" in verified
+    assert "Verified:" in verified
     replaced = {"/backup/now.snapshot": str(a.database.with_name("now.snapshot"))}
     made, shown, verified = follow("snapshot", cluster, replaced)
     assert "rows in" in made
     assert "bench_row" in shown
-    assert "whole:" in verified
+    assert "Verified:" in verified
     writer = Writer(a)
     writer.write("five", "six")
     before = datetime.now(UTC) + timedelta(seconds=1)
@@ -155,8 +155,8 @@ def out_of_the_cluster_and_into_another(cluster, a, c):
     for node in (cluster["b"], cluster["c"]):
         shutil.rmtree(node.directory)
     adopted, *_, added = follow("adopt", cluster)
-    assert "a is the cluster" in adopted
-    assert "b, c: added, and vote" in added
+    assert "Created cluster" in adopted
+    assert "Added b, c as voters" in added
     Writer(cluster["b"]).write("replicated")
     cluster.wait_all_applied(TIMEOUT)
     assert [rows(node) for node in cluster] == [["replicated", "stock"]] * 3

@@ -73,7 +73,7 @@ def test_raft_threads_shows_the_threads_of_a_node(cluster):
 def test_a_row_edited_by_hand_is_found_by_digest_and_healed_by_repair(cluster):
     ok, [alike] = raft(cluster["a"], "digest", "--json")
     assert ok
-    assert (alike["alike"], alike["differences"], alike["incomplete"]) == (["a", "b", "c"], [], [])
+    assert (alike["identical"], alike["differences"], alike["incomplete"]) == (["a", "b", "c"], [], [])
     assert alike["tables"][TABLE]["rows"] == 4
 
     leader = cluster.wait_for_leader(timeout=BOUND)
@@ -113,6 +113,6 @@ def test_a_row_edited_by_hand_is_found_by_digest_and_healed_by_repair(cluster):
     cluster.wait_all_applied(timeout=BOUND)
     ok, [healed] = raft(victim, "digest", "--json")
     assert ok, healed
-    assert (healed["alike"], healed["tables"][TABLE]) == (["a", "b", "c"], alike["tables"][TABLE])
+    assert (healed["identical"], healed["tables"][TABLE]) == (["a", "b", "c"], alike["tables"][TABLE])
     with contextlib.closing(sqlite3.connect(repaired["kept"].partition(" is now ")[2])) as raw:
         assert raw.execute(f"SELECT stock FROM {TABLE} WHERE name = 'screw'").fetchone() == (77,)

@@ -39,7 +39,7 @@ def test_a_cluster_grows_from_one_to_five_and_shrinks_to_three_under_load(tmp_pa
         line = f"    python manage.py raft add b {cluster['b'].address}\n"
         assert line in cluster["b"].log_file.read_text()  # a node that waits has said how it is added
         start_new(cluster, "d", "e")
-        assert "d: added, and learns" in step("add", "d", cluster["d"].address, "--learner")
+        assert "Added d as learner" in step("add", "d", cluster["d"].address, "--learner")
         step("add", "e", cluster["e"].address)
         step("promote", "d")
         assert configuration(cluster["e"])["voters"] == ["a", "b", "c", "d", "e"]

@@ -37,7 +37,7 @@ def voters(cluster):
 def test_members_addresses_priorities_restarts_and_secrets(cluster):
     old = cluster["a"].options["SECRET_KEYS"][0]
     printed = follow("bootstrap", cluster)
-    assert "3 voters, of which 1 may be lost" in printed[4]
+    assert "3 voters, of which 1 may fail" in printed[4]
     assert "leads in term" in printed[-1]
     cluster["a"].manage("migrate", "--run-syncdb", "--verbosity=0")
     client = client_with(cluster["b"], old, NEW_KEY)
@@ -75,10 +75,10 @@ def replace_under_the_old_name(cluster):
     shutil.rmtree(d.directory)
     d.start()
     cluster.wait_for(lambda found: found["d"], TIMEOUT, "the emptied node is up")
-    with pytest.raises(RaftlogError, match="d is a member with another folder"):
+    with pytest.raises(RaftlogError, match=r"d is already a member, .* different data directory"):
         cluster["a"].manage("raft", "add", "d", d.address)
     output = cluster["a"].manage("raft", "replace", "d", d.address, "--noinput", timeout=TIMEOUT)
-    assert "d is in the place of d" in output
+    assert "Replaced d with d" in output
     assert voters(cluster) == ["a", "b", "c", "d"]
 
 

@@ -52,7 +52,7 @@ def assert_counts_only_when_repaired(cluster, damaged, other, writer):
     """A node under repair does not count for the majority. A leader that needs it steps down, though it answers."""
     other.kill()
     printed = follow("repair", cluster)
-    assert "votes and counts again once it has what it lost" in printed[0]
+    assert "will vote again once it has fetched the lost entries" in printed[0]
 
     def stands_still(statuses):
         up = [status for node_id, status in statuses.items() if node_id != other.node_id]

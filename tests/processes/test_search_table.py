@@ -38,7 +38,7 @@ def test_a_digest_names_the_host_and_a_repair_makes_the_table_anew(tmp_path):
         cluster["c"].start()
         cluster.wait_for(lambda found: found["c"], 60, "c answers")
         cluster.wait_all_applied(timeout=60)
-        assert "a, b, c are alike" in cluster["a"].manage("raft", "digest")
+        assert "a, b, c are identical" in cluster["a"].manage("raft", "digest")
         one, other = (read_contents(cluster[name].database) for name in "ac")
         assert differences(one, other) == []
         assert any("tea" in row for row in one["search"].rows)

@@ -53,4 +53,4 @@ def test_pages_of_one_host_are_found_on_the_others_though_the_leader_is_killed(t
             assert not found(tutorial, node, "draft")
         wait_until(tutorial.databases_are_equal, "the databases of all nodes are equal")
         digest = tutorial.manage(reader, "raft", "digest")
-        assert "a, b, c are alike" in digest, digest
+        assert "a, b, c are identical" in digest, digest

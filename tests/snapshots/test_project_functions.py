@@ -8,7 +8,7 @@ import pytest
 from django.db import connections
 from django.db.backends.signals import connection_created
 
-from raftlog.cluster.digest import ALIKE, DIFFERENT, difference_lines, report, sentence
+from raftlog.cluster.digest import DIFFERENT, IDENTICAL, difference_lines, report, sentence
 from raftlog.exceptions import SnapshotError
 from raftlog.fingerprints.digest import Digest, PinnedReader
 from raftlog.management.raft.verify import _check_sqlite
@@ -135,7 +135,7 @@ def test_the_digest_names_generated_values_that_differ(replicated, release, requ
     with_prices(replicated, STORED)
     stand_at(replicated, 50)
     a = Member("a", replicated.connection, request)
-    assert compared(a, Member("b", replicated.connection, request))["exit_code"] == ALIKE
+    assert compared(a, Member("b", replicated.connection, request))["exit_code"] == IDENTICAL
     stand_at(replicated, index_of_others)
     with closing(sqlite3.connect(replicated.connection.settings_dict["NAME"])) as other, other:
         other.create_function("due", 1, lambda net: net + 1, deterministic=True)
@@ -143,7 +143,7 @@ def test_the_digest_names_generated_values_that_differ(replicated, release, requ
 
     found = compared(a, *(Member(name, replicated.connection, request) for name in "bc"))
 
-    assert (found["exit_code"], found["alike"]) == (DIFFERENT, ["b", "c"])
+    assert (found["exit_code"], found["identical"]) == (DIFFERENT, ["b", "c"])
     (difference,) = found["differences"]
     assert difference_lines(difference, found["reference"])[1:] == ["  row 2:", "    total: 21 on b, 20 on a"]
     assert "the values computed from them differ on a." in sentence(found)

@@ -75,7 +75,7 @@ def test_the_check_names_the_guilty_line_of_each_command_in_the_zoo():
             # For conditions of a single line, the check names no innocent line. For others it may also name the caller.
             assert not by_site or {line for _, line in marks} == set(lines), name
     assert answer["raised"] == [
-        {"case": "zoo.good_failure(name='ant')", "words": "DoesNotExist: Animal matching query does not exist."}
+        {"case": "zoo.good_failure(name='ant')", "error": "DoesNotExist: Animal matching query does not exist."}
     ]
     assert answer["untried"] == ["zoo.without_example"]
 

@@ -121,7 +121,7 @@
 
     const lag = () => Math.max(0, ...[...fragment.querySelectorAll("[data-behind]")].map((cell) => parseInt(cell.textContent.replace(/[^0-9]/g, "") || "0", 10)));
 
-    // The pages of `raft page`, which have no session for a socket: loaded again, and again.
+    // The pages of `raft dashboard-url`, which have no session for a socket: loaded again, and again.
     const poll = async () => {
         try {
             const answer = await fetch(location.pathname, {cache: "no-store"});

@@ -23,7 +23,7 @@ from tests.processes.failures.table import Failure, pattern
 from tests.torture.writer import rows
 
 TIMEOUT = 60.0  # seconds for anything, on a busy machine
-QUESTION = re.compile(r"Type (?:'(yes)'|that number, ([\d,]+),) to go on: $")
+QUESTION = re.compile(r"Type (?:'(yes)'|that number, ([\d,]+),) to continue: $")
 
 
 class Operator:
