@@ -117,4 +117,4 @@ def other_databases_watched(effects: Effects) -> Iterator[None]:
 def may_write(sql: str, vendor: str) -> bool:
     """Whether a statement to a database of another backend may change rows."""
     words = Words(sqlite_tokens(sql) if vendor == "sqlite" else postgresql_tokens(sql))
-    return words[words.main_subcommand()] not in _HARMLESS or words.has(("(",), ("INSERT", "UPDATE", "DELETE", "MERGE"))
+    return words[words.main_keyword()] not in _HARMLESS or words.has(("(",), ("INSERT", "UPDATE", "DELETE", "MERGE"))

@@ -1,1 +1,1 @@
-"""The state machine: committed entries become rows, exactly once (paper, Figure 1). Begin with apply.py."""
+"""The state machine, which applies each committed entry exactly once (paper, Figure 1). Start with apply.py."""

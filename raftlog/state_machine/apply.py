@@ -1,17 +1,17 @@
-"""The state machine: committed entries become rows of the database, in order, and exactly once.
+"""The state machine: applies committed entries to the database, in order and exactly once.
 
-Many entries share a database transaction, which also moves the applied index. A batch is run in up to three modes:
+A batch of entries shares one database transaction, which also advances the applied index. There are three modes:
 
-- *together*, without savepoints;
-- *guarded*, after a failure: again from its beginning, with a savepoint for each entry;
-- *alone*: one entry whose verdict only a commit can give (foreign_keys.py).
+- *together*: without savepoints.
+- *guarded*: after a failure, the batch is retried from the start with a savepoint for each entry.
+- *alone*: a single entry whose result is only known at commit (foreign_keys.py).
 
-An entry gets the same verdict in all three. So it does not matter that the batches of two nodes differ.
+An entry has the same result in every mode, so it doesn't matter that nodes batch entries differently.
 
-No entry is ever skipped. While the database is unavailable, apply tries again. An entry that the database rejects is
-held until the other hosts' results are known (held.py). At an entry that this node cannot read, apply stops.
+No entry is ever skipped. Apply retries while the database is unavailable, holds an entry that the database rejects
+until the other hosts' results are known (held.py), and stops at an entry that this node cannot read.
 
-Signals and on_commit hooks fire on every node, after the commit of the batch. Code asks `is_applying()` there.
+Signals and on_commit hooks fire on every node after the batch commits. They can detect this with `is_applying()`.
 """
 
 from __future__ import annotations
@@ -54,16 +54,16 @@ from raftlog.state_machine.port import Mode, RetryBatch, port_of
 __all__ = ["DatabaseStateMachine", "is_applying"]
 logger = logging.getLogger("raftlog.apply")
 
-FIRST_RETRY: Final = 0.05  # seconds until an unavailable database is tried again; doubled up to LAST_RETRY
+FIRST_RETRY: Final = 0.05  # seconds before retrying an unavailable database; doubles up to LAST_RETRY
 LAST_RETRY: Final = 2.0
-GUARDED_BATCHES: Final = 8  # how many batches are guarded from the start after one had a failure
+GUARDED_BATCHES: Final = 8  # the number of batches that start in guarded mode after a failure
 
 
 class DatabaseStateMachine:
     """Implements ports.StateMachine over `connections[alias]`.
 
-    Any thread may make it, and read `last_applied`, `fingerprint_since`, `session_count`, `healthy`, `last_error` and
-    `watch`, without a lock. Only the thread that applies changes fields and calls methods, unless these say otherwise.
+    Any thread may create it and read `last_applied`, `fingerprint_since`, `session_count`, `healthy`, `last_error` and
+    `watch` without a lock. Unless stated otherwise, only the apply thread changes fields and calls methods.
     """
 
     max_entries = 256  # one transaction of about 25 to 250 ms
@@ -77,32 +77,32 @@ class DatabaseStateMachine:
         # False while the database is unavailable, an entry is held, or apply has stopped. `last_error` says why.
         self.healthy = True
         self.last_error = ""
-        self._look_error: str | None = None  # a `last_error` that notice_other_writers() alone caused, and may clear
-        # Called with the reason when this node's code is too old for an entry. Then apply() waits until the node stops.
-        # None: apply() raises instead. The node sets it once, before apply starts.
+        self._check_error: str | None = None  # a `last_error` that notice_other_writers() set and may clear
+        # Called with the reason when this node's code is too old for an entry; apply() then waits until the node stops.
+        # If None, apply() raises instead. The node sets it once, before apply starts.
         self.on_unknown_entry: Callable[[str, type[NotProposed]], None] | None = None
         self._commands = commands
         self.session_count = 0  # how many sessions are open. Changes: _load(), _finish()
         # None until _open() or reopen() first needs it, and after close().
         self._database: ApplyConnection | None = None
         self._stopping = threading.Event()  # set by stop(), and never cleared
-        # A transaction whose commit has begun. It stays here if the answer is lost: _open() looks into the database.
+        # A transaction whose commit has started. If the reply is lost, _open() checks whether it committed.
         self._committing: Run | None = None
         # How many of the next batches begin in Mode.GUARDED. Changes: apply(), first_mode().
         self._guarded_left = 0
         self.feed = FeedWriter(load_settings().change_feed_entries)
-        # Where the database stands, as of the last commit. Changes: _finish(), _start_over().
+        # The database's log position as of the last commit. Changes: _finish(), _start_over().
         self._applied, diverged = self._load()
-        # Messages to and from the thread that compares nodes.
+        # Shared with the thread that compares nodes.
         self.watch = Watch(History(self._applied.index, self._applied.fingerprint), diverged)
-        # Whether the database itself says that it has diverged, so that a restart knows it.
+        # Whether the divergence is recorded in the database, so that it survives a restart.
         # Changes: notice_other_writers(), _start_over().
-        self._is_marked = bool(diverged)
+        self._is_divergence_saved = bool(diverged)
 
     def _load(self) -> tuple[Applied, str]:
         connection = connections[self.alias]
         port = port_of(connection)
-        port.begin_filling()  # no application opens a file that is made now
+        port.begin_filling()  # keep applications from opening a newly created file
         was_open = connection.connection is not None
         with port.applying():
             ensure_tables(self.alias)
@@ -126,7 +126,7 @@ class DatabaseStateMachine:
         return port_of(connections[self.alias]).captures
 
     def waits_for(self) -> str:
-        """Which program keeps this thread from writing, in words; "" if none does. Thread-safe."""
+        """Describe the program that blocks this thread's writes, or return "" if there is none. Thread-safe."""
         database = self._database  # read once: close() may set it to None meanwhile
         return database.transactions.waits_for() if database is not None else ""
 
@@ -141,44 +141,45 @@ class DatabaseStateMachine:
         return self._applied.fingerprint_since
 
     def position(self) -> tuple[str, int, int]:
-        """(cluster id, applied index, its term): the point of the log at which the database stands."""
+        """Return the database's log position as (cluster id, applied index, term)."""
         return self._applied.cluster_id, self._applied.index, self._applied.term
 
-    # Another database (snapshots/make.py)
+    # Replacing the database (snapshots/make.py)
 
     def disconnect(self) -> None:
-        """Close the connection, so that a snapshot can replace the database. Called by the thread that applies."""
+        """Close the connection so that a snapshot can replace the database. Called by the apply thread."""
         if self._database is not None:
             self._database.close()
 
     def database_replaced(self) -> None:
-        """A snapshot was installed: go on from what it holds. Called by the thread that applies."""
+        """Continue from a snapshot that was just installed. Called by the apply thread."""
         self._start_over()
         database, _ = self._open()
-        database.was_changed_elsewhere()  # asked once, so that the next look does not blame another program for this
+        database.was_changed_elsewhere()  # reset the check, so that it doesn't blame another program for the snapshot
 
     def outcomes(self, keys: list[bytes]) -> list[Outcome]:
-        """The outcome of each proposal in `keys` that the database has applied, also before it came as a snapshot."""
+        """Return the outcome of each applied proposal in `keys`, including those that arrived in a snapshot."""
         with read_sessions(self._open()[0].connection) as sessions:
             return list(filter(None, map(sessions.outcome_after_snapshot, keys)))
 
     def stop(self) -> None:
-        """End every wait. apply() raises ApplyStopped, which a stopping node drops: it needs no remedy. Thread-safe."""
+        """Interrupt all waits. apply() then raises ApplyStopped, which a stopping node ignores. Thread-safe."""
         self._stopping.set()
         self.watch.stop()
 
     def close(self) -> None:
         if self._database is not None:
-            if self.watch.diverged and not self._is_marked:
+            if self.watch.diverged and not self._is_divergence_saved:
                 self.notice_other_writers()
             self._database.close()
             self._database = None
 
     def apply(self, batch: EntryBatch) -> list[Outcome]:
-        """See ports.StateMachine. Raises ValueError where `batch` does not start at last_applied + 1."""
+        """See ports.StateMachine. Raises ValueError if `batch` does not start at last_applied + 1."""
         if batch.first_index != self.last_applied + 1:
             raise ValueError(
-                f"entries from {batch.first_index} on given, {self.last_applied} was applied last: a bug in raftlog"
+                f"the batch starts at entry {batch.first_index}, but the last applied entry is {self.last_applied}. "
+                "This is a bug in raftlog"
             )
         self._stop_if_diverged()
         outcomes: list[Outcome] = []
@@ -193,8 +194,8 @@ class DatabaseStateMachine:
                 self._stop_if_diverged()
                 mode = Mode.ALONE if run.cut else Mode.GUARDED if mode is Mode.ALONE else mode
                 delay = FIRST_RETRY
-            except RetryBatch as again:
-                mode = again.mode
+            except RetryBatch as retry:
+                mode = retry.mode
                 self._guarded_left = GUARDED_BATCHES
             except Held as held:
                 self._unhealthy(f"entry {held.index}, which is held until a majority's running hash is known: {held}")
@@ -214,7 +215,7 @@ class DatabaseStateMachine:
         return outcomes
 
     def first_mode(self) -> Mode:
-        """The mode in which a batch begins. After a failure more failures are likely, so some batches are guarded."""
+        """Return the mode in which to start a batch. Failures tend to recur, so a few batches after one are guarded."""
         if not self._guarded_left:
             return Mode.TOGETHER
         self._guarded_left -= 1
@@ -222,8 +223,8 @@ class DatabaseStateMachine:
 
     # One database transaction
 
-    def _apply_some(self, part: EntryBatch, mode: Mode) -> Run:
-        """Apply `part`, or its first entries, in one transaction.
+    def _apply_some(self, batch: EntryBatch, mode: Mode) -> Run:
+        """Apply `batch`, or its first entries, in one transaction.
 
         Raises RetryBatch, Held, ApplyStopped, database errors.
         """
@@ -231,36 +232,36 @@ class DatabaseStateMachine:
         if committed is not None:
             return committed
         if mode is Mode.ALONE:
-            part = part.slice(part.first_index, part.first_index)
+            batch = batch.slice(batch.first_index, batch.first_index)
         try:
-            run = self._transact(database, part, mode, None)
+            run = self._transact(database, batch, mode, None)
         except DjangoDatabaseError as error:
             if not isinstance(error, IntegrityError) and not is_refusal(error):
                 raise
             if lacks_schema(error) and not database.port.captures:
-                raise  # each host migrates by itself, so this one may still do it
-            # The database has rejected the whole transaction, for example at its commit. Find the entry to blame.
+                raise  # each host runs its own migrations, so this one may still catch up
+            # The database rejected the whole transaction, for example at commit. Find the entry that caused it.
             is_certain = isinstance(error, IntegrityError) and bool(self._committing or error is database.failure)
             self._committing = None
             if mode is not Mode.ALONE:
                 raise RetryBatch(Mode.ALONE) from error
-            run = self._transact_failed(database, part, Rejection(error, is_certain))
+            run = self._transact_failed(database, batch, Rejection(error, is_certain))
         self._finish(run)
         return run
 
-    def _transact_failed(self, database: ApplyConnection, part: EntryBatch, rejection: Rejection) -> Run:
-        """Record `rejection` as the result of the one entry in `part`."""
+    def _transact_failed(self, database: ApplyConnection, batch: EntryBatch, rejection: Rejection) -> Run:
+        """Record `rejection` as the result of the one entry in `batch`."""
         try:
-            return self._transact(database, part, Mode.ALONE, rejection)
+            return self._transact(database, batch, Mode.ALONE, rejection)
         except IntegrityError as error:
             raise ApplyStopped(
-                f"raftlog's own tables refused entries from {part.first_index} on: {error}. {REBUILD_ADVICE}"
+                f"raftlog's own tables refused entries from {batch.first_index} on: {error}. {REBUILD_ADVICE}"
             ) from error
 
-    def _transact(self, database: ApplyConnection, part: EntryBatch, mode: Mode, rejection: Rejection | None) -> Run:
-        with database.transaction(mode, part.payloads) as cursor:
+    def _transact(self, database: ApplyConnection, batch: EntryBatch, mode: Mode, rejection: Rejection | None) -> Run:
+        with database.transaction(mode, batch.payloads) as cursor:
             run = Run(cursor, self._applied, mode)
-            Dispatcher(database, run, self._commands, self.watch, rejection).run_entries(part)
+            Dispatcher(database, run, self._commands, self.watch, rejection).run_entries(batch)
             database.end(mode)
             run.write(cursor, database.transactions.close_versions(run.applied.index), self.feed)
             run.hooks = database.take_hooks()
@@ -270,14 +271,14 @@ class DatabaseStateMachine:
     # After the commit
 
     def _finish(self, run: Run) -> None:
-        """The transaction of `run` is in the database."""
+        """Update the in-memory state after the transaction of `run` has committed."""
         self._committing = None
         self.session_count = run.session_count or self.session_count
         self._applied = run.applied
         self.watch.history.extend(run.links, run.applied.index)
         if not self.healthy:
             logger.warning(
-                "applying again, up to entry %d (%s)",
+                "resumed applying, up to entry %d (%s)",
                 run.applied.index,
                 self.last_error,
                 extra=log_fields("apply_resumed", index=run.applied.index),
@@ -287,31 +288,31 @@ class DatabaseStateMachine:
         if isinstance(run.cut, ApplyStopped):
             raise run.cut
 
-    # Between batches, and where this database has diverged (rule: fingerprints)
+    # Checks between batches, and handling of a diverged database (rule: fingerprints)
 
     def notice_other_writers(self) -> None:
-        """Look whether another program has written this database. Raises DatabaseReplaced, NeedsSnapshot."""
+        """Check whether another program has written to this database. Raises DatabaseReplaced, NeedsSnapshot."""
         try:
             database, _ = self._open()
-            if self.watch.diverged and not self._is_marked:
+            if self.watch.diverged and not self._is_divergence_saved:
                 write_diverged(database.connection, self.watch.diverged)
-                self._is_marked = True
+                self._is_divergence_saved = True
             if database.was_changed_elsewhere():
                 self.watch.changed_elsewhere(self.last_applied)
-            if self.last_error == self._look_error:
+            if self.last_error == self._check_error:
                 self.healthy, self.last_error = True, ""
             self.watch.raise_if_snapshot_wanted()
         except DjangoDatabaseError as error:
             if isinstance(error, DatabaseReplaced):
                 raise
             text = f"{type(error).__name__}: {error}"
-            self._look_error = text if self.last_error in ("", self._look_error) else None
+            self._check_error = text if self.last_error in ("", self._check_error) else None
             self._unhealthy(text)
             if self._database is not None:
                 self._database.close()
 
     def _stop_if_diverged(self) -> None:
-        """Apply nothing more to a database that has diverged. Waits for the node to stop.
+        """If the database has diverged, apply nothing more and wait for the node to stop.
 
         Raises NeedsSnapshot, ApplyStopped.
         """
@@ -323,12 +324,12 @@ class DatabaseStateMachine:
             self._stopping.wait()
             raise ApplyStopped(self.watch.diverged)
 
-    # The database, when it is not there
+    # Connecting and reconnecting
 
     def _open(self) -> tuple[ApplyConnection, Run | None]:
-        """Return the apply connection, and open it first if it is closed.
+        """Return the apply connection, opening it if necessary.
 
-        The second value is a transaction that turns out to be committed, although the answer to its commit was lost.
+        The second value is a transaction that turns out to have committed although the reply to its commit was lost.
         """
         database = self._database = self._database or ApplyConnection(self.alias)
         if database.is_open:
@@ -341,13 +342,13 @@ class DatabaseStateMachine:
         if applied != self._applied:
             kind = DatabaseReplaced if applied.index < self._applied.index else ApplyStopped
             raise kind(
-                f"the database stands at entry {applied.index} of term {applied.term} (cluster {applied.cluster_id!r}),"
+                f"the database is at entry {applied.index} of term {applied.term} (cluster {applied.cluster_id!r}),"
                 f" but this node had applied entry {self._applied.index}. {NOT_ALONE}"
             )
         return database, None
 
     def reopen(self) -> None:
-        """After DatabaseReplaced: go on from the database that is there now, or make one. Raises ApplyStopped."""
+        """After DatabaseReplaced, continue from the current database or create a new one. Raises ApplyStopped."""
         delay = FIRST_RETRY
         self._database = self._database or ApplyConnection(self.alias)
         while True:
@@ -359,10 +360,10 @@ class DatabaseStateMachine:
                 delay = min(delay * 2, LAST_RETRY)
 
     def _start_over(self) -> None:
-        """Read the position of another database, and forget that of the old one."""
+        """Discard the old database's position and load that of its replacement."""
         self._committing = None
         self._applied, diverged = self._load()
-        self._is_marked = bool(diverged)
+        self._is_divergence_saved = bool(diverged)
         self.watch.start_over(History(self._applied.index, self._applied.fingerprint), diverged)
         self.healthy, self.last_error = True, ""
 
@@ -371,12 +372,12 @@ class DatabaseStateMachine:
         port_of(connections[self.alias]).end_filling()
 
     def _wait_for_database(self, error: DjangoDatabaseError, what: str, delay: float) -> None:
-        """Log the error, close the connection, and wait. Raises ApplyStopped if the database is not to blame."""
+        """Log the error, close the connection and wait. Raises ApplyStopped unless the database is unavailable."""
         text = f"{what}: {type(error).__name__}: {error}"
         self._unhealthy(text)
         database = self._database
         if database is None or not is_infrastructure(error, database.driver_error):
-            raise ApplyStopped(f"{text}. Mend that in this host's database, and start the node again") from error
+            raise ApplyStopped(f"{text}. Fix this in this host's database and restart the node") from error
         database.close()
         if self._stopping.wait(delay):
             raise ApplyStopped(f"stopped while the database was unavailable; {text}") from error

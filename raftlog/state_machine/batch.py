@@ -1,4 +1,4 @@
-"""One database transaction of apply: what its entries did, and what follows its commit. In the state-machine thread."""
+"""The effects of one apply transaction, and the work that follows its commit. Runs in the apply thread."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from raftlog.state_machine.transactions.fingerprint import EMPTY
 
 logger = logging.getLogger("raftlog.apply")
 
-# Kinds of entries that run no code of the project and change no schema.
+# Entry kinds that neither run project code nor change the schema.
 SHORT: Final = frozenset({TRANSACTION, RESERVE, NO_OP, OPEN_SESSION})
 
 
@@ -39,46 +39,46 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 class Run:
-    """The effects of one transaction, kept until its commit. A Dispatcher fills it; a rollback drops it."""
+    """The effects of one transaction, kept until it commits. A Dispatcher fills it in; a rollback discards it."""
 
     def __init__(self, cursor: Any, applied: Applied, mode: Mode = Mode.ALONE) -> None:
         self.mode = mode
         self.sessions = Sessions(cursor, applied.sessions)
         self.session_count = 0  # how many sessions are open; 0: no entry has opened one, so the number is unchanged
-        self.before = applied  # where the database stood when the transaction began
-        # Where the database stands after the entries so far. Changes: passed(), Dispatcher._adopt_cluster().
+        self.before = applied  # the log position when the transaction began
+        # The log position after the entries so far. Changes: passed(), Dispatcher._adopt_cluster().
         self.applied = applied
-        self.outcomes: list[Outcome] = []  # one for each entry of a client, in log order
+        self.outcomes: list[Outcome] = []  # one per client entry, in log order
         # The commands that were run, each with its status: APPLIED or FAILED.
         self.commands: list[tuple[CommandContext, CommandFunction, int]] = []
-        # The on_commit hooks of the project.
+        # The project's on_commit hooks.
         self.hooks: list[Callable[[], Any]] = []
         # Index of a schema entry, which is always alone in its transaction. 0: there is none.
         self.schema_index = 0
-        # Why the next entry is not part of this transaction. None: all entries that were given are.
+        # Why the next entry is not part of this transaction, or None if the whole batch is.
         self.cut: RetryBatch | ApplyStopped | None = None
         # The running hash after the entries so far, and what each of them did to it. Changes: fold(), passed().
         self.running_hash = applied.fingerprint
         self.links: list[Link] = []
         # The changes of the entries, for the change feed. Changes: changed(), feed_begins().
         self.changes: list[EntryChanges] = []
-        # The change feed begins anew after this index. 0: it goes on.
+        # The change feed restarts after this index, or continues if it is 0.
         self._feed_begins_after = 0
 
     def feed_begins(self, index: int) -> None:
-        """Entry `index` begins another cluster. So earlier changes are no part of its feed."""
+        """Restart the change feed, because entry `index` starts a new cluster."""
         self._feed_begins_after = index
         self.changes.clear()
 
     def write(self, cursor: Any, versions: bytes | None, feed: FeedWriter) -> None:
-        """Write the books' row and the change feed, in the transaction of the changes. Raises as write_applied()."""
+        """Write the apply metadata and the change feed in the entries' transaction. Raises like write_applied()."""
         write_applied(cursor, self.before, self.applied, versions)
         if self._feed_begins_after:
             feed.restart(cursor, self._feed_begins_after)
         feed.write(cursor, self.applied.index, self.changes)
 
     def changed(self, entry: Entry, header: ClientHeader, groups: list[Group]) -> None:
-        """Note for the change feed what `entry` changed."""
+        """Record the changes of `entry` for the change feed."""
         command = self.commands[-1][0].command if header.kind == COMMAND else ""
         self.changes.append(EntryChanges(entry.index, header.session, command, groups))
 
@@ -89,7 +89,7 @@ class Run:
         self.links.append(Link(entry.index, self.running_hash, differences, result.status != APPLIED))
 
     def passed(self, entry: Entry, *, keeps_hash: bool) -> None:
-        """`entry` is done. Without `keeps_hash` its changes are not captured, so the running hash begins anew."""
+        """Advance past `entry`. Unless `keeps_hash`, its changes weren't captured, so the running hash restarts."""
         since = self.applied.fingerprint_since
         if not keeps_hash:
             self.running_hash, since = EMPTY, entry.index
@@ -100,7 +100,7 @@ class Run:
 
 
 def entries(batch: EntryBatch) -> Iterator[Entry]:
-    """The entries of a batch, one by one. An object for each costs little beside running a command."""
+    """Yield the entries of a batch. An object per entry is cheap compared with running a command."""
     index = batch.first_index
     for count, term, log_time in batch.runs:
         start = index - batch.first_index
@@ -110,9 +110,9 @@ def entries(batch: EntryBatch) -> Iterator[Entry]:
 
 
 def after_commit(run: Run, is_leader: Callable[[], bool], sender: type) -> None:
-    """Run the on_commit hooks, and on the leader the effects too. Then send signals from `sender`.
+    """Run the on_commit hooks and, on the leader, the on_leader effects. Then send signals from `sender`.
 
-    Their exceptions are logged only, since the entries are applied.
+    Exceptions are only logged, because the entries have already been applied.
     """
     if not run.hooks and not run.commands:
         return
@@ -128,9 +128,9 @@ def after_commit(run: Run, is_leader: Callable[[], bool], sender: type) -> None:
         for what, effect in effects:
             try:
                 effect()
-            except Exception:  # code of the project
+            except Exception:  # project code
                 fields = log_fields("receiver_failed", about=what)
-                logger.exception("%s failed. Mend that code: it is not called again for this", what, extra=fields)
+                logger.exception("%s failed. Fix that code; the call will not be retried", what, extra=fields)
         if signals.entry_applied.receivers:
             _send_signals(run, sender)
     finally:
@@ -139,15 +139,15 @@ def after_commit(run: Run, is_leader: Callable[[], bool], sender: type) -> None:
 
 def _send_signals(run: Run, sender: type) -> None:
     for context, command, status in run.commands:
-        answers = signals.entry_applied.send_robust(
+        responses = signals.entry_applied.send_robust(
             sender, index=context.index, term=context.term, command=command.name, version=command.version, status=status
         )
-        for receiver, answer in answers:
-            if isinstance(answer, Exception):
+        for receiver, response in responses:
+            if isinstance(response, Exception):
                 logger.error(
-                    "entry_applied receiver %r failed at entry %d. Mend the receiver: the entry stays applied",
+                    "entry_applied receiver %r failed at entry %d. Fix the receiver; the entry remains applied",
                     receiver,
                     context.index,
-                    exc_info=answer,
+                    exc_info=response,
                     extra=log_fields("receiver_failed", index=context.index, about=repr(receiver)),
                 )

@@ -29,16 +29,16 @@ SELECT format('index %%s, part %%s', c.relname, part), format(
 FROM pg_index JOIN pg_class c ON c.oid = indexrelid, generate_series(0, indnkeyatts) AS part
 WHERE indrelid = %(table)s::regclass AND CASE part WHEN 0 THEN indpred IS NOT NULL ELSE indkey[part - 1] = 0 END"""
 _VIRTUAL, _STORED = 2, 3  # generated columns in PRAGMA table_xinfo
-_EXPRESSION: Final = -2  # in place of a column's number in PRAGMA index_xinfo
+_EXPRESSION: Final = -2  # in position of a column's number in PRAGMA index_xinfo
 
 
 def computed_by_postgresql(cursor: Any, table: str) -> dict[str, str]:
-    """A label and the SQL of each value that is computed from a row. `table` is quoted, and has its schema."""
+    """Return the SQL of each value computed from a row, by label. `table` is quoted and schema-qualified."""
     return dict(sorted(cursor.execute(_POSTGRESQL, {"table": table}).fetchall()))
 
 
 def computed_by_sqlite(connection: sqlite3.Connection, table: str) -> dict[str, str]:
-    """A label and the SQL of each value that is computed from a row. Part 0 of an index is its condition."""
+    """Return the SQL of each value computed from a row, by label. Part 0 of an index is its condition."""
     columns = connection.execute("SELECT name, hidden FROM pragma_table_xinfo(?, 'main')", (table,)).fetchall()
     found = {name: quoted(name) for name, hidden in columns if hidden in (_VIRTUAL, _STORED)}
     indexes = "SELECT name, sql FROM main.sqlite_master WHERE type = 'index' AND tbl_name = ? AND sql NOT NULL"
@@ -66,15 +66,15 @@ def _parts_of_index(sql: str) -> tuple[list[str], str]:
     tokens = sqlite_tokens(sql)
     parts: list[str] = []
     depth = first = 0
-    for place, token in enumerate(tokens):
-        mark = token.text if token.kind == Kind.OTHER else ""
-        if depth == 1 and mark in (",", ")"):
-            has_order = tokens[place - 1][:2] in ((Kind.WORD, "ASC"), (Kind.WORD, "DESC"))
-            parts.append(sql[tokens[first].start : tokens[place - 1 - has_order].stop])
-            if mark == ")":
-                rest = tokens[place + 2 :]  # after WHERE
+    for position, token in enumerate(tokens):
+        symbol = token.text if token.kind == Kind.OTHER else ""
+        if depth == 1 and symbol in (",", ")"):
+            has_order = tokens[position - 1][:2] in ((Kind.WORD, "ASC"), (Kind.WORD, "DESC"))
+            parts.append(sql[tokens[first].start : tokens[position - 1 - has_order].stop])
+            if symbol == ")":
+                rest = tokens[position + 2 :]  # after WHERE
                 return parts, sql[rest[0].start : rest[-1].stop] if rest else ""
-        depth += (mark == "(") - (mark == ")")
-        if depth == 1 and mark in ("(", ","):
-            first = place + 1
+        depth += (symbol == "(") - (symbol == ")")
+        if depth == 1 and symbol in ("(", ","):
+            first = position + 1
     return parts, ""

@@ -25,16 +25,16 @@ from raftlog.state_machine.port import Mode, RetryBatch, TransactionPort, port_o
 from raftlog.state_machine.tokens import Words, postgresql_statements, postgresql_tokens
 from raftlog.state_machine.transactions.certify import ApplyResult
 
-NOT_WHOLE: Final = (
-    "the command caught a database error outside an atomic() of its own, so its changes are not whole. Put the "
-    "statement into one, or let the error through"
+INCOMPLETE_CHANGES: Final = (
+    "the command caught a database error outside its own atomic() block, so its changes are incomplete. Wrap the "
+    "statement in atomic(), or let the error propagate"
 )
-ENDS_BATCH: Final = "a command shares its transaction with other entries: take out close(), COMMIT and ROLLBACK"
+ENDS_BATCH: Final = "a command shares its transaction with other entries: remove close(), COMMIT and ROLLBACK"
 _ENDS: Final = re.compile("ABORT|COMMIT|END|ROLLBACK")
 
 
 def _has_end(sql: str) -> bool:
-    """Whether a text has a statement that ends PostgreSQL's transaction. Few texts need tokens (rule: applied once)."""
+    """Whether `sql` ends PostgreSQL's transaction (rule: applied once). Most statements needn't be tokenized."""
     parts = postgresql_statements(sql, postgresql_tokens(sql)) if _ENDS.search(sql.upper()) else ()
     statements = (Words(postgresql_tokens(part)) for part in parts)
     return any(_ENDS.fullmatch(words[0]) and not words.has(("TO",)) for words in statements)
@@ -47,7 +47,7 @@ def _unless_in_command(end: Callable[[Any], None], owner: object) -> None:
 
 
 class ApplyConnection:
-    """Wraps `connections[alias]` of the thread that makes it. Only that thread uses it, so it has no lock."""
+    """Wraps the creating thread's `connections[alias]`. Only that thread uses it, so it needs no lock."""
 
     def __init__(self, alias: str) -> None:
         self.alias = alias
@@ -56,41 +56,40 @@ class ApplyConnection:
         self.driver_error: type[Exception] = self.connection.Database.Error  # type: ignore[attr-defined]
         self.is_open = False  # False: open() must come before the next transaction. Changes: open(), close(), _begin()
         self.port = port_of(self.connection)
-        self.transactions = TransactionPort()  # open() puts the backend's own in its place
-        self.release = (
-            ""  # such as "SQLite 3.40.1". Set by open(), because a server may be upgraded. Any thread reads it
-        )
-        # Whether the newest transaction is a short one. Changes: transaction().
+        self.transactions = TransactionPort()  # open() replaces it with the backend's own
+        # For example "SQLite 3.40.1". Set by open(), because a server may be upgraded. Any thread may read it.
+        self.release = ""
+        # Whether the latest transaction is a short one. Changes: transaction().
         self._is_short = False
         # The first infrastructure failure or RAISE(ROLLBACK) of the current entry, even if its command caught it.
         # Set by _watch(). Cleared by transaction() and call.judge().
         self.failure: BaseException | None = None
 
     def open(self) -> Applied:
-        """Connect (anew), and return where the database stands. Raises what the driver raises, in Django's classes.
+        """Connect or reconnect, and return the database's log position.
 
-        Raises DatabaseReplaced where raftlog's tables are gone.
+        Raises DatabaseReplaced if raftlog's tables are gone, and Django's database errors.
         """
         self.close()
         self.transactions = self.port.apply_port()
         self.connection.ensure_connection()
         raw, ends = self.connection.connection, ["close"] if self.port.captures else ["close", "commit", "rollback"]
         for owner, name in ((self.connection, "close"), *((raw, end) for end in ends)):
-            if hasattr(owner, "__dict__"):  # a driver's class in C takes no attributes
+            if hasattr(owner, "__dict__"):  # attributes can't be set on a driver class written in C
                 setattr(owner, name, partial(_unless_in_command, getattr(type(owner), name), owner))
         vars(self.connection).pop("pg_version", None)  # Django caches it across connections
         self.release = f"{self.connection.display_name} {'.'.join(map(str, self.connection.get_database_version()))}"
         if self.connection.vendor == "sqlite":
-            # Take the write lock at BEGIN. A wait for it later, under a read lock, can fail at once.
+            # Take the write lock at BEGIN, because upgrading a read lock later can fail without waiting.
             self.connection.transaction_mode = "IMMEDIATE"  # type: ignore[attr-defined]
-            if not self.port.captures:  # SQLite asks only when it prepares a statement (rule: applied once)
+            if not self.port.captures:  # SQLite calls this only when it prepares a statement (rule: applied once)
                 raw.set_authorizer(lambda what, *_: SQLITE_DENY if what == SQLITE_TRANSACTION and runs_command() else 0)
         with self.connection.wrap_database_errors:
             self.guard.connected()
         if not has_tables(self.connection):
             raise DatabaseReplaced(
-                f"DATABASES[{self.alias!r}] has lost the tables of raftlog: it is another one now. "
-                "The node fills it again by itself"
+                f"DATABASES[{self.alias!r}] no longer contains raftlog's tables, so it must have been replaced. "
+                "The node will rebuild it automatically"
             )
         applied = read_applied(self.connection)
         self.is_open = True
@@ -102,11 +101,11 @@ class ApplyConnection:
 
     @contextlib.contextmanager
     def transaction(self, mode: Mode, payloads: Sequence[bytes]) -> Iterator[Any]:
-        """One transaction of apply, with a cursor for raftlog's own tables. `payloads`: of its entries.
+        """Open the apply transaction for the entries in `payloads`, and yield a cursor for raftlog's own tables.
 
-        It is a short one if no entry runs code of the project or changes the schema. Such entries do without
-        savepoints, hooks and wrappers of Django, which cost more than applying a row.
-        Raises RetryBatch, and what the driver raises, in Django's classes.
+        The transaction is *short* if no entry runs project code or changes the schema. A short transaction bypasses
+        Django's savepoints, hooks and wrappers, which cost more than applying a row.
+        Raises RetryBatch and Django's database errors.
         """
         self.failure = None
         kinds = {payload[0] for payload in payloads}
@@ -129,24 +128,24 @@ class ApplyConnection:
 
     def _begin(self, mode: Mode, kinds: set[int]) -> None:
         if not self.guard.begin(has_commands=COMMAND in kinds):
-            self.is_open = False  # so the next attempt connects anew
+            self.is_open = False  # so that the next attempt reconnects
             raise RetryBatch(mode)
         if mode is not Mode.ALONE and not self.guard.can_batch:
             raise RetryBatch(Mode.ALONE)
 
     def check_command(self, index: int, mode: Mode) -> None:
-        """After the function of the command at `index` has returned: are its changes whole?
+        """Check that the command at `index`, whose function has returned, made a complete and valid change.
 
         Raises:
-            A database error: the command met one, even if it caught the exception. The next node may have none.
-            TransactionManagementError: the command caught the failure of a statement.
-            IntegrityError: a reference is broken.
-            RetryBatch: only a commit can tell.
+            A database error: The command hit one, even if it caught the exception. Other nodes may not hit it.
+            TransactionManagementError: The command caught the failure of a statement.
+            IntegrityError: A foreign key is violated.
+            RetryBatch: The result is only known at commit.
         """
         if self.failure is not None:
             raise self.failure
         if self.connection.needs_rollback:
-            raise transaction.TransactionManagementError(NOT_WHOLE)
+            raise transaction.TransactionManagementError(INCOMPLETE_CHANGES)
         if self.guard.check_entry() and mode is not Mode.ALONE:
             raise RetryBatch(Mode.ALONE)
         with self.connection.wrap_database_errors:
@@ -158,21 +157,21 @@ class ApplyConnection:
             apply_result = self.transactions.apply(index, body, mode)
         except InvalidEntry as error:
             raise ApplyStopped(f"entry {index}: {error}") from error
-        self.guard.forget_entry()  # certification has checked the references of the entry by key
+        self.guard.forget_entry()  # certification has already checked the entry's foreign keys
         return apply_result
 
     def was_changed_elsewhere(self) -> bool:
-        """See TransactionPort. Raises what the driver raises, in Django's classes."""
+        """See TransactionPort. Raises Django's database errors."""
         with self.connection.wrap_database_errors:
             return self.transactions.was_changed_elsewhere()
 
     def end(self, mode: Mode) -> None:
-        """All entries are done. Raises RetryBatch where they cannot share a transaction after all."""
+        """Call after the last entry. Raises RetryBatch if the entries turn out to need separate transactions."""
         if mode is not Mode.ALONE and not self._is_short and self.guard.has_missed():
             raise RetryBatch(Mode.ALONE)
 
     def take_hooks(self) -> list[Callable[[], Any]]:
-        """The on_commit hooks of this transaction. Apply runs them after the commit: none can look like its failure."""
+        """Remove and return the on_commit hooks. Apply runs them itself, so that a hook can't fail the commit."""
         hooks = [hook[1] for hook in self.connection.run_on_commit]
         self.connection.run_on_commit = []
         return hooks

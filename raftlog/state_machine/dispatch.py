@@ -1,4 +1,4 @@
-"""Runs the entries of one apply transaction, each according to its kind. In the state-machine thread.
+"""Runs the entries of one apply transaction according to their kind, in the apply thread.
 
 Rule: always a result.
 """
@@ -43,7 +43,7 @@ from raftlog.state_machine.port import Mode, RetryBatch
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, Unexplained, encode_apply_result
 
 REBUILD_ADVICE: Final = (
-    "Run `manage.py raft repair --database` on this host, and start the node again: it makes a new database"
+    "Run `manage.py raft repair --database` on this host and restart the node, which then rebuilds the database"
 )
 
 
@@ -51,7 +51,7 @@ class Rejection(NamedTuple):
     """The error that rolled back a transaction with a single entry, and so becomes the result of that entry."""
 
     error: Exception
-    # A constraint has refused a command's changes, which happens on every host.
+    # True if a constraint rejected a command's changes, which happens on every host.
     is_certain: bool
 
     @property
@@ -61,7 +61,7 @@ class Rejection(NamedTuple):
 
 @dataclass(slots=True)
 class Dispatcher:
-    """Fills a Run, inside the open transaction of the apply connection."""
+    """Fills in a Run, inside the open transaction of the apply connection."""
 
     _database: ApplyConnection
     _run: Run
@@ -69,13 +69,13 @@ class Dispatcher:
     _watch: Watch
     _rejection: Rejection | None
 
-    def run_entries(self, part: EntryBatch) -> None:
-        """Run all entries, or those before the first that cannot be part of this transaction.
+    def run_entries(self, batch: EntryBatch) -> None:
+        """Run all entries, or those before the first that cannot be batch of this transaction.
 
         Raises RetryBatch, Held, NeedsSnapshot, ApplyStopped, database errors.
         """
         run = self._run
-        for entry in entries(part):
+        for entry in entries(batch):
             try:
                 self._run_entry(entry)
             except (RetryBatch, ApplyStopped) as cut:
@@ -101,7 +101,7 @@ class Dispatcher:
         elif kind != NO_OP:
             raise UnknownEntry(
                 f"entry {entry.index} is of kind {kind}, which this version of raftlog cannot apply. Install the "
-                "version that the other hosts have, and start the node again"
+                "version that the other hosts run and restart the node"
             )
 
     def _open_session(self, entry: Entry) -> Result:
@@ -117,7 +117,7 @@ class Dispatcher:
         return result
 
     def _run_proposal(self, entry: Entry, header: ClientHeader) -> Result:
-        """Run a command or a transaction that is not a repeat."""
+        """Run a command or a transaction that is not a duplicate."""
         result = self._run_command(entry) if header.kind == COMMAND else self._run_transaction(entry)
         differences, groups = self._database.transactions.take_effects()
         if result.status != APPLIED:  # a rejected transaction may have left the effects of its rolled-back attempt
@@ -128,9 +128,9 @@ class Dispatcher:
         return result
 
     def _adopt_cluster(self, entry: Entry) -> None:
-        """The database takes the cluster's id from the first configuration entry, and keeps it.
+        """Store the cluster id from the first configuration entry in the database.
 
-        Only a cluster that goes on with this one's log changes the id. Then keys that were reserved before are void.
+        The id changes only when a new cluster continues this one's log, which invalidates all reserved keys.
         """
         run = self._run
         try:
@@ -141,7 +141,7 @@ class Dispatcher:
         if known and new != known:
             if configuration.recovered_from != known:
                 raise ApplyStopped(
-                    f"entry {entry.index} is of cluster {new}, the database of cluster {known}. {REBUILD_ADVICE}"
+                    f"entry {entry.index} belongs to cluster {new}, but the database to {known}. {REBUILD_ADVICE}"
                 )
             self._database.transactions.void_reserved_keys(entry.index)
             run.feed_begins(entry.index)
@@ -185,7 +185,7 @@ class Dispatcher:
             cause = rejection.cause
         if cause is not None:
             self._hold_until_confirmed(entry, result, cause)
-        if result.at == entry.index:  # else the command was run before, under the same idempotency key
+        if result.at == entry.index:  # otherwise the command already ran under the same idempotency key
             self._run.commands.append((context, command, result.status))
         return result
 

@@ -1,13 +1,13 @@
-"""Is a failure the command's, and so alike on every node, or does this node alone have it? (rule: apply results)
+"""Classifies a failure as deterministic or specific to this node (rule: apply results).
 
-- Verdict: IntegrityError, DataError, and any exception of the command's function. The changes are rolled back. The
-  failure is recorded alike on every node, and the caller gets it.
-- Uncertain: any other rejection by the database, a missing module or file, RecursionError, SystemExit. The entry or
-  this host may be at fault, so the failure counts only if a majority meets it (rule: always a result).
-- Infrastructure: the database is locked, full or gone. Apply tries again until it works.
-- Node: MemoryError, and errors of a disk or a connection. Apply stops on this node.
+- Command: IntegrityError, DataError and any exception from the command's function. The changes are rolled back, every
+  node records the same failure, and the caller receives it.
+- Uncertain: any other rejection by the database, a missing module or file, RecursionError, SystemExit. Either the entry
+  or this host may be at fault, so the failure counts only if a majority hits it (rule: always a result).
+- Infrastructure: the database is locked, full or unreachable. Apply retries until it works.
+- Node: MemoryError, and disk or connection errors. Apply stops on this node.
 
-Any thread may call the functions. They take no lock.
+The functions take no lock and may be called from any thread.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ from raftlog.exceptions import ApplyStopped, CommandFailed, NotLeader, NotMigrat
 from raftlog.runtime.ports import REFUSED, Outcome
 
 MAX_TEXT: Final = 2_000  # characters of an exception's text that are kept
-IN_FAILED_TRANSACTION: Final = "25P02"  # PostgreSQL: an earlier statement failed, and the command went on
+IN_FAILED_TRANSACTION: Final = "25P02"  # PostgreSQL: the command continued after a failed statement
 
 STOPPING: Final = (ApplyStopped, MemoryError, OSError)
 _BAD_PATH: Final = (FileNotFoundError, FileExistsError, IsADirectoryError, NotADirectoryError, PermissionError)
 UNCERTAIN: Final = (RecursionError, ImportError, SystemExit, *_BAD_PATH)
-# Declaring one of these would make this node's trouble the command's verdict.
+# Declaring one of these would turn a problem on this node into the command's result.
 NOT_DECLARABLE: Final = (MemoryError, RecursionError, ApplyStopped, InterfaceError)
 
-# SQLite reports these as OperationalError, though they are about the data alone, alike on every node.
+# SQLite reports these as OperationalError, although they depend only on the data and so are deterministic.
 SQLITE_DATA_ERRORS: Final = (
     "integer overflow",
     "malformed JSON",
@@ -46,11 +46,11 @@ SQLITE_DATA_ERRORS: Final = (
     "not authorized",
 )
 
-# The command names a table or column that is not there.
+# The command refers to a table or column that doesn't exist.
 SQLITE_LACKS: Final = re.compile(r"no such (table|column): |table \S+ has no column named ")
 POSTGRESQL_LACKS: Final = ("42P01", "42703")  # undefined_table, undefined_column
 
-# The database's own files are not what was written.
+# The database's files are corrupt.
 SQLITE_DAMAGED: Final = (11, 26)  # SQLITE_CORRUPT, SQLITE_NOTADB
 POSTGRESQL_DAMAGED: Final = ("XX001", "XX002")  # data_corrupted, index_corrupted
 
@@ -58,7 +58,7 @@ _DETERMINISTIC: Final[dict[str, type[Exception]]] = {"IntegrityError": Integrity
 _DRIVERS: Final = ("sqlite3", "psycopg", "psycopg2")
 
 # Exceptions that commands declare, by the name under which they are recorded.
-# Only declare() adds to it, at imports. Any thread reads it, without a lock.
+# Only declare() adds to it, at import time. Any thread may read it without a lock.
 _declared: dict[str, type[Exception]] = {}
 
 _ADDRESS = re.compile(r"\b0x[0-9a-f]{6,}")
@@ -75,7 +75,7 @@ class Blame(enum.Enum):
 
 
 def blame(error: BaseException, declared: tuple[type[Exception], ...], driver_error: type[Exception]) -> Blame:
-    """Judge what a command's function raised. `driver_error` is the base of the database driver's exceptions."""
+    """Classify an exception from a command's function. `driver_error` is the database driver's base exception."""
     if declared and isinstance(error, declared):
         return Blame.COMMAND
     if isinstance(error, UNCERTAIN):
@@ -92,21 +92,21 @@ def is_infrastructure(error: BaseException, driver_error: type[Exception]) -> bo
     if isinstance(error, (IntegrityError, DataError, transaction.TransactionManagementError)):
         return False
     cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
-    if not isinstance(cause, driver_error):  # Django's own word: no row was updated, and the like
+    if not isinstance(cause, driver_error):  # raised by Django itself, for example if no row was updated
         return False
     if getattr(cause, "sqlstate", None) == IN_FAILED_TRANSACTION:
         return False
     if str(cause).startswith(SQLITE_DATA_ERRORS):
         return False
-    # Where a raw cursor of the driver was used, past Django's wrapping.
+    # The command may have used a raw driver cursor, which bypasses Django's exception wrapping.
     return not any(kind.__name__ in _DETERMINISTIC for kind in type(cause).__mro__)
 
 
 def lacks_schema(error: BaseException) -> bool:
     """Whether a statement failed because a table or column is missing.
 
-    If migrations are entries of the log, every node has the same schema at an entry, and so the same failure. If each
-    host has its own schema, the failure is that host's, until somebody migrates it.
+    If migrations are replicated, every node has the same schema at a given entry and so fails in the same way. If each
+    host has its own schema, the failure is local and lasts until that host is migrated.
     """
     cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
     code = getattr(cause, "sqlstate", None)
@@ -114,11 +114,11 @@ def lacks_schema(error: BaseException) -> bool:
 
 
 def is_damage(error: Exception) -> bool:
-    """Whether the database's files are damaged. Then a new database helps, and another attempt does not."""
+    """Whether the database's files are corrupt, in which case it must be rebuilt because retrying won't help."""
     cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
     if getattr(cause, "sqlstate", None) in POSTGRESQL_DAMAGED:
         return True
-    return getattr(cause, "sqlite_errorcode", 0) & 0xFF in SQLITE_DAMAGED  # the rest says more exactly what
+    return getattr(cause, "sqlite_errorcode", 0) & 0xFF in SQLITE_DAMAGED  # the higher bits are the extended error code
 
 
 # Refusals (rule: always a result). An error that is about the statement is the same on every host that has the same
@@ -126,27 +126,27 @@ def is_damage(error: Exception) -> bool:
 
 # PostgreSQL: connection, conflict with another transaction, resources, operator, system, configuration, internal,
 # lock not available, read-only server.
-_OF_THE_HOST: Final = ("08", "40", "53", "57", "58", "F0", "XX", "55P03", "25006")
+_HOST_ERRORS: Final = ("08", "40", "53", "57", "58", "F0", "XX", "55P03", "25006")
 # SQLite's primary codes: ERROR, TOOBIG, CONSTRAINT, MISMATCH, RANGE.
-_OF_THE_STATEMENT: Final = (1, 18, 19, 20, 25)
-# The drivers raise these by themselves, without a code, for example if a parameter is missing.
-_OF_THE_CALL: Final = ("ProgrammingError", "DataError", "NotSupportedError")
+_STATEMENT_ERRORS: Final = (1, 18, 19, 20, 25)
+# The drivers raise these themselves, without an error code, for example if a parameter is missing.
+_CALL_ERRORS: Final = ("ProgrammingError", "DataError", "NotSupportedError")
 
 
 def is_refusal(error: BaseException) -> bool:
     """Whether a database error is about the statement, and not about disk, memory, locks or the connection."""
     cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
     if (code := getattr(cause, "sqlite_errorcode", None)) is not None:
-        return code & 0xFF in _OF_THE_STATEMENT
+        return code & 0xFF in _STATEMENT_ERRORS
     if (state := getattr(cause, "sqlstate", None)) is not None:
-        return not state.startswith(_OF_THE_HOST)
-    if type(cause).__name__ in _OF_THE_CALL:
+        return not state.startswith(_HOST_ERRORS)
+    if type(cause).__name__ in _CALL_ERRORS:
         return "closed database" not in str(cause)
     return str(cause).startswith("Could not decode to UTF-8")
 
 
 def refusal_words(error: Exception) -> str:
-    """The reason in a verdict: the name of Django's class for the exception, and its text."""
+    """Return the reason for an apply result: the name of Django's exception class, and the message."""
     name = next(kind.__name__ for kind in type(error).__mro__ if hasattr(utils, kind.__name__))
     return f"{name}: {error}"
 
@@ -155,7 +155,7 @@ def refusal_words(error: Exception) -> str:
 
 
 def declare(kinds: Iterable[type[Exception]], where: str) -> tuple[type[Exception], ...]:
-    """Remember exceptions that a command declares. Raises TypeError for what cannot be a verdict."""
+    """Register the exceptions that a command declares. Raises TypeError for any that can't be a command's result."""
     declared = tuple(kinds)
     for kind in declared:
         if not isinstance(kind, type) or not issubclass(kind, Exception):
@@ -163,8 +163,8 @@ def declare(kinds: Iterable[type[Exception]], where: str) -> tuple[type[Exceptio
         is_database = issubclass(kind, DatabaseError) and not issubclass(kind, (IntegrityError, DataError))
         if is_database or issubclass(kind, NOT_DECLARABLE) or kind is Exception:
             raise TypeError(
-                f"{where}: {kind.__qualname__} cannot be declared, since this node alone may meet it. "
-                "Take it out of raises=[…]"
+                f"{where}: {kind.__qualname__} cannot be declared, because it may occur on one node only. "
+                "Remove it from raises=[…]"
             )
         _declared[type_name(kind)] = kind
     return declared
@@ -175,7 +175,7 @@ def type_name(kind: type[BaseException]) -> str:
 
 
 def encode_failure(error: BaseException, declared: tuple[type[Exception], ...]) -> bytes:
-    """(type name, text), the same on every node: a declared exception under the declared class's name."""
+    """Encode (type name, message) identically on every node. A subclass of a declared exception takes its name."""
     kind = type(error)
     for base in kind.__mro__:
         if base in declared or base in (IntegrityError, DataError):
@@ -201,20 +201,20 @@ def decode_failure(result: bytes) -> Exception:
 def _make(kind: type[Exception], text: str) -> Exception:
     try:
         return kind(text)
-    except TypeError:  # its __init__ wants something else: the text alone must do
+    except TypeError:  # its __init__ takes other arguments, so bypass it
         error = kind.__new__(kind, text)
         error.args = (text,)
         return error
 
 
-# Outcomes that are no result
+# Outcomes without a result
 
 SESSION_EXPIRED: Final = "SessionExpired"  # refused because its session is unknown or has expired
 REFUSED_OTHERWISE: Final = "Refused"
 
 
 def refusal_of(outcome: Outcome) -> tuple[str, str]:
-    """(name, text) in an outcome REFUSED, NOT_PROPOSED or UNKNOWN; defaults where the outcome has none."""
+    """Return the (name, message) of a REFUSED, NOT_PROPOSED or UNKNOWN outcome, or defaults if it has none."""
     if not outcome.result:
         return SESSION_EXPIRED if outcome.status == REFUSED else "", "no reason was given"
     return _decoder.decode(outcome.result)
@@ -224,7 +224,7 @@ def proposal_failure(outcome: Outcome) -> Exception:
     """The exception for an outcome REFUSED or NOT_PROPOSED."""
     name, text = refusal_of(outcome)
     if outcome.status == REFUSED:
-        return SessionExpired(f"{text}. Look into the database for an earlier attempt before you propose it again")
+        return SessionExpired(f"{text}. Check the database for an earlier attempt before you retry")
     kind = getattr(exceptions, name, NotProposed)
     is_known = isinstance(kind, type) and issubclass(kind, NotProposed) and kind is not NotLeader
     return kind(text) if is_known else NotProposed(text)

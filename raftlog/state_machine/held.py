@@ -1,10 +1,10 @@
-"""Messages between the thread that applies and the thread that compares nodes (rule: fingerprints).
+"""State shared between the apply thread and the thread that compares nodes (rule: fingerprints).
 
-An entry is *held* if it fails on this host for a reason that the log does not explain: the database rejects it, or is
-not what the log made it. The result must still be the same on all nodes, so apply waits, outside of any transaction,
-until the running hash of a majority is known.
+An entry is *held* if it fails on this host for a reason that the log does not explain: the database rejects it, or no
+longer matches the log. The result must still be the same on all nodes, so apply waits, outside any transaction, until
+the running hash of a majority is known.
 
-Any thread may call anything, unless a method says otherwise.
+All methods are thread-safe unless stated otherwise.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ CONFIRM_TIMEOUT: Final = 10.0  # seconds for which the caller of a schema entry 
 
 
 class Held(Exception):
-    """Raised by apply at a held entry. `value`: the running hash after it, if this node's own verdict is right."""
+    """Raised by apply at a held entry. `value` is the running hash after it, assuming this node's result is right."""
 
     def __init__(self, index: int, value: bytes, cause: Unexplained) -> None:
         self.index = index
@@ -35,19 +35,19 @@ class Watch:
     """The running hash of one database, and the findings of the thread that compares it with others.
 
     Args:
-        history: of the running hash; the state-machine thread extends it.
-        diverged: the finding that the database remembers from before a restart.
+        history: Recent values of the running hash. The apply thread extends it.
+        diverged: The divergence that the database recorded before a restart.
     """
 
     def __init__(self, history: History, diverged: str) -> None:
         self.history = history  # start_over() replaces it
-        # Whether a thread compares this node with others, and so judges held entries. Set once, before apply starts.
+        # Whether a thread compares this node with others, and so resolves held entries. Set before apply starts.
         self.has_judge = False
         # Whether the cluster has other voters. Set with has_judge.
         self.has_peers: Callable[[], bool] = lambda: False
-        # A schema entry that was applied here, and whose caller waits for the other nodes; 0: none. Changes: confirm().
+        # A schema entry applied here whose caller is waiting for the other nodes, or 0. Changes: confirm().
         self.unconfirmed = 0
-        # (index, reason) of an entry whose effects only a snapshot can bring. None: there is none.
+        # The (index, reason) of an entry whose effects only a snapshot can provide, or None.
         # Changes: want_snapshot(), raise_if_snapshot_wanted(), start_over().
         self._snapshot_wanted: tuple[int, str] | None = None
         # How this database differs from the majority's; "": no difference is known. Changes: diverge(), start_over().
@@ -56,18 +56,18 @@ class Watch:
         self.changes = 0
         # The applied index at the first of them; 0: none since take_changed_at() or start_over().
         self.changed_at = 0
-        # Its lock is taken wherever a field changes, except has_judge and has_peers. A single field is read without it.
+        # Its lock guards every write to a field except has_judge and has_peers. A single field is read without it.
         self._condition = threading.Condition()
-        # The newest held entry, which may be applied by now: see `held`. Changes: hold(), start_over().
+        # The latest held entry, which may have been applied since (see `held`). Changes: hold(), start_over().
         self._held: Held | None = None
-        # The last entry on which this node's verdict was allowed to stand. Changes: settle().
+        # The last entry for which this node's result was accepted. Changes: settle().
         self._settled = 0
         self._stopping = False  # set by stop(), and never cleared
 
-    # Called by the thread that applies
+    # Called by the apply thread
 
     def must_hold(self, index: int) -> bool:
-        """Whether this node's own refusal of entry `index` may not stand yet."""
+        """Whether this node's rejection of entry `index` still needs confirmation."""
         return self.has_judge and self._settled != index
 
     def hold(self, held: Held) -> None:
@@ -94,7 +94,7 @@ class Watch:
             self._condition.notify_all()
 
     def start_over(self, history: History, diverged: str) -> None:
-        """The database was replaced. Findings about the old one are dropped."""
+        """Discard all findings about the old database after it has been replaced."""
         with self._condition:
             self.history, self.diverged = history, diverged
             self.changed_at = 0
@@ -107,9 +107,9 @@ class Watch:
             self._condition.notify_all()
 
     def confirm(self, index: int) -> None:
-        """A schema entry was applied here: wait a moment for the verdict of the majority, which its caller must get.
+        """Wait briefly for the majority's result of a schema entry applied here, because its caller must get that one.
 
-        Raises NeedsSnapshot if the majority has another one.
+        Raises NeedsSnapshot if the majority's result differs.
         """
         if self.has_peers():
             with self._condition:
@@ -122,7 +122,7 @@ class Watch:
                 self.unconfirmed = 0
         self.raise_if_snapshot_wanted()
 
-    # Called by the thread that compares
+    # Called by the thread that compares nodes
 
     @property
     def held(self) -> Held | None:
@@ -131,22 +131,22 @@ class Watch:
         return held if held is not None and held.index > self.history.last_index else None
 
     def value_at(self, index: int) -> bytes | None:
-        """The running hash at `index`, also at a held entry. None: it is not known."""
+        """Return the running hash at `index`, which may be a held entry, or None if it is unknown."""
         held = self.held
         if held is not None and held.index == index:
             return held.value
         return self.history.value_at(index)
 
     def settle(self, index: int) -> None:
-        """This node's verdict on entry `index` stands: a majority has it, or none refuses an unconfirmed entry."""
+        """Accept this node's result for entry `index`: a majority agrees, or no node rejects an unconfirmed entry."""
         with self._condition:
             self._settled = index
             self._condition.notify_all()
 
     def want_snapshot(self, history: History, index: int, reason: str) -> None:
-        """Replace the database that has this `history` by a peer's snapshot, which includes entry `index`."""
+        """Request that the database with this `history` be replaced by a peer's snapshot including entry `index`."""
         with self._condition:
-            if history is self.history:  # else it was replaced while the peers were being asked
+            if history is self.history:  # otherwise it was replaced while the peers were being queried
                 self._snapshot_wanted = (index, reason)
             self._condition.notify_all()
 

@@ -1,9 +1,9 @@
-"""The port between raftlog and a database backend: all that raftlog asks of one beyond Django's own interface.
+"""The interface that raftlog requires of a database backend, beyond Django's own.
 
-TransactionPort and BackendPort are the implementation for Django's own engines, which capture nothing.
-The backends in `raftlog.backends` override what they can do. `port_of(connection)` gives any connection's port.
+TransactionPort and BackendPort implement it for Django's stock backends, which capture nothing. The backends in
+`raftlog.backends` override what they support. `port_of(connection)` returns the port of any connection.
 
-This module has no models, since backends are imported before Django's apps are loaded.
+This module has no models, because backends are imported before Django's apps are loaded.
 """
 
 from __future__ import annotations
@@ -23,13 +23,14 @@ class Mode(enum.Enum):
 
     TOGETHER = "together"  # without savepoints
     GUARDED = "guarded"  # each in a savepoint
-    ALONE = "alone"  # one entry only, since its commit is its verdict
+    ALONE = "alone"  # a single entry, because the commit decides its result
 
 
 class RetryBatch(Exception):
-    """Raised inside a transaction of apply. Its changes are rolled back, and its entries are run again in `mode`.
+    """Raised inside an apply transaction to roll it back and retry its entries in `mode`.
 
-    For Mode.ALONE the earlier entries are committed instead. So the entry that raises it must have left no change.
+    For Mode.ALONE the earlier entries are committed instead, so the entry that raises it must not have changed
+    anything.
     """
 
     def __init__(self, mode: Mode) -> None:
@@ -40,22 +41,22 @@ class RetryBatch(Exception):
 class TransactionPort:
     """Applies transactions to one connection, and captures the changes of commands. See BackendPort.apply_port().
 
-    Called by the thread of the connection, inside a transaction of apply.
+    Called by the connection's thread, inside an apply transaction.
     """
 
     def waits_for(self) -> str:
-        """Which program keeps this connection from applying, in words; "" if none does. Any thread."""
+        """Describe the program that blocks this connection, or return "" if there is none. Thread-safe."""
         return ""
 
     def short_transaction(self) -> AbstractContextManager[Any] | None:
-        """A transaction for entries that run no code of the project and change no schema; None: the engine has none.
+        """Return a transaction for entries that run no project code and change no schema, or None if unsupported.
 
-        It gives a cursor for raftlog's own tables, which takes Django's placeholders.
+        It yields a cursor for raftlog's own tables that accepts Django's placeholders.
         """
         return None
 
     def foreign_keys_for(self, body: bytes) -> AbstractContextManager[None]:
-        """Around the transaction of an entry that is alone: the engine's own foreign keys as the entry needs them."""
+        """Configure foreign key enforcement around the transaction of an entry that is applied alone."""
         return contextlib.nullcontext()
 
     def apply(self, index: int, body: bytes, mode: Mode) -> ApplyResult:
@@ -66,23 +67,23 @@ class TransactionPort:
         )
 
     def record(self, index: int) -> None:
-        """The rows changed since the last call were changed by the command at `index`."""
+        """Attribute the rows changed since the last call to the command at `index`."""
 
     def close_versions(self, index: int) -> bytes | None:
-        """Entry `index` was the last of the transaction. Returns the marks for the books' row; None: there are none."""
+        """Return the row and table versions for the apply metadata after the last entry, `index`, or None."""
         return None
 
     def void_reserved_keys(self, index: int) -> None:
-        """Entry `index` begins another cluster: no process may use keys that it reserved before."""
+        """Invalidate all reserved keys, because entry `index` starts a new cluster."""
 
     def take_effects(self) -> tuple[bytes, list[Group]]:
-        """The last entry's running_hash.encode_differences(), and its changes for the feed. Empty at a second call."""
+        """Return and clear the last entry's running_hash.encode_differences() and its changes for the feed."""
         return b"", []
 
     def unexplained(self) -> Unexplained | None:
-        """Why the last entry was refused, where no entry since its base explains that. None: an entry does.
+        """Return why the last entry was rejected, or None if an entry since its base explains the rejection.
 
-        Then this database, or that on which the transaction ran, is not what the log made it.
+        An unexplained rejection means that this database, or the one where the transaction ran, doesn't match the log.
         """
         return None
 
@@ -98,11 +99,11 @@ class BackendPort:
     captures = False
 
     def applying(self) -> AbstractContextManager[Any]:
-        """Inside, the connection applies the log: its writes are committed on this host."""
+        """Within this context the connection applies the log, so its writes are committed locally."""
         return contextlib.nullcontext()
 
     def apply_port(self) -> TransactionPort:
-        """As applying(), for as long as this connection is open: the state-machine thread uses it."""
+        """Like applying(), but for as long as this connection is open. Used by the apply thread."""
         return TransactionPort()
 
     def begin_filling(self) -> None:
@@ -112,15 +113,15 @@ class BackendPort:
         """Applications may open the database."""
 
     def host_write_lock(self) -> AbstractContextManager[None]:
-        """Inside, no other connection on this host writes. This connection must be closed."""
+        """Within this context no other connection on this host can write. This connection must be closed."""
         return contextlib.nullcontext()
 
     def unblocking(self, raw: Any) -> AbstractContextManager[None]:
-        """Inside, transactions of applications that block the driver's connection `raw` are cancelled."""
+        """Within this context, application transactions that block the driver connection `raw` are cancelled."""
         return contextlib.nullcontext()
 
     def table_reader(self) -> Any:
-        """A fingerprints.differences.TableReader on a connection of its own; None: this backend has none."""
+        """Return a fingerprints.differences.TableReader with its own connection, or None if unsupported."""
         return None
 
     def fetch_open_results(self) -> None:

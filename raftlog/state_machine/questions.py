@@ -1,6 +1,6 @@
-"""Two questions to the calling thread's Django connection: has it a table, and is a transaction open?
+"""Checks on the calling thread's Django connection: whether a table exists and whether a transaction is open.
 
-This module has no models, since backends are imported before Django's apps are loaded.
+This module has no models, because backends are imported before Django's apps are loaded.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def has_table(connection: BaseDatabaseWrapper, name: str) -> bool:
 
 
 def is_inside_transaction(connection: BaseDatabaseWrapper) -> bool:
-    """Whether an atomic() is open, beside the one that Django's TestCase puts around each test."""
+    """Whether an atomic() block is open, other than those that Django's TestCase wraps around each test."""
     if not connection.in_atomic_block:
         return False
     blocks = connection.atomic_blocks

@@ -57,7 +57,7 @@ class SideConnection(sqlite3.Connection):
 
 
 def file_uri(name: str | Path, mode: str) -> str:
-    """`mode` is "ro", "rw" or "rwc". A name that is a URI already, as that of a database in memory is, is kept."""
+    """`mode` is "ro", "rw" or "rwc". A name that is already a URI, such as an in-memory database's, is unchanged."""
     return str(name) if str(name).startswith("file:") else f"{Path(name).absolute().as_uri()}?mode={mode}"
 
 

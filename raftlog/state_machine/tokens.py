@@ -1,8 +1,8 @@
-"""Splits a statement that a backend looks at into tokens: a word in a comment, string or quoted name is no keyword.
+"""Tokenizes SQL, so that a word in a comment, string or quoted name is not mistaken for a keyword.
 
-SQLite and PostgreSQL have different rules for this. sqlparse, which comes with Django, follows neither.
+SQLite and PostgreSQL have different lexical rules, and sqlparse, which Django depends on, follows neither.
 
-Nothing here changes once it is made, so any thread may use it. Rule: observed effects.
+Everything here is immutable and therefore thread-safe. Rule: observed effects.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class Kind:
 
 
 class Token(NamedTuple):
-    """One piece of the text between `start` and `stop` that is no comment."""
+    """The text from `start` to `stop`. Comments are not tokens."""
 
     kind: str
     text: str
@@ -49,7 +49,7 @@ _POSTGRESQL: Final = re.compile(
     rf"|{_WORD}|{_NUMBER}|(?P<other>%s|%\(\w+\)s|.)",
     re.DOTALL,
 )
-_UPPER: Final = str.maketrans(string.ascii_lowercase, string.ascii_uppercase)  # str.upper() would make SS of ß
+_UPPER: Final = str.maketrans(string.ascii_lowercase, string.ascii_uppercase)  # str.upper() would turn ß into SS
 _COMMENT_EDGE: Final = re.compile(r"/\*|\*/")
 
 
@@ -62,7 +62,7 @@ def postgresql_tokens(sql: str) -> list[Token]:
 
 
 def postgresql_statements(sql: str, tokens: Sequence[Token]) -> tuple[str, ...]:
-    """The statements of a text, each with the comments around it. BEGIN ATOMIC … END belongs to its function."""
+    """Split `sql` into statements, keeping their comments. A BEGIN ATOMIC … END body stays with its function."""
     parts: list[str] = []
     start = depth = 0
     before = ""
@@ -101,7 +101,7 @@ def _tokens(sql: str, pattern: re.Pattern[str]) -> Iterator[Token]:
 
 
 def _end_of_comment(sql: str, position: int) -> int:
-    """The position after a comment that begins before `position`. Comments of PostgreSQL may contain comments."""
+    """Return the end of the comment that starts before `position`. PostgreSQL's comments can be nested."""
     depth = 1
     while depth and (edge := _COMMENT_EDGE.search(sql, position)):
         depth += 1 if edge.group() == "/*" else -1
@@ -122,7 +122,7 @@ def _contents(text: str) -> str:
 
 
 class Words(Sequence[str]):
-    """The tokens of one statement, for looking up words by their place: "" stands where there is no keyword."""
+    """The keywords of one statement by token position, with "" for a token that is not a keyword."""
 
     def __init__(self, tokens: Sequence[Token]) -> None:
         self.tokens = tokens
@@ -131,98 +131,98 @@ class Words(Sequence[str]):
     def __len__(self) -> int:
         return len(self._words)
 
-    def __getitem__(self, place: int) -> str:  # type: ignore[override]  # no slices
-        """The keyword at this place; "" if there is none, or the place is behind the end."""
-        return self._words[place] if place < len(self._words) else ""
+    def __getitem__(self, position: int) -> str:  # type: ignore[override]  # no slices
+        """Return the keyword at this position, or "" if there is none or the position is past the end."""
+        return self._words[position] if position < len(self._words) else ""
 
-    def text(self, place: int) -> str:
-        """The text at this place in lower case, with or without quotes; "" behind the end."""
-        return self.tokens[place].text.lower() if place < len(self.tokens) else ""
+    def text(self, position: int) -> str:
+        """Return the lowercase text of this token, quoted or not, or "" past the end."""
+        return self.tokens[position].text.lower() if position < len(self.tokens) else ""
 
     def find(self, *sequence: Collection[str]) -> int:
-        """Where words follow each other that are in these collections, one each; -1: nowhere."""
-        for place in range(len(self._words) - len(sequence) + 1):
-            if all(self._words[place + offset] in words for offset, words in enumerate(sequence)):
-                return place
+        """Return the position of consecutive words that match these collections in order, or -1."""
+        for position in range(len(self._words) - len(sequence) + 1):
+            if all(self._words[position + offset] in words for offset, words in enumerate(sequence)):
+                return position
         return -1
 
     def has(self, *sequence: Collection[str]) -> bool:
         return self.find(*sequence) >= 0
 
     def at_top(self) -> Iterator[int]:
-        """The places that are in no parentheses."""
+        """Yield the positions that are outside all parentheses."""
         depth = 0
-        for place, word in enumerate(self._words):
+        for position, word in enumerate(self._words):
             depth -= word == ")"
             if not depth and word != ")":
-                yield place
+                yield position
             depth += word == "("
 
-    def main_subcommand(self) -> int:
-        """Place of the word that says what kind of statement this is, behind its common table expressions."""
-        place = 0
-        while self[place] == "(":
-            place += 1
-        if self[place] != "WITH":
-            return place
-        place += 2 if self[place + 1] == "RECURSIVE" and self[place + 2] not in ("AS", "(") else 1
-        while place < len(self):
-            place = self.behind_parentheses(place + 1)  # the name, and perhaps its columns
-            place += 1  # AS
-            while self[place] in ("NOT", "MATERIALIZED"):
-                place += 1
-            place = self.behind_parentheses(place)
-            while self[place] in ("SEARCH", "CYCLE"):  # PostgreSQL's, up to the next comma of the list or the verb
-                place = self._behind_clause(place)
-            if self[place] != ",":
-                return place
-            place += 1
-        return place
+    def main_keyword(self) -> int:
+        """Return the position of the keyword that identifies the statement, after any common table expressions."""
+        position = 0
+        while self[position] == "(":
+            position += 1
+        if self[position] != "WITH":
+            return position
+        position += 2 if self[position + 1] == "RECURSIVE" and self[position + 2] not in ("AS", "(") else 1
+        while position < len(self):
+            position = self.behind_parentheses(position + 1)  # the name, and perhaps its columns
+            position += 1  # AS
+            while self[position] in ("NOT", "MATERIALIZED"):
+                position += 1
+            position = self.behind_parentheses(position)
+            while self[position] in ("SEARCH", "CYCLE"):  # PostgreSQL only; skip to the next comma or the main keyword
+                position = self._after_clause(position)
+            if self[position] != ",":
+                return position
+            position += 1
+        return position
 
     def insert_target(self) -> tuple[str, frozenset[str]]:
-        """Of INSERT INTO table (columns): both, in lower case; no columns where none is named."""
-        place = self.find(("INTO",)) + 1
-        while self[place + 1] == ".":
-            place += 2
-        table = self.text(place)
-        place += 3 if self[place + 1] == "AS" else 1
-        if self[place] != "(" or self[place + 1] in ("SELECT", "WITH", "VALUES"):
+        """Return the table and the listed columns, if any, of INSERT INTO table (columns), in lowercase."""
+        position = self.find(("INTO",)) + 1
+        while self[position + 1] == ".":
+            position += 2
+        table = self.text(position)
+        position += 3 if self[position + 1] == "AS" else 1
+        if self[position] != "(" or self[position + 1] in ("SELECT", "WITH", "VALUES"):
             return table, frozenset()
-        end = self.behind_parentheses(place)
-        return table, frozenset(self.text(column) for column in range(place + 1, end - 1, 2))
+        end = self.behind_parentheses(position)
+        return table, frozenset(self.text(column) for column in range(position + 1, end - 1, 2))
 
     def write_target(self) -> str:
-        """The table that an INSERT, UPDATE or DELETE of SQLite writes to, in lower case; "": it is none of them."""
-        subcommand = self.main_subcommand()
-        if self[subcommand] in ("INSERT", "REPLACE"):
+        """Return the lowercase target table of an SQLite INSERT, UPDATE or DELETE, or "" for other statements."""
+        keyword = self.main_keyword()
+        if self[keyword] in ("INSERT", "REPLACE"):
             return self.insert_target()[0]
-        if self[subcommand] not in ("UPDATE", "DELETE"):
+        if self[keyword] not in ("UPDATE", "DELETE"):
             return ""
-        place = subcommand + (2 if self[subcommand] == "DELETE" else 3 if self[subcommand + 1] == "OR" else 1)
-        while self[place + 1] == ".":
-            place += 2
-        return self.text(place)
+        position = keyword + (2 if self[keyword] == "DELETE" else 3 if self[keyword + 1] == "OR" else 1)
+        while self[position + 1] == ".":
+            position += 2
+        return self.text(position)
 
-    def behind_parentheses(self, place: int) -> int:
-        if self[place] != "(":
-            return place
+    def behind_parentheses(self, position: int) -> int:
+        if self[position] != "(":
+            return position
         depth = 0
-        for inside in range(place, len(self)):
+        for inside in range(position, len(self)):
             depth += (self[inside] == "(") - (self[inside] == ")")
             if not depth:
                 return inside + 1
         return len(self)
 
-    def _behind_clause(self, place: int) -> int:
+    def _after_clause(self, position: int) -> int:
         """SEARCH … BY a, b SET name; CYCLE a, b SET name [TO x DEFAULT y] USING name."""
-        is_search = self[place] == "SEARCH"
-        while place < len(self) and self[place] != ("SET" if is_search else "USING"):
-            place += 1
-        return place + 2
+        is_search = self[position] == "SEARCH"
+        while position < len(self) and self[position] != ("SET" if is_search else "USING"):
+            position += 1
+        return position + 2
 
 
 def without_comments(sql: str, tokens: Sequence[Token]) -> str:
-    """The text with its comments taken out and its strings emptied, for patterns of whole statements."""
+    """Return `sql` with comments removed and strings emptied, for matching whole statements against patterns."""
     pieces = []
     end = tokens[0].start if tokens else 0
     for token in tokens:

@@ -51,7 +51,7 @@ def test_a_new_cluster_in_the_log_makes_reserved_keys_void(replicated):
 def test_a_configuration_of_any_other_cluster_is_still_refused(replicated):
     machine = DatabaseStateMachine("default")
     apply_all(machine, opened().payloads)
-    with pytest.raises(ApplyStopped, match=f"entry 4 is of cluster {NEW}, the database of cluster {CLUSTER}"):
+    with pytest.raises(ApplyStopped, match=f"entry 4 belongs to cluster {NEW}, but the database to {CLUSTER}"):
         apply_all(machine, [begins(NEW, recovered_from="e" * 32)])
     assert machine.position() == (CLUSTER, 3, 1)
     machine.close()

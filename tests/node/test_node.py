@@ -148,5 +148,5 @@ def test_a_database_that_is_older_than_the_log_is_not_refused():
 def test_a_log_that_ends_before_the_last_applied_entry_counts_as_lost(last_index):
     """An older copy of the folder lacks promises, like an empty folder. A new database would not bring them back."""
     log = RaftLog(last_index=last_index, term_runs=[TermRun(first_index=1, term=1)] if last_index else [])
-    with pytest.raises(LogLost, match="does not know its own promises"):
+    with pytest.raises(LogLost, match="no longer knows what it has promised"):
         check_position(MachineAt(CLUSTER, 4, 1), log, "")

@@ -109,7 +109,7 @@ try:
 except NotMigrated as error:
     print(f"refused: {{error}}")
 """
-    assert "refused: the command 'bank.open_account' uses what the replicated database lacks" in shell(node, report)
+    assert "refused: the command 'bank.open_account' uses a table or column that is missing" in shell(node, report)
     assert_alike(cluster)
     node.manage("migrate", "bank", timeout=120)
     assert shell(node, propose) == "1"

@@ -105,7 +105,7 @@ def test_a_command_of_an_unknown_session_is_refused(database):
 
 def test_a_batch_must_begin_where_the_last_one_ended(sqlite):
     machine = DatabaseStateMachine("default")
-    with pytest.raises(ValueError, match="entries from 2 on given, 0 was applied last"):
+    with pytest.raises(ValueError, match="starts at entry 2, but the last applied entry is 0"):
         machine.apply(batch([NO_OP_PAYLOAD], 2))
 
 
@@ -203,9 +203,9 @@ def test_an_error_of_this_node_alone_stops_apply_and_names_the_entry(database, k
         ),
         (
             client_payload(kind=3, session=SESSION, sequence=1, acknowledged_below=0, body=b"\xc1"),
-            "entry 4 holds no command that can be decoded",
+            "entry 4 contains a command that cannot be decoded",
         ),
-        (configuration("d" * 32), f"entry 4 is of cluster {'d' * 32}, the database of cluster {CLUSTER}"),
+        (configuration("d" * 32), f"entry 4 belongs to cluster {'d' * 32}, but the database to {CLUSTER}"),
     ],
     ids=["kind", "body", "cluster"],
 )

@@ -42,7 +42,7 @@ def test_each_database_has_its_own_comments_and_strings():
 )
 def test_main_verb_skips_common_table_expressions(sql, subcommand):
     words = Words(postgresql_tokens(sql))
-    assert words[words.main_subcommand()] == subcommand
+    assert words[words.main_keyword()] == subcommand
 
 
 COMMENTS = ("{}", "/* INSERT; */ {}", "-- CREATE\n{}", "{} /*route='x; DROP',traceparent='00-1'*/", "{} -- OR FAIL")

@@ -151,7 +151,7 @@ def describe(sql: str) -> StatementInfo:
     if len(parts) > 1:
         return _several(parts)
     words = Words(tokens)
-    word = words[words.main_subcommand()]
+    word = words[words.main_keyword()]
     refusal = _refusal(word, words)
     names = {
         place: token.text.lower() if token.kind == TokenKind.WORD else token.text
@@ -175,7 +175,7 @@ def describe(sql: str) -> StatementInfo:
         and any(token.text.startswith("%") for token in tokens),
         sets_context=_KINDS.get(word) is Kind.SESSION or words.has(("SET_CONFIG",), ("(",)),
         lasts=_KINDS.get(word) is Kind.SESSION
-        and not (word == "SET" and words[words.main_subcommand() + 1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION")),
+        and not (word == "SET" and words[words.main_keyword() + 1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION")),
         lasting_names=_lasting_names(words) if words.has(("SET_CONFIG",)) else (),
         sets=tuple(_sequences_set(words)),
         restarts=word == "TRUNCATE" and words.has(("RESTART",), ("IDENTITY",)),

@@ -93,7 +93,7 @@ def describe(sql: str) -> StatementInfo:
     """Raises ValueError, which says why, for a statement that is never allowed."""
     tokens = sqlite_tokens(sql)
     words = Words(tokens)
-    subcommand = words.main_subcommand()
+    subcommand = words.main_keyword()
     word = words[subcommand]
     if word == "VACUUM":
         raise ValueError(

@@ -1,4 +1,4 @@
-"""Finds and runs the function of one command, in the thread that applies. Its value or exception becomes the result."""
+"""Looks up and runs a command's function in the apply thread. Its return value or exception becomes the result."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from raftlog.state_machine.metadata.tables import IdempotencyKey, require_table
 from raftlog.state_machine.port import Mode, RetryBatch
 from raftlog.state_machine.transactions.certify import Unexplained
 
-MAX_RESULT_BYTES: Final = 1 << 20  # a constant of the code, since it decides a verdict
+MAX_RESULT_BYTES: Final = 1 << 20  # not a setting, because it affects apply results
 
 
 def find_command(commands: Registry, entry: Entry) -> tuple[CommandFunction, CommandBody]:
@@ -33,8 +33,8 @@ def find_command(commands: Registry, entry: Entry) -> tuple[CommandFunction, Com
         body = codec.decode_command(memoryview(entry.payload)[HEADER_BYTES:])
     except msgspec.DecodeError as error:
         raise ApplyStopped(
-            f"entry {entry.index} holds no command that can be decoded: {error}. Install the version of "
-            "raftlog that the other hosts have, and start the node again"
+            f"entry {entry.index} contains a command that cannot be decoded: {error}. Install the version of "
+            "raftlog that the other hosts run and restart the node"
         ) from error
     name, version, arguments = body.name, body.version, body.arguments
     command = commands.get(name, version)
@@ -43,18 +43,18 @@ def find_command(commands: Registry, entry: Entry) -> tuple[CommandFunction, Com
         have = f"it knows version {', '.join(map(str, known))}" if known else "it knows none of that name"
         raise UnknownEntry(
             f"entry {entry.index} is the command {name!r} version {version}, which this node does not know: {have}. "
-            "Install the code that has it and start the node again"
+            "Install the code that defines it and restart the node"
         )
     if not command.arguments.accepts(arguments.keys()):
         raise UnknownEntry(
             f"entry {entry.index}: {command!r} does not take the arguments {sorted(arguments)}. The process that "
-            "proposed it has other code. Raise @command(version=…) with each change"
+            "proposed it runs different code. Increase @command(version=…) with each change"
         )
     return command, body
 
 
 def run(alias: str, command: CommandFunction, context: CommandContext, body: CommandBody) -> Result:
-    """Run the command, unless it was run under the same idempotency key before. Raises what the function raises."""
+    """Run the command unless it already ran under the same idempotency key. The function's exceptions propagate."""
     keyed = body.keyed
     recorded = None
     if keyed is not None:
@@ -77,26 +77,27 @@ def run(alias: str, command: CommandFunction, context: CommandContext, body: Com
 def judge(
     database: ApplyConnection, command: CommandFunction, entry: Entry, mode: Mode, error: BaseException
 ) -> tuple[Result, Unexplained | None]:
-    """The recorded failure of a command that raised `error`. Its changes are undone already, except in Mode.TOGETHER.
+    """Return the failure to record for a command that raised `error`.
 
-    The second value is set if the failure may be particular to this host, so that a majority has to confirm it.
+    Its changes have already been rolled back, except in Mode.TOGETHER. The second value is set if the failure may be
+    specific to this host, in which case a majority has to confirm it.
 
     Raises:
-        RetryBatch: the failure can be judged in another mode only.
-        ApplyStopped: this node alone cannot run the command.
-        A database error: the database is unavailable, or a trigger has rolled the transaction back.
+        RetryBatch: The failure can only be classified in another mode.
+        ApplyStopped: Only this node is unable to run the command.
+        A database error: The database is unavailable, or a trigger has rolled back the transaction.
     """
-    met = database.failure
-    if met is not None:  # it counts even if the command has caught it
-        # On Django's own engines each host migrates by itself, so apply waits for the migration.
-        if isinstance(met, IntegrityError) or not is_refusal(met) or (lacks_schema(met) and not database.port.captures):
-            raise met  # with its own cause, which tells what kind of failure it is
-        error, database.failure = met, None  # the next entry of the transaction must not be blamed for it
+    failure = database.failure
+    if failure is not None:  # it counts even if the command caught it
+        # On stock backends each host runs its own migrations, so apply waits for the migration.
+        if isinstance(failure, IntegrityError) or not is_refusal(failure) or (lacks_schema(failure) and not database.port.captures):
+            raise failure  # with its own cause, which tells what kind of failure it is
+        error, database.failure = failure, None  # the next entry of the transaction must not be blamed for it
     elif getattr(error.__cause__ or error, "sqlite_errorname", "") == "SQLITE_AUTH":  # see ApplyConnection.open()
         error = TransactionManagementError(ENDS_BATCH)
-    whose = blame(error, command.raises, database.driver_error)
+    at_fault = blame(error, command.raises, database.driver_error)
     text = f"command {command.name!r}: {type(error).__name__}: {error}"
-    if whose is Blame.INFRASTRUCTURE:
+    if at_fault is Blame.INFRASTRUCTURE:
         if isinstance(error, DjangoDatabaseError):
             raise error
         raise DjangoDatabaseError(f"{type(error).__name__}: {error}") from error
@@ -104,11 +105,12 @@ def judge(
         raise RetryBatch(Mode.GUARDED) from error
     if isinstance(error, RetryBatch):
         raise error
-    if whose is Blame.NODE:
-        raise ApplyStopped(f"entry {entry.index}, {text}. Fix that on this host, and start the node again") from error
-    if met is not None and lacks_schema(met):  # apply cannot wait for the migration, which is a later entry of the log
+    if at_fault is Blame.NODE:
+        raise ApplyStopped(f"entry {entry.index}, {text}. Fix this on this host and restart the node") from error
+    if failure is not None and lacks_schema(failure):  # apply cannot wait for the migration, which is a later entry of the log
         error = NotMigrated(
-            f"the command {command.name!r} uses what the replicated database lacks: {met}; run `manage.py migrate`"
+            f"the command {command.name!r} uses a table or column that is missing from the replicated database: "
+            f"{failure}; run `manage.py migrate`"
         )
-    cause = Unexplained("", None, text, is_refusal=True) if whose is Blame.UNCERTAIN else None
+    cause = Unexplained("", None, text, is_refusal=True) if at_fault is Blame.UNCERTAIN else None
     return Result(FAILED, entry.index, encode_failure(error, command.raises)), cause

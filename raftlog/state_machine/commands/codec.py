@@ -1,11 +1,11 @@
-"""Arguments and results as bytes: msgpack, with extension types for the types that msgpack lacks.
+"""Serializes arguments and results as msgpack, with extension types for the types that msgpack lacks.
 
-- Kept exactly: None, bool, int (-2**63 to 2**64-1), float, str, bytes, datetime, date, time, timedelta, Decimal, UUID.
+- Preserved: None, bool, int (-2**63 to 2**64-1), float, str, bytes, datetime, date, time, timedelta, Decimal, UUID.
 - Containers: list, and dict with keys of these types.
-- Kept by value: an aware datetime comes back in UTC, a tuple as a list, a member of an Enum as its value.
+- Converted: an aware datetime is decoded in UTC, a tuple as a list, and an Enum member as its value.
 
-Everything else is refused. That includes a set, whose order differs between nodes. Any thread may call the functions.
-A DecodeError says only what is wrong. Apply adds the remedy (call.py).
+Everything else is rejected, including sets, whose order differs between nodes. The functions are thread-safe. A
+DecodeError only says what is wrong; apply adds the remedy (call.py).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ MIN_INT: Final = -(2**63)
 MAX_INT: Final = 2**64 - 1
 DIGEST_BYTES: Final = 16
 
-# Codes of the extension types. They stand in logs: never change or reuse one.
+# Extension type codes. They are stored in logs, so never change or reuse one.
 EXT_DATETIME_UTC: Final = 1
 EXT_DATETIME_NAIVE: Final = 2
 EXT_DATE: Final = 3
@@ -44,7 +44,7 @@ _TIMEDELTA: Final = struct.Struct(">iii")
 
 
 class CannotEncode(InvalidArguments):
-    """A value is of a type that does not travel. `path` says where it stands, `reason` what to do."""
+    """A value has a type that cannot be replicated. `path` locates the value, and `reason` says what to do."""
 
     def __init__(self, path: str, reason: str) -> None:
         self.path = path
@@ -63,12 +63,12 @@ def encode(value: Any) -> bytes:
 
 
 def decode(data: bytes | memoryview) -> Any:
-    """Raises msgspec.DecodeError where `data` is not what encode() wrote."""
+    """Raises msgspec.DecodeError if `data` was not produced by encode()."""
     return _decode(_decoder, data)
 
 
 def digest(value: Any) -> bytes:
-    """16 bytes that stand for a value, the same for equal ones: dicts are taken in the order of their keys.
+    """Return a 16-byte hash of `value`. Dicts are sorted by key, so equal values have equal hashes.
 
     Raises CannotEncode.
     """
@@ -163,7 +163,7 @@ def _pack_datetime(value: datetime.datetime) -> Ext:
 
 
 def _iso(value: datetime.datetime | datetime.time) -> bytes:
-    """ISO 8601, and a mark for the second one of two equal readings of a clock that is set back."""
+    """ISO 8601, followed by "~" if `fold` is set (the second occurrence of a time when clocks go back)."""
     return (value.isoformat() + "~" * value.fold).encode()
 
 
@@ -172,7 +172,7 @@ def _pack_timedelta(value: datetime.timedelta) -> Ext:
 
 
 def _pack_subclass(value: Any) -> Any:
-    """Members of enumerations (Django's choices) and subclasses (SafeString) travel as what they are underneath."""
+    """Encode enum members (such as Django's choices) and subclasses (such as SafeString) as the underlying type."""
     if isinstance(value, enum.Enum):
         return _pack(value.value)
     for base in _SUBCLASSED:

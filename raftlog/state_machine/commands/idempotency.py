@@ -1,13 +1,14 @@
-"""Idempotency keys in the database: an operation is done once for each key, from whichever process it is repeated.
+"""Stores idempotency keys, so that an operation runs once per key no matter which process retries it.
 
-A command carries its key in its entry. Apply looks the key up before the function runs, and records the result in the
-transaction of the changes. A transaction (client/idempotent.py) does the same with ordinary rows. Of two transactions
-with one key, certification refuses the second. So either the database has both the changes and the key, or neither.
+A command carries its key in its entry. Apply looks up the key before the function runs, and records the result in the
+same transaction as the changes. A transaction (client/idempotent.py) does the same with ordinary rows, and
+certification rejects the second of two transactions with the same key. The database therefore has both the changes and
+the key, or neither.
 
-Only successful operations are recorded. A failed one has changed nothing, and may be tried again under the same key.
+Only successful operations are recorded. A failed one has changed nothing and may be retried under the same key.
 
-Keys expire by log time, and their number is limited, by constants of the code. A command with a key removes old rows
-if its index is a multiple of 64. Clients remove them in a separate transaction. So every node removes the same rows.
+Keys expire by log time, and constants limit their number. A command with a key removes old rows if its index is a
+multiple of 64, and clients remove them in a separate transaction, so every node removes the same rows.
 
 The functions use the calling thread's connection, inside its transaction.
 """
@@ -23,10 +24,10 @@ from raftlog.exceptions import IdempotencyKeyReused
 from raftlog.state_machine.commands.codec import Keyed
 from raftlog.state_machine.metadata.tables import IdempotencyKey
 
-KEY_TTL: Final = 24 * 3600 * 1_000_000  # microseconds of log time after which a key may be used anew
-MAX_KEYS: Final = 100_000  # one more, and the oldest are forgotten
-FORGET_EVERY: Final = 64  # one in so many uses of a key removes what has expired
-FORGOTTEN_AT_ONCE: Final = 1_000  # keys, or a few more: all keys of one log time go together
+KEY_TTL: Final = 24 * 3600 * 1_000_000  # microseconds of log time after which a key may be reused
+MAX_KEYS: Final = 100_000  # beyond this, the oldest keys are removed
+FORGET_EVERY: Final = 64  # expired keys are removed once in this many uses of a key
+FORGOTTEN_AT_ONCE: Final = 1_000  # or slightly more, because keys with the same log time are removed together
 
 
 class Recorded(NamedTuple):
@@ -44,7 +45,7 @@ def row_id(scope: str, key: str) -> str:
 def find(alias: str, keyed: Keyed, log_time: int) -> Recorded | None:
     """The operation that was recorded under the key. Raises IdempotencyKeyReused."""
     rows = IdempotencyKey.objects.using(alias).filter(pk=row_id(keyed.scope, keyed.key))
-    # Only the primary key is looked up. So certification counts a read of this row, not of the table.
+    # Filter by primary key only, so that certification counts a read of this row rather than the table.
     found = list(rows.values_list("digest", "index", "log_time", "result"))
     if not found:
         return None
@@ -53,8 +54,8 @@ def find(alias: str, keyed: Keyed, log_time: int) -> Recorded | None:
         return Recorded(0, b"", has_expired=True)
     if bytes(row[0]) != keyed.digest:
         raise IdempotencyKeyReused(
-            f"the idempotency key {keyed.key!r} was used before, for another operation or with other arguments. "
-            "Nothing was done. Give each operation a key of its own"
+            f"the idempotency key {keyed.key!r} was used before for a different operation or with different "
+            "arguments. Nothing was done. Give each operation its own key"
         )
     return Recorded(row[1], bytes(row[3]), has_expired=False)
 
@@ -73,7 +74,7 @@ def record(alias: str, keyed: Keyed, before: Recorded | None, *, index: int, log
 
 
 def record_command(alias: str, keyed: Keyed, before: Recorded | None, index: int, log_time: int, result: bytes) -> None:
-    """As record(), for the command at `index`. One in FORGET_EVERY also forgets what has expired."""
+    """Like record(), for the command at `index`. One command in FORGET_EVERY also removes expired keys."""
     record(alias, keyed, before, index=index, log_time=log_time, result=result)
     if index % FORGET_EVERY == 0:
         forget_expired(alias, log_time)
@@ -83,9 +84,9 @@ def record_command(alias: str, keyed: Keyed, before: Recorded | None, index: int
 
 
 def expired(alias: str, log_time: int) -> int | None:
-    """The log time up to which keys must be removed now. None: no key must.
+    """Return the log time up to which keys are due for removal, or None if none are.
 
-    Keys of a later time are older than a `raft time`, which set log time back. They do not count here.
+    Keys with a future time predate a `raft time` that set the log time back, and are ignored here.
     """
     keys = IdempotencyKey.objects.using(alias).filter(log_time__lte=log_time)
     times = keys.order_by("log_time").values_list("log_time", flat=True)
@@ -96,7 +97,7 @@ def expired(alias: str, log_time: int) -> int | None:
 
 
 def forget_expired(alias: str, log_time: int) -> None:
-    """Remove old keys, in a command. All keys of one log time go together, so that no collation decides the order."""
+    """Remove old keys from within a command. Keys with equal log times go together, so collation is irrelevant."""
     upto = expired(alias, log_time)
     if upto is not None:
         IdempotencyKey.objects.using(alias).filter(log_time__lte=upto).delete()

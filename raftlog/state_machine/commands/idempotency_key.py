@@ -1,4 +1,4 @@
-"""Idempotency keys as callers give them. idempotency.py records them in the database."""
+"""Idempotency keys as callers supply them. idempotency.py records them in the database."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raftlog.state_machine.commands.codec import Keyed
 
 MAX_KEY_LENGTH: Final = 200  # characters, of a key and of a scope
 
-# So the caller of propose() gets this very class, and no CommandFailed.
+# Declared so that the caller of propose() receives this class rather than CommandFailed.
 failures.declare([IdempotencyKeyReused], "raftlog")
 
 
@@ -44,7 +44,7 @@ class _Numbered:
 
     def __init__(self, name: IdempotencyName) -> None:
         self._scope = name.scope
-        # The number needs room, so a longer key is replaced by its digest.
+        # Leave room for the number by replacing a long key with its digest.
         is_short = len(name.key) <= MAX_KEY_LENGTH - 10
         self._key = name.key if is_short else codec.digest(name.key).hex()
         self._count = 0  # how many keys next() has given
@@ -59,7 +59,7 @@ _numbered: ContextVar[_Numbered | None] = ContextVar("raftlog_numbered_keys", de
 
 @contextmanager
 def numbered_keys(scope: str, key: str) -> Iterator[None]:
-    """Inside, commands that are proposed without a key get `key`/1, `key`/2, … in this order."""
+    """Within this context, commands proposed without a key get `key`/1, `key`/2, … in order."""
     token = _numbered.set(_Numbered(IdempotencyName(scope, key)))
     try:
         yield

@@ -1,13 +1,14 @@
-"""The books of apply: one row that says where the database stands, and has all recent marks and sessions (rule: apply metadata).
+"""Apply metadata: one row with the log position, recent row versions and recent sessions (rule: apply metadata).
 
-A transaction of apply writes this row once, whatever its entries did. Older marks (versions.py) and sessions (sessions.py)
-stand in tables, which are called the checkpoint. A reader looks into the row first, and then into the checkpoint.
+An apply transaction writes this row once, whatever its entries did. Older versions (versions.py) and sessions
+(sessions.py) are stored in tables, collectively called the checkpoint. Readers check the row first, then the
+checkpoint.
 
-The entry that overfills a part of the row moves that part into the checkpoint, however batches are cut. No verdict
-depends on where a mark or a session stands, and a crash leaves nothing to replay.
+The entry that overfills a section of the row moves that section to the checkpoint, regardless of batch boundaries. No
+apply result depends on where a version or session is stored, and a crash leaves nothing to replay.
 
-This module has no models, since backends are imported before Django's apps are loaded.
-It has no state. The functions run in the thread of the connection that they get.
+This module has no models, because backends are imported before Django's apps are loaded. It has no state, and its
+functions run in the thread of the connection passed to them.
 """
 
 from __future__ import annotations
@@ -21,15 +22,16 @@ from raftlog.state_machine.transactions.fingerprint import EMPTY
 
 SCHEMA_VERSION: Final = 4
 NOT_ALONE: Final = (
-    "Another node uses this database, or it was restored while the node ran. Give each node a database of its own, and "
-    "start this one again"
+    "Another node is using this database, or it was restored while the node was running. Give each node its own "
+    "database and restart this node"
 )
-# Vendor -> its words for the statements that make raftlog's tables.
+# Vendor-specific SQL for the statements that create raftlog's tables.
 DIALECTS: Final = {
     "sqlite": {"bytes": "blob", "key": "integer", "options": " WITHOUT ROWID", "empty": f"x'{EMPTY.hex()}'"},
     "postgresql": {"bytes": "bytea", "key": "bigint", "options": "", "empty": f"decode('{EMPTY.hex()}', 'hex')"},
 }
-# `versions` is NULL until one of raftlog's backends has used the database. See tables.AppliedIndex for the other columns.
+# `marks` (the row and table versions) is NULL until one of raftlog's backends has used the database. See
+# tables.AppliedIndex for the other columns.
 ROW: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog_appliedindex (id integer NOT NULL PRIMARY KEY CHECK (id = 1), "
     "schema_version integer NOT NULL, cluster_id varchar(32) NOT NULL, applied_index bigint NOT NULL, "
@@ -42,7 +44,7 @@ ROW: Final = (
 
 
 class Applied(msgspec.Struct, frozen=True):
-    """Where a database stands. See tables.AppliedIndex. `sessions`: the recent ones, encoded."""
+    """A database's log position (see tables.AppliedIndex) and its recent `sessions`, encoded."""
 
     cluster_id: str
     index: int
@@ -54,7 +56,7 @@ class Applied(msgspec.Struct, frozen=True):
 
 
 def read_applied(connection: Any) -> Applied:
-    """Read the row through one of Django's connections. Raises ApplyStopped where the row is missing."""
+    """Read the row through a Django connection. Raises ApplyStopped if the row is missing."""
     with connection.cursor() as cursor:
         cursor.execute(
             "SELECT cluster_id, applied_index, applied_term, log_time, fingerprint, fingerprint_since, sessions"
@@ -71,9 +73,9 @@ def read_applied(connection: Any) -> Applied:
 
 
 def write_applied(cursor: Any, before: Applied, after: Applied, versions: bytes | None) -> None:
-    """Write the row, in the transaction of the changes. Raises ApplyStopped where it is not at `before`.
+    """Write the row in the entries' transaction. Raises ApplyStopped if it is not at `before`.
 
-    `versions`: None on Django's own engines, which keep none.
+    `versions` is None on Django's stock backends, which don't track versions.
     """
     cursor.execute(
         "UPDATE raftlog_appliedindex SET cluster_id = %s, applied_index = %s, applied_term = %s, log_time = %s,"

@@ -1,13 +1,13 @@
-"""The change feed in the database: what each entry changed, written in the transaction of the entry itself.
+"""Storage of the change feed: what each entry changed, written in the same transaction as the entry.
 
-Each transaction of apply adds one row to `raftlog_change`, if it changed anything. So the feed costs one statement a
-batch. `raftlog_changefeed` says after which index the feed is complete. Both tables belong to this node: they are in no
-snapshot and no fingerprint.
+Each apply transaction that changes anything adds one row to `raftlog_change`, so the feed costs one statement per
+batch. `raftlog_changefeed` records the index after which the feed is complete. Both tables are local to this node and
+excluded from snapshots and fingerprints.
 
-Snapshots, pruning, and a time without the feed leave gaps. The transaction that makes a gap also moves `began_after`,
-so that readers notice it.
+Snapshots, pruning and periods with the feed disabled leave gaps. The transaction that creates a gap also advances
+`began_after`, so that readers notice it.
 
-The feed has the keys of rows and the names of changed columns, but no values. Readers find those in the row.
+The feed contains row keys and the names of changed columns, but no values. Readers fetch those from the row.
 """
 
 from __future__ import annotations
@@ -24,25 +24,25 @@ from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.write_set import DELETE, INSERT, UPDATE, is_same
 
 # Operations on a table, beside INSERT, UPDATE and DELETE of its rows.
-TABLE: Final = 3  # rows of it changed, too many to name, or without a key
-SCHEMA: Final = 4  # it was made, altered, renamed or dropped
+TABLE: Final = 3  # rows changed, but there are too many to list or they have no key
+SCHEMA: Final = 4  # the table was created, altered, renamed or dropped
 NAMES: Final = {INSERT: "insert", UPDATE: "update", DELETE: "delete", TABLE: "table", SCHEMA: "schema"}
 
-# An entry with more changed rows, or more bytes of keys and names, says only which tables it changed.
+# Above either limit, an entry records only which tables it changed.
 MAX_ROWS: Final = 1_000
 MAX_ENTRY_BYTES: Final = 64 << 10
-FEW_ROWS: Final = 32  # up to here the bytes are not counted
+FEW_ROWS: Final = 32  # up to this many rows, the size is not checked
 
-# A feed with more bytes is pruned to half of this, whatever the number of its entries.
+# A larger feed is pruned to half this size, however many entries it has.
 MAX_FEED_BYTES: Final = 64 << 20
-PRUNED_PART: Final = 16  # the feed is pruned when it exceeds its bound by this part of it
+PRUNE_DIVISOR: Final = 16  # the feed is pruned when it exceeds its bound by 1/16
 
 FEED_TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog_change (last_index {key} NOT NULL PRIMARY KEY, changes {bytes} NOT NULL)",
     "CREATE TABLE IF NOT EXISTS raftlog_changefeed (id smallint NOT NULL PRIMARY KEY CHECK (id = 1), "
     "began_after bigint NOT NULL)",
 )
-# One statement sees one state of the database, on both vendors.
+# A single statement sees a consistent state of the database on both vendors.
 _READ: Final = """
 SELECT a.cluster_id, a.applied_index, f.began_after, c.last_index, c.changes
 FROM raftlog_appliedindex a
@@ -52,7 +52,7 @@ WHERE a.id = 1 ORDER BY c.last_index"""
 
 
 class Group(msgspec.Struct, array_like=True, gc=False):
-    """Rows of one table to which one entry did the same. `columns` of an update; `keys` of rows, as stored."""
+    """The same operation on rows of one table. `columns` are those updated, and `keys` the rows' keys as stored."""
 
     operation: int
     table: str
@@ -61,7 +61,7 @@ class Group(msgspec.Struct, array_like=True, gc=False):
 
 
 class EntryChanges(msgspec.Struct, array_like=True, gc=False):
-    """The changes of one entry. `session`: of the process that proposed it. `command`: "" for a transaction."""
+    """The changes of one entry. `session` is the proposer's, and `command` is "" for a transaction."""
 
     index: int
     session: bytes
@@ -83,7 +83,7 @@ class Gatherer:
     def add(
         self, operation: int, table_schema: TableSchema, keys: list[tuple[Any, ...]], columns: Sequence[int] = ()
     ) -> None:
-        if table_schema.hidden_key:  # nobody can find a row by it
+        if table_schema.hidden_key:  # readers can't look up a row by this key
             operation, keys, columns = TABLE, [], ()
         names = [table_schema.columns[position] for position in columns] if columns else []
         self.rows += len(keys)
@@ -115,25 +115,25 @@ class Gatherer:
             self.update(table_schema, old, new, changed)
 
     def finish(self, altered: Collection[str]) -> list[Group]:
-        """`altered`: tables whose schema the entry changed."""
+        """Return the collected changes. `altered` names the tables whose schema the entry changed."""
         if altered:
             self.groups.extend(Group(SCHEMA, table, [], []) for table in sorted(altered))
         if self.rows > MAX_ROWS or (self.rows > FEW_ROWS and len(_encode(self.groups)) > MAX_ENTRY_BYTES):
-            # In brief: only which tables changed.
+            # Summarize: record only which tables changed.
             changed = dict.fromkeys((SCHEMA if each.operation == SCHEMA else TABLE, each.table) for each in self.groups)
             return [Group(operation, table, [], []) for operation, table in changed]
         return self.groups
 
 
 class FeedWriter:
-    """Writes the feed of one database. Only the thread that applies uses it, so it has no lock.
+    """Writes the feed of one database. Only the apply thread uses it, so it needs no lock.
 
-    bound: about how many entries the feed goes back. 0: there is no feed. Apply sets 0 for Django's own engines.
+    `bound` is roughly how many entries the feed retains. 0 disables the feed, which apply does on stock backends.
     """
 
     def __init__(self, bound: int) -> None:
         self.bound = bound
-        self._bytes = 0  # about the size of raftlog_change: a rollback is not noticed. Changes: write(), _count()
+        self._bytes = 0  # approximate size of raftlog_change, ignoring rollbacks. Changes: write(), _count()
         self._prune_at = 0  # the index at which the feed is pruned next. Changes: _count()
 
     def begin(self, connection: BaseDatabaseWrapper, applied_index: int) -> None:
@@ -154,14 +154,14 @@ class FeedWriter:
             self._count(cursor, applied_index)
 
     def restart(self, cursor: Any, index: int) -> None:
-        """Empty the feed, since the entries after `index` do not follow from it. In the caller's transaction."""
+        """Empty the feed in the caller's transaction, because the entries after `index` do not follow from it."""
         if self.bound:
             cursor.execute("DELETE FROM raftlog_changefeed")
             cursor.execute("DELETE FROM raftlog_change")
             cursor.execute("INSERT INTO raftlog_changefeed VALUES (1, %s)", [index])
 
     def write(self, cursor: Any, last_index: int, entries: Sequence[EntryChanges]) -> None:
-        """Add the changes of a transaction of apply, up to entry `last_index`. Prunes the feed if that is due."""
+        """Add the changes of an apply transaction that ends at entry `last_index`, pruning the feed if necessary."""
         if not entries or not self.bound:
             return
         changes = _encode(entries)
@@ -174,7 +174,7 @@ class FeedWriter:
     def _prune(self, cursor: Any, last_index: int) -> None:
         upto = last_index - self.bound
         if self._bytes > MAX_FEED_BYTES:
-            upto = max(upto, self._half_of_the_bytes(cursor))
+            upto = max(upto, self._index_at_half_size(cursor))
         cursor.execute("SELECT max(last_index) FROM raftlog_change WHERE last_index <= %s", [upto])
         (last_pruned,) = cursor.fetchone()
         if last_pruned is not None:
@@ -182,7 +182,7 @@ class FeedWriter:
             cursor.execute("DELETE FROM raftlog_change WHERE last_index <= %s", [last_pruned])
         self._count(cursor, last_index)
 
-    def _half_of_the_bytes(self, cursor: Any) -> int:
+    def _index_at_half_size(self, cursor: Any) -> int:
         cursor.execute("SELECT last_index, length(changes) FROM raftlog_change ORDER BY last_index DESC")
         total = 0
         for last_index, size in cursor.fetchall():
@@ -194,13 +194,13 @@ class FeedWriter:
     def _count(self, cursor: Any, last_index: int) -> None:
         cursor.execute("SELECT coalesce(sum(length(changes)), 0) FROM raftlog_change")
         self._bytes = int(cursor.fetchone()[0])
-        self._prune_at = last_index + max(self.bound // PRUNED_PART, 1)
+        self._prune_at = last_index + max(self.bound // PRUNE_DIVISOR, 1)
 
 
 class Stretch(NamedTuple):
-    """Part of a feed. `upto`: it has all changes up to this index.
+    """A section of the feed, with all changes up to the index `upto`.
 
-    `began_after`: the feed is complete after this index. None: there is no feed.
+    The feed is complete after the index `began_after`, which is None if there is no feed.
     """
 
     cluster_id: str
@@ -211,9 +211,9 @@ class Stretch(NamedTuple):
 
 
 def read_feed(connection: BaseDatabaseWrapper, after: int, limit: int) -> Stretch:
-    """The changes of entries after index `after`: of at most `limit` transactions of apply, in log order.
+    """Return the changes after index `after` in log order, from at most `limit` apply transactions.
 
-    Raises what the driver raises, in Django's classes: where the database is not there, or never was a node's.
+    Raises Django's database errors if the database doesn't exist or never belonged to a node.
     """
     with connection.cursor() as cursor:
         cursor.execute(_READ, [after, limit])

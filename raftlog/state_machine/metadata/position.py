@@ -1,4 +1,4 @@
-"""Is the database a point of this node's own log? The node asks at its start, and when it finds another database."""
+"""Checks that the database matches a position in this node's log, at startup and after the database is replaced."""
 
 from __future__ import annotations
 
@@ -7,20 +7,22 @@ from typing import Final
 from raftlog.consensus.log import RaftLog
 from raftlog.exceptions import DatabaseExchanged, IdentityMismatch, LogLost
 
-# A database has applied committed entries only, so the log is wrong. A node with an older log would break promises.
-# `raft run` adds the steps that mend it (cluster/conditions.py).
+# A database only applies committed entries, so the log must be at fault, and a node with an outdated log would break
+# its promises. `raft run` appends the repair steps (cluster/conditions.py).
 LOST: Final = (
-    ". So the log folder was emptied, or replaced by an older copy. This node does not know its own promises any more, "
-    "so it cannot go on as the same member"
+    ". The log directory must have been emptied or replaced by an older copy. This node no longer knows what it has "
+    "promised, so it cannot continue as the same member"
 )
 
 
 def check_position(machine: object, log: RaftLog, cluster_id: str, *, may_be_ahead: bool = False) -> None:
-    """Refuse a database that is not a point of this node's own log (rule: log position).
+    """Reject a database that does not match a position in this node's log (rule: log position).
 
-    machine: its position() is that of the database. A machine without this method keeps nothing.
-    may_be_ahead: the log was repaired, and the node fetches the missing entries again.
-    It only reads, in the caller's thread, and takes no lock. `raft run` adds the next steps to its errors.
+    This only reads and takes no lock. `raft run` appends the next steps to its errors.
+
+    Args:
+        machine: Its position() is the database's. A machine without that method persists nothing.
+        may_be_ahead: The log was repaired, and the node is fetching the missing entries again.
     """
     position = getattr(machine, "position", None)
     if position is None:
@@ -29,8 +31,8 @@ def check_position(machine: object, log: RaftLog, cluster_id: str, *, may_be_ahe
     logs_cluster = log.configuration[1].cluster_id
     if cluster_id and logs_cluster and cluster_id != logs_cluster:
         raise IdentityMismatch(
-            f"the folder belongs to cluster {cluster_id}, its log to {logs_cluster}: `raft recover` or `raft restore` "
-            "was interrupted here. Run it again"
+            f"the data directory belongs to cluster {cluster_id}, but its log to {logs_cluster}: `raft recover` or "
+            "`raft restore` was interrupted here. Run it again"
         )
     at_index = cluster_at(log, index) or cluster_id
     if found_cluster and at_index and found_cluster != at_index:
@@ -44,7 +46,7 @@ def check_position(machine: object, log: RaftLog, cluster_id: str, *, may_be_ahe
         raise LogLost(
             f"the database has applied entry {index}, but the log of this node ends at {log.last_index}{LOST}"
         )
-    # A database that is older than the log's base is brought up by a snapshot (snapshots/pull.py).
+    # A database that is older than the log's base catches up from a snapshot (snapshots/pull.py).
     if index and not log.matches(index, term):
         raise LogLost(
             f"the database has applied entry {index} of term {term}, the log has term {log.term_at(index)} there{LOST}"
@@ -52,6 +54,6 @@ def check_position(machine: object, log: RaftLog, cluster_id: str, *, may_be_ahe
 
 
 def cluster_at(log: RaftLog, index: int) -> str:
-    """The cluster of the log at `index`. A recovered or restored cluster continues the log of another one."""
+    """Return the cluster id at `index`. A recovered or restored cluster continues another cluster's log."""
     found = [configuration.cluster_id for at, configuration in log.configurations if at <= index]
     return found[-1] if found else ""

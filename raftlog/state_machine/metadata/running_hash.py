@@ -1,13 +1,13 @@
-"""The running hash: one value for all entries that a node has applied, kept in the books (rule: fingerprints).
+"""The running hash: one value, stored in the apply metadata, that covers every applied entry (rule: fingerprints).
 
     value(i) = BLAKE2b-128(msgpack [value(i - 1), index, status, essence, differences])
 
-Commands, transactions and schema changes change it. Other entries and repeats do not. `essence` is the result of the
-entry. For a failure it is the kind without the text, since texts differ between versions of a library. `differences`
-says by how much the entry moved the sum of each table.
+Commands, transactions and schema changes update it; other entries and duplicates do not. `essence` is the entry's
+result. For a failure it is the kind without the message, because messages differ between library versions.
+`differences` is how much the entry changed the checksum of each table.
 
-The value moves in the transaction of the entry, and does not depend on batches. So two nodes that have different values
-at one index have got different rows or results.
+The value is updated in the entry's transaction and does not depend on batching, so two nodes with different values at
+the same index have different rows or results.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from raftlog.runtime.ports import APPLIED
 from raftlog.state_machine.transactions.certify import decode_apply_result
 from raftlog.state_machine.transactions.write_set import HASH_BYTES
 
-# A node remembers the values of at least so many entries: a few seconds at full speed, a few megabytes.
+# A node keeps the values of at least this many entries: a few seconds at full speed, in a few megabytes.
 REMEMBERED: Final = 16_384
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -34,7 +34,7 @@ _differences_decoder = msgspec.msgpack.Decoder(list[tuple[str, bytes]])
 
 
 def essence(kind: int, status: int, result: bytes) -> bytes:
-    """The part of an entry's result that must be alike on all nodes."""
+    """Return the part of an entry's result that must be identical on all nodes."""
     if status == APPLIED:
         return result
     if kind not in WRITE_SET_KINDS:
@@ -48,7 +48,7 @@ def extend(value: bytes, index: int, status: int, essence: bytes, differences: b
 
 
 def encode_differences(differences: dict[str, bytes]) -> bytes:
-    """Encode by how much the sum of each table moved. b"": none did."""
+    """Encode how much each table's checksum changed, or return b"" if none did."""
     return _encode(sorted(differences.items())) if differences else b""
 
 
@@ -74,7 +74,7 @@ class History:
         self._links = [Link(index, value, b"")]  # by rising index; the first one is at first_index
 
     def extend(self, links: list[Link], last_index: int) -> None:
-        """Entries up to `last_index` were applied. `links`: those that moved the value."""
+        """Record that entries up to `last_index` were applied. `links` are those that changed the value."""
         with self._lock:
             self._links += links
             self.last_index = last_index
@@ -84,12 +84,12 @@ class History:
                 self.first_index = self._links[0].index
 
     def value_at(self, index: int) -> bytes | None:
-        """None: the index is not remembered any more, or not applied yet."""
+        """Return None if the index is too old or has not been applied yet."""
         link = self._link_at(index)
         return None if link is None else link.value
 
     def differences_at(self, index: int) -> dict[str, bytes]:
-        """By how much entry `index` moved the sum of each table. {}: it changed none, or is not remembered."""
+        """Return how much entry `index` changed each table's checksum. Empty if it changed none or is too old."""
         link = self._link_at(index)
         return {} if link is None or link.index != index else decode_differences(link.differences)
 
@@ -99,7 +99,7 @@ class History:
         return link is not None and link.index == index and link.has_failed
 
     def links_from(self, index: int) -> list[Link]:
-        """The remembered entries from `index` on that moved the value."""
+        """Return the retained entries from `index` onwards that changed the value."""
         with self._lock:
             return self._links[max(bisect_right(self._links, index - 1, key=lambda link: link.index), 1) :]
 
@@ -113,14 +113,14 @@ class History:
 def first_difference(
     ours: Callable[[int], bytes | None], theirs: Callable[[int], bytes | None], differing: int, first_index: int = 1
 ) -> tuple[int, bool]:
-    """The first index at which two histories differ, and whether it is exact. They are known to differ at `differing`.
+    """Find the first index at which two histories differ, given that they differ at `differing`.
 
-    An index that is not exact is the oldest that both nodes remember.
+    Returns the index and whether it is exact. An inexact index is the oldest that both nodes retain.
 
-    This is a binary search. Each value follows from all values before it, so two histories that differ once differ from
-    there on. A function returns None for an index that its node does not remember. The search then goes on after it.
+    A binary search works because each value depends on all earlier ones, so histories never converge again. `ours` and
+    `theirs` return None for an index that the node no longer retains, and the search continues after it.
     """
-    low, exact = first_index - 1, False  # not known to be alike
+    low, exact = first_index - 1, False  # not known to be identical
     high = differing
     while high - low > 1:
         middle = (low + high) // 2

@@ -1,8 +1,8 @@
-"""Client sessions, by which each entry has its effects exactly once (rule: applied once; dissertation section 6.3).
+"""Client sessions, which make each entry take effect exactly once (rule: applied once; dissertation section 6.3).
 
-Recent sessions and their results stand in the books' row, and all others in the checkpoint (applied.py).
+Recent sessions and their results are stored in the apply metadata row, and the rest in the checkpoint (applied.py).
 
-Everything here follows from the log alone. Sessions expire by log time, and the limits are constants of the code.
+Everything here is determined by the log alone: sessions expire by log time, and the limits are constants.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from raftlog.state_machine.failures import REFUSED_OTHERWISE, SESSION_EXPIRED
 from raftlog.state_machine.metadata.applied import read_applied
 
 SESSION_TTL: Final = 24 * 3600 * 1_000_000  # microseconds of log time without an entry, after which a session expires
-MAX_SESSIONS: Final = 16_384  # one more, and the one that was idle for longest is forgotten
+MAX_SESSIONS: Final = 16_384  # beyond this, the session that has been idle longest is evicted
 MAX_SEQUENCE: Final = 2**63 - 1  # what the databases can store
 MAX_RESULTS: Final = 65_536  # stored results of one session. Its client acknowledges those that it has received
-MAX_RECENT_BYTES: Final = 2_500  # beyond it, recent sessions go into the checkpoint: the row must fit into one page
+MAX_RECENT_BYTES: Final = 2_500  # beyond this, recent sessions move to the checkpoint, so the row fits in one page
 
 NONE_RESULT: Final = msgspec.msgpack.encode(None)
-# Each open session has a row. `opened_by` names its program and host, for people.
+# Each open session has a row. `opened_by` names its program and host, for display.
 SESSION_TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog_clientsession (session {bytes} NOT NULL PRIMARY KEY, opened_index bigint NOT "
     "NULL, last_log_time bigint NOT NULL, acknowledged_below bigint NOT NULL, opened_by text NOT NULL){options}",
@@ -52,7 +52,7 @@ class Session(msgspec.Struct, array_like=True):
 
     opened_index: int
     last_log_time: int  # of its newest entry; the session expires by it
-    acknowledged_below: int  # each lower sequence was answered, and its result is forgotten
+    acknowledged_below: int  # every lower sequence number was answered, and its result discarded
     last_stored: int  # the checkpoint has no result of a higher sequence
     results: dict[int, Result] = {}  # those since the checkpoint, by sequence; none is acknowledged
 
@@ -64,7 +64,7 @@ _decode = msgspec.msgpack.Decoder(dict[bytes, Session]).decode
 class Sessions:
     """The sessions as one database transaction sees and changes them, in its thread. A rollback drops this object.
 
-    `cursor` takes Django's placeholders. `encoded`: the recent sessions, from the books' row.
+    `cursor` accepts Django's placeholders. `encoded` holds the recent sessions from the apply metadata row.
     """
 
     def __init__(self, cursor: Any, encoded: bytes) -> None:
@@ -74,9 +74,9 @@ class Sessions:
         self.encoded = encoded
 
     def once(self, header: ClientHeader, log_time: int, run: Callable[[], Result]) -> Result:
-        """The result of an entry: that of `run()`, that of its first copy, or a refusal, which is not recorded.
+        """Return the result of `run()`, the stored result if the entry is a duplicate, or an unrecorded refusal.
 
-        If `run()` raises, no session has changed.
+        If `run()` raises, no session is changed.
         """
         session_id, sequence = header.session, header.sequence
         session = self.find(session_id)
@@ -106,7 +106,7 @@ class Sessions:
     def open(self, session_id: bytes, index: int, log_time: int, program: bytes = b"") -> Result:
         """Apply an OPEN_SESSION entry. If the session is open already, only its `last_log_time` moves.
 
-        Expired sessions are removed here too. That happens at an entry, and so alike on every node.
+        Expired sessions are also removed here. Because that happens at an entry, it is the same on every node.
         """
         self._checkpoint()
         self._remove("WHERE last_log_time < %s", log_time - SESSION_TTL)
@@ -126,7 +126,7 @@ class Sessions:
         sql = "UPDATE raftlog_clientsession SET last_log_time = last_log_time - %s WHERE last_log_time > %s"
         self._cursor.execute(sql, [by, log_time])
 
-    # Questions
+    # Queries
 
     def find(self, session_id: bytes) -> Session | None:
         if session_id in self.recent:
@@ -139,7 +139,7 @@ class Sessions:
         return Session(*rows[0]) if rows else None
 
     def outcome(self, key: bytes) -> Outcome | None:
-        """How the proposal with this key ended. None: it was not applied, or its result is forgotten."""
+        """Return the outcome of the proposal with this key, or None if it wasn't applied or has been discarded."""
         session, sequence = self.find(key[:16]), int.from_bytes(key[16:], "big")
         if session is not None and sequence == 0:
             return Outcome(key, APPLIED, session.opened_index, NONE_RESULT)
@@ -147,7 +147,7 @@ class Sessions:
         return Outcome(key, *result) if result else None
 
     def outcome_after_snapshot(self, key: bytes) -> Outcome | None:
-        """As outcome(), but UNKNOWN if the session is gone. Else a repeat would be refused, as if nothing was done."""
+        """Like outcome(), but UNKNOWN if the session is gone, because a refusal would imply that nothing was done."""
         if any(key[16:]) and self.find(key[:16]) is None:
             return Outcome(key, UNKNOWN, 0, refused("its session has ended while this node was behind").result)
         return self.outcome(key)
@@ -197,7 +197,7 @@ class Sessions:
 
 @contextlib.contextmanager
 def read_sessions(connection: Any) -> Iterator[Sessions]:
-    """The sessions of the database behind one of Django's connections, for questions only."""
+    """Yield the sessions in the database of a Django connection, for reading only."""
     with connection.cursor() as cursor:
         yield Sessions(cursor, read_applied(connection).sessions)
 
@@ -207,13 +207,13 @@ def refused(text: str, name: str = REFUSED_OTHERWISE) -> Result:
     return Result(REFUSED, 0, msgspec.msgpack.encode((name, text)))
 
 
-# The program that opened a session, in words for people
+# A human-readable description of the program that opened a session
 
 MAX_PROGRAM_BYTES: Final = 200
 
 
 def this_program() -> str:
-    """Such as "manage.py runserver (process 4711) on web-1". Without options, since they may hold secrets."""
+    """For example "manage.py runserver (process 4711) on web-1". Options are omitted, as they may hold secrets."""
     path = Path(sys.argv[0] if sys.argv else "")
     words = [path.parent.name if path.name == "__main__.py" else path.name or "python"]
     words += [word for word in sys.argv[1:2] if not word.startswith("-")]

@@ -1,7 +1,7 @@
-"""raftlog's own tables in the replicated database, as Django sees them: two models, and how a node makes the tables.
+"""Django models for raftlog's own tables in the replicated database, and the code that creates those tables.
 
-Migrations do not touch the books (applied.py). Each node makes them when it starts, and their row has their version.
-IdempotencyKey is an ordinary model. The functions use the calling thread's connection.
+Migrations do not manage the apply metadata (applied.py). Each node creates those tables at startup, and the row records
+their version. IdempotencyKey is an ordinary model. The functions use the calling thread's connection.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from raftlog.state_machine.questions import has_table
 
 
 class NoRows(models.Manager[Any]):
-    """Hides the rows from code that goes through all models, such as `dumpdata`. raftlog reads them by `objects`.
+    """Hides the rows from code that iterates over all models, such as `dumpdata`. raftlog itself uses `objects`.
 
-    A fixture of this table would overwrite the applied index of the database into which it is loaded. And `dumpdata`
-    would fail if no node has made the tables.
+    Loading a fixture of this table would overwrite the target database's applied index, and `dumpdata` would fail if no
+    node had created the tables.
     """
 
     def get_queryset(self) -> models.QuerySet[Any]:
@@ -30,7 +30,7 @@ class NoRows(models.Manager[Any]):
 
 
 class AppliedIndex(models.Model):
-    """One row: the point of the log at which this database stands. Changes: in every transaction of apply."""
+    """A single row with this database's log position. Every apply transaction updates it."""
 
     # Always 1. Replicated.
     id: models.SmallIntegerField[int, int] = models.SmallIntegerField(primary_key=True)
@@ -49,7 +49,7 @@ class AppliedIndex(models.Model):
     # How this database differs from that of the cluster's majority; "": no difference is known. Node-local.
     diverged: models.TextField[str, str] = models.TextField()
 
-    # The first one is the default, and that of `dumpdata`; `dumpdata --all` asks the base manager.
+    # The first manager is the default, which `dumpdata` uses. `dumpdata --all` uses the base manager.
     no_rows = NoRows()
     objects: models.Manager[Any] = models.Manager()
 
@@ -64,12 +64,12 @@ class AppliedIndex(models.Model):
 
 
 class IdempotencyKey(models.Model):
-    """An operation that was done under an idempotency key. A repeat gets the same result (idempotency.py).
+    """An operation performed under an idempotency key. A retry gets the same result (idempotency.py).
 
-    It is an ordinary replicated table, made by a migration, since transactions insert rows too.
+    This is an ordinary replicated table, created by a migration, because transactions insert rows too.
     """
 
-    # 32 hex digits that stand for scope and key.
+    # A hash of the scope and key, as 32 hex digits.
     id: models.CharField[str, str] = models.CharField(primary_key=True, max_length=32)
     # Scope and key, as the caller gave them.
     scope: models.CharField[str, str] = models.CharField(max_length=200)
@@ -91,9 +91,9 @@ class IdempotencyKey(models.Model):
 
 
 def ensure_tables(alias: str) -> None:
-    """Make raftlog's tables where they are missing, in a transaction.
+    """Create any of raftlog's tables that are missing, in a transaction.
 
-    Raises ApplyStopped if another version of raftlog made them, or if the vendor cannot be replicated.
+    Raises ApplyStopped if another version of raftlog created them, or if the vendor is not supported.
     """
     connection = connections[alias]
     if connection.vendor not in DIALECTS:
@@ -107,22 +107,21 @@ def ensure_tables(alias: str) -> None:
         cursor.execute("SELECT schema_version FROM raftlog_appliedindex")
         if (row := cursor.fetchone())[0] != SCHEMA_VERSION:
             raise ApplyStopped(
-                f"raftlog's tables in DATABASES[{alias!r}] have version {row[0]}, this raftlog knows {SCHEMA_VERSION}; "
-                "install the version of raftlog that made them"
+                f"raftlog's tables in DATABASES[{alias!r}] have version {row[0]}, but this release requires "
+                f"{SCHEMA_VERSION}; install the version of raftlog that created them"
             )
 
 
 def has_tables(connection: BaseDatabaseWrapper) -> bool:
-    """Whether a node has made raftlog's tables in this database."""
+    """Whether a node has created raftlog's tables in this database."""
     return has_table(connection, "raftlog_clientsession")
 
 
 def require_table(model: type[models.Model], what: str, alias: str = "") -> None:
-    """Let a command fail if the table is missing. Raises LookupError, on every node alike, since the schema is
-    replicated.
+    """Fail a command with LookupError if the table is missing. This is deterministic, as the schema is replicated.
 
-    Apply cannot wait for the table, which only a later entry can make. With an ENGINE of Django's own each host has its
-    own schema. There apply does wait.
+    Apply cannot wait for the table, because only a later entry can create it. On a stock backend each host has its own
+    schema, so apply does wait there.
     """
     connection = connections[alias or router.db_for_write(model)]
     if port_of(connection).captures and not has_table(connection, model._meta.db_table):
@@ -137,6 +136,6 @@ def read_diverged(connection: BaseDatabaseWrapper) -> str:
 
 
 def write_diverged(connection: BaseDatabaseWrapper, text: str) -> None:
-    """Remember the difference across restarts. It is kept in the database, so a new database begins without it."""
+    """Persist the divergence across restarts. It is stored in the database, so a rebuilt database starts clean."""
     with transaction.atomic(using=connection.alias), connection.cursor() as cursor:
         cursor.execute("UPDATE raftlog_appliedindex SET diverged = %s WHERE id = 1", [text])

@@ -176,7 +176,7 @@ def test_a_node_whose_file_was_set_back_goes_on_from_there(machine, path):
     machine.apply(batch([configuration()], 2))
     machine.close()
     os.replace(older, path)
-    with pytest.raises(exceptions.DatabaseReplaced, match=r"stands at entry 1 .* this node had applied entry 2"):
+    with pytest.raises(exceptions.DatabaseReplaced, match=r"is at entry 1 .* this node had applied entry 2"):
         machine.apply(batch([configuration()], 3))
     machine.reopen()
     machine.apply(batch([configuration()], 2))
@@ -188,7 +188,7 @@ def test_a_database_without_raftlog_s_tables_is_another_one(machine, path):
     machine.close()
     path.unlink()
     sqlite3.connect(path).close()
-    with pytest.raises(exceptions.DatabaseReplaced, match="lost the tables"):
+    with pytest.raises(exceptions.DatabaseReplaced, match="no longer contains raftlog's tables"):
         machine.apply(batch([configuration()], 2))
     machine.reopen()
     assert machine.last_applied == 0
