@@ -1,12 +1,12 @@
-"""The cluster in Django's admin: Cluster, Members, Log, Elections, Sessions, Consistency; one module for each page.
+"""The cluster's pages in Django's admin, one module each: Cluster, Members, Log, Elections, Sessions, Consistency.
 
-Pages ask this host's node, and the other nodes directly. So they work in any process of any host. If a node does not
-answer, they say so. They work without JavaScript. With it they follow the cluster (live.py).
+The pages query this host's node and the other nodes directly, so they work in any process on any host, and they report
+any node that does not respond. JavaScript is only needed for live updates (live.py).
 """
 
 from django.apps import apps
 
-if apps.is_installed("django.contrib.admin"):  # else there are the pages of `raft dashboard-url` alone (links.py)
+if apps.is_installed("django.contrib.admin"):  # otherwise only the standalone dashboard is available (links.py)
     from django.contrib import admin
 
     from raftlog.admin.site import ClusterAdmin

@@ -1,7 +1,4 @@
-"""The page "Cluster": a picture of the members, their problems, and the commands that mend them.
-
-Each view runs on the thread of its request.
-"""
+"""The "Cluster" page: a diagram of the members, their problems and the commands that fix them."""
 
 from __future__ import annotations
 
@@ -19,7 +16,7 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
 
 
 def fragment_context(report: dict[str, Any]) -> dict[str, Any]:
-    """The context of the part of the page that follows the cluster."""
+    """Return the context for the part of the page that updates live."""
     return {
         "report": report,
         "sentence": sentence(report),

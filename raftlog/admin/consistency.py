@@ -1,4 +1,4 @@
-"""The page "Consistency": the running hashes of the nodes, and a comparison of all rows on demand."""
+"""The "Consistency" page: the nodes' running hashes, and an on-demand comparison of all rows."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from typing import Any, Final
 
 from django.contrib import messages
 from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
+from django.utils.translation import gettext as _
 
-from raftlog.admin.pages import may, refuse_unless, render
+from raftlog.admin.pages import may, node_not_responding, refuse_unless, render
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.digest import ClusterDigest, MemberDigest, difference_lines, find_members, report, sentence
 from raftlog.conf import load_settings
@@ -19,7 +20,7 @@ TIMEOUT: Final = 60.0  # seconds for each answer
 
 
 class Comparison:
-    """The newest comparison that this process has begun. Only one runs at a time. Thread-safe."""
+    """The latest comparison that this process started. Only one runs at a time. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()  # held by begin(), so that only one thread starts
@@ -27,7 +28,7 @@ class Comparison:
         self._thread: threading.Thread | None = None  # None: no comparison has begun
         self.began_at = 0.0  # seconds since the epoch; 0: never
         # begin() clears these three, and the comparison's thread fills them.
-        self.rows: dict[str, str] = {}  # node -> how far it is, or why it failed
+        self.rows: dict[str, str] = {}  # node -> its progress, or why it failed
         self.found: dict[str, Any] | None = None  # the report; None: there is none yet
         self.error = ""  # why the comparison failed; "": it did not
 
@@ -36,7 +37,7 @@ class Comparison:
         return self._thread is not None and self._thread.is_alive()
 
     def begin(self) -> bool:
-        """Begin a comparison. Returns False if one is under way."""
+        """Start a comparison. Returns False if one is already running."""
         with self._lock:
             if self.is_running:
                 return False
@@ -53,7 +54,7 @@ class Comparison:
                 digest.begin()
                 digest.follow(self._note)
                 self.found = report(digest)
-        except Exception as error:  # noqa: BLE001  (whatever it is: the page shows it)
+        except Exception as error:  # the page displays any error
             self.error = f"{type(error).__name__}: {error}"
 
     def _note(self, members: list[MemberDigest]) -> None:
@@ -67,11 +68,11 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     if request.method == "POST":
         refuse_unless(request, "run_digest")
         if not _comparison.begin():
-            messages.warning(request, "A comparison is under way already. Wait for its result.")
+            messages.warning(request, _("A comparison is already running. Wait for its result."))
         return HttpResponseRedirect(request.path)
     context |= {"may_run": may(request, "run_digest"), "hashes": hashes(), "comparison": _comparison}
     if (found := _comparison.found) is not None:
-        differences = found["differences"] if context["may_run"] else []  # they show rows
+        differences = found["differences"] if context["may_run"] else []  # differences reveal row contents
         lines = [line for each in differences for line in difference_lines(each, found["reference"])]
         context |= {"found": found, "sentence": sentence(found), "lines": lines}
     response = render(request, "consistency", context)
@@ -85,12 +86,10 @@ def hashes() -> dict[str, Any]:
     try:
         status = fetch_status(load_settings())
     except (RaftlogError, OSError) as error:
-        return {"problem": f"This host's node does not answer ({error}). Is `manage.py raft run` running?"}
+        return {"problem": node_not_responding(error)}
     fingerprint = status.get("fingerprint")
     if not fingerprint:
-        return {
-            "problem": "This node keeps no running hash: its ENGINE is none of raftlog's. Set one of raftlog.backends."
-        }
+        return {"problem": _("This node keeps no running hash. Set ENGINE to one of the backends in raftlog.backends.")}
     return {
         "node_id": status["node_id"],
         "applied": status["last_applied"],

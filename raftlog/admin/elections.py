@@ -1,4 +1,4 @@
-"""The page "Elections": who led in which term, for how long, and why it changed, as the nodes remember."""
+"""The "Elections" page: the leader of each term, how long it led, and why leadership changed."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from raftlog.runtime import clock
 SHOWN_EVENTS: Final = 200
 SHOWN_TERMS: Final = 50
 BAR: Final = 600  # width of the timeline
-SHARED: Final = 1.0  # seconds for which all viewers get the same answer of the nodes
+SHARED: Final = 1.0  # seconds for which all viewers share the nodes' responses
 REASONS: Final = ("pre-candidate", "stepped-down", "transfer", "transfer-abandoned")
 
 
@@ -34,18 +34,18 @@ def fragment_context(report: dict[str, Any]) -> dict[str, Any]:
 
 
 class SharedAnswer:
-    """The nodes are asked once for all viewers of the same moment. Thread-safe: the other viewers wait."""
+    """Queries the nodes once for all concurrent viewers. Thread-safe: the other viewers wait."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()  # protects the fields below; held while the nodes are asked
-        self._question: Any = None  # to which `_answer` belongs
+        self._question: Any = None  # the cache key of `_answer`
         self._answer: list[dict[str, Any]] = []
         self._until = float("-inf")  # when the answer is too old, by clock.monotonic()
 
     def events_of_all(self, report: dict[str, Any]) -> list[dict[str, Any]]:
-        """The events that the nodes remember, the newest first.
+        """Return the events that the nodes have recorded, newest first.
 
-        The nodes are asked anew after SHARED seconds, when the leader changes, and when a node comes or goes.
+        The nodes are queried again after SHARED seconds, when the leader changes, and when a node goes up or down.
         """
         there = tuple(row["node_id"] for row in report["members"] if row["reachable"])
         question = (load_settings().data_dir, report["term"], report["leader_id"], there)
@@ -67,7 +67,7 @@ def _ask_all(report: dict[str, Any]) -> list[dict[str, Any]]:
         try:
             events = ask(settings, "elections", {"count": SHOWN_EVENTS}, target=target, timeout=TIMEOUT)
         except (RaftlogError, OSError):
-            return []  # it went down just now, or runs an older version: the others remember too
+            return []  # it just went down or runs an older version; the other nodes have the events too
         return [{**event, "node_id": row["node_id"]} for event in events]
 
     rows = [row for row in report["members"] if row["reachable"]]
@@ -77,7 +77,7 @@ def _ask_all(report: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 def terms_of(events: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The terms that had a leader, the newest first: since when it led, for how long, and why it came."""
+    """Return the terms that had a leader, newest first, each with its start, duration and cause."""
     first: dict[int, dict[str, Any]] = {}
     for event in sorted(events, key=lambda event: event["at"]):
         if event["leader_id"] and event["term"] not in first:
@@ -104,7 +104,7 @@ def terms_of(events: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def cause_of(events: list[dict[str, Any]]) -> dict[str, Any] | None:
-    """The newest event. If a leader stepped down because it had handed over, the hand-over."""
+    """Return the latest event or, if a leader stepped down because of a leadership transfer, that transfer."""
     newest_last = sorted(events, key=lambda event: float(event["at"]))
     newest = newest_last[-1] if newest_last else None
     if newest is not None and newest["kind"] == "stepped-down":
@@ -115,7 +115,7 @@ def cause_of(events: list[dict[str, Any]]) -> dict[str, Any] | None:
 
 
 def bar_of(terms: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The terms as parts of a bar, the oldest first. Each is wide enough to be seen."""
+    """Return the terms as segments of a bar, oldest first. Each is wide enough to be visible."""
     total = sum(term["seconds"] for term in terms) or 1.0
     leaders = sorted({term["leader_id"] for term in terms})
     widths = [max(BAR * term["seconds"] / total, 4.0) for term in reversed(terms)]
@@ -136,7 +136,7 @@ def bar_of(terms: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def without_repeats(events: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Equal events of a node that follow each other become one: the newest, with `times` and `since`."""
+    """Collapse a node's consecutive identical events into the latest one, adding `times` and `since`."""
     kept: list[dict[str, Any]] = []
     last_of: dict[str, dict[str, Any]] = {}  # node -> its row that was kept last
     for event in events:

@@ -1,8 +1,8 @@
-"""The cluster's pages by a link of `raft dashboard-url`: they need neither a login, nor the database, nor the admin.
+"""The standalone dashboard: the cluster's pages behind a one-time link, without a login, database or admin.
 
-A login writes, and so needs a majority. These pages are for the time without one. A link names the node that made it,
-and opens once, within KEY_LIFE. A node that gets a link asks the node that made it. Then the browser gets a cookie,
-signed with the cluster's secret. With it every node shows the pages for COOKIE_LIFE. The pages change nothing.
+Logging in writes to the database and so requires a quorum; these read-only pages are for when there is none. A link
+names the node that issued it and can be opened once, within KEY_LIFE. The node that receives the link checks it with
+the issuer and sets a cookie signed with the cluster's secret, which every node accepts for COOKIE_LIFE.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from urllib.parse import parse_qs
 from django.core.signing import BadSignature, TimestampSigner
 from django.http import HttpResponse, parse_cookie
 from django.template import Engine
+from django.utils.translation import gettext, gettext_noop
 
 from raftlog.admin.pages import path_of, report_of_cluster
 from raftlog.admin.tabs import LIVE, PAGES, module_of
@@ -35,7 +36,7 @@ logger = logging.getLogger("raftlog.live")
 PATH: Final = "/raft/page/"
 KEY_LIFE: Final = 300.0  # seconds in which a link may be opened
 COOKIE_LIFE: Final = 3600  # seconds
-MAX_KEYS: Final = 100  # links that wait to be opened; one more makes the oldest void
+MAX_KEYS: Final = 100  # unopened links; beyond this, the oldest is invalidated
 COOKIE: Final = "raftlog_page"
 TIMEOUT: Final = 2.0  # seconds for the answer of the node that made a link
 
@@ -43,7 +44,7 @@ PACKAGE: Final = Path(__file__).parents[1]
 FILES: Final = {"page.css": "text/css", "cluster.css": "text/css", "live.js": "text/javascript"}
 HEADERS: Final = {
     "Cache-Control": "no-store",
-    "Referrer-Policy": "no-referrer",  # the first address has the key in it
+    "Referrer-Policy": "no-referrer",  # the first URL contains the key
     "X-Content-Type-Options": "nosniff",
     "X-Robots-Tag": "noindex",
     "Content-Security-Policy": (
@@ -51,8 +52,8 @@ HEADERS: Final = {
         " form-action 'none'; frame-ancestors 'none'"
     ),
 }
-REFUSED: Final = (
-    "This page needs a link, which opens once and within 5 minutes. On any host of the cluster: "
+REFUSED: Final = gettext_noop(
+    "This page requires a one-time link, valid for 5 minutes. To get one, run this on any host: "
     "manage.py raft dashboard-url\n"
 )
 
@@ -63,13 +64,13 @@ class LinkedPages:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._lock = threading.Lock()  # protects _until
-        # Key of a link that nobody has opened yet -> its end, by clock.monotonic(). The oldest comes first.
+        # Key of an unopened link -> its expiry by clock.monotonic(), oldest first.
         self._until: dict[str, float] = {}
         others: list[bytes | str] = [*settings.secret_keys[1:]]
         salt = f"raftlog.page.{settings.cluster}"
         self._signer = TimestampSigner(key=settings.secret_keys[0], salt=salt, fallback_keys=others)
 
-    # `raft dashboard-url` and the other nodes send these requests. Only holders of the cluster's secret can.
+    # The subcommand and the other nodes send these requests, which require the cluster's secret.
 
     @request("make_page_key")
     def make_key(self, arguments: dict[str, Any]) -> str:
@@ -82,10 +83,10 @@ class LinkedPages:
 
     @request("use_page_key")
     def use_key(self, arguments: dict[str, Any]) -> bool:
-        """Whether the link may be opened. This call uses the key up."""
+        """Whether the link may be opened. This call consumes the key."""
         given = str(arguments["key"]).encode()
         with self._lock:
-            # Each key is compared, in constant time, so that the duration reveals nothing.
+            # Compare every key in constant time, so that timing reveals nothing.
             found = [key for key in self._until if hmac.compare_digest(key.encode(), given)]
             return bool(found) and self._until.pop(found[0]) > clock.monotonic()
 
@@ -106,7 +107,7 @@ class LinkedPages:
         await send({"type": "http.response.body", "body": b"" if scope["method"] == "HEAD" else response.content})
 
     def answer(self, scope: dict[str, Any]) -> HttpResponse:
-        """The response to one request. It runs in a worker thread, because it waits for other nodes."""
+        """Return the response to one request. Runs in a worker thread, because it waits for other nodes."""
         name = path_of(scope).removeprefix(PATH)
         if scope["method"] not in ("GET", "HEAD"):
             return HttpResponse(status=405, headers={"Allow": "GET, HEAD", **HEADERS})
@@ -119,15 +120,14 @@ class LinkedPages:
             return refused()
         page = name.rstrip("/") or "cluster"
         if page not in LIVE:
-            return HttpResponse(
-                "There is no such page. Use the tabs.\n", status=404, content_type="text/plain", headers=HEADERS
-            )
+            text = gettext("Page not found. Use the tabs to navigate.\n")
+            return HttpResponse(text, status=404, content_type="text/plain; charset=utf-8", headers=HEADERS)
         return HttpResponse(self._render(page, "../" if name else ""), headers=HEADERS)
 
     def _opened(self, key: str, *, is_secure: bool) -> HttpResponse:
         if not self._may_open(key):
             return refused()
-        # Relative, as the cookie's path is: the pages may lie below any prefix.
+        # Relative, like the cookie's path, because the pages may be served under any prefix.
         response = HttpResponse(status=303, headers={"Location": "./", **HEADERS})
         value = self._signer.sign(secrets.token_urlsafe(8))
         response.set_cookie(
@@ -136,7 +136,7 @@ class LinkedPages:
         return response
 
     def _may_open(self, key: str) -> bool:
-        """Ask the node that made the key, so that it opens only once in the cluster."""
+        """Check the key with the node that issued it, so that it can be used only once across the cluster."""
         made_by = key.rpartition(".")[0]
         if made_by == self._settings.node_id:
             return self.use_key({"key": key})
@@ -147,9 +147,9 @@ class LinkedPages:
             address = rows[made_by]["address"]
             return bool(ask(self._settings, "use_page_key", {"key": key}, target=address, timeout=TIMEOUT))
         except (RaftlogError, OSError) as error:
-            reason = f"{made_by} does not answer: {error}"
+            reason = f"{made_by} is not responding: {error}"
             logger.warning(
-                "a link is not opened: %s. Make a new one with `manage.py raft dashboard-url` where a node runs",
+                "rejected a dashboard link: %s. Create a new one with `manage.py raft dashboard-url` where a node is up",
                 reason,
                 extra=log_fields("link_refused", reason=reason),
             )
@@ -171,11 +171,11 @@ class LinkedPages:
 
 
 def refused() -> HttpResponse:
-    return HttpResponse(REFUSED, status=403, content_type="text/plain; charset=utf-8", headers=HEADERS)
+    return HttpResponse(gettext(REFUSED), status=403, content_type="text/plain; charset=utf-8", headers=HEADERS)
 
 
 @cache
 def templates() -> Engine:
-    """raftlog's own templates. The project's engine may look elsewhere, or be of another kind."""
-    libraries = {"raftlog_cluster": "raftlog.templatetags.raftlog_cluster"}
+    """Return an engine for raftlog's templates, because the project's own may not be able to load them."""
+    libraries = {"i18n": "django.templatetags.i18n", "raftlog_cluster": "raftlog.templatetags.raftlog_cluster"}
     return Engine(dirs=[PACKAGE / "templates"], libraries=libraries)

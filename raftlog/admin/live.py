@@ -1,7 +1,7 @@
-"""Pages of the admin that follow the cluster: a WebSocket between the browser of a staff member and this site.
+"""Live updates for the admin pages, over a WebSocket between a staff member's browser and this site.
 
-The node sends reports over the channel layer. Here they are rendered with the templates of the page, and sent as HTML.
-The script in the page shows them. If the layer or the node is silent, the page says that live updates are off.
+The node sends reports over the channel layer. This module renders them with the page's templates and sends the HTML to
+the page's script. If the layer or the node is silent, the page says that live updates are off.
 """
 
 from __future__ import annotations
@@ -20,8 +20,9 @@ from channels.db import database_sync_to_async
 from channels.security.websocket import AllowedHostsOriginValidator
 from django.conf import settings as django_settings
 from django.template.loader import render_to_string
+from django.utils.translation import gettext as _
 
-from raftlog.admin.pages import path_of
+from raftlog.admin.pages import node_not_responding, path_of
 from raftlog.admin.tabs import LIVE, module_of
 from raftlog.cluster.ask import ask
 from raftlog.conf import load_settings
@@ -35,7 +36,7 @@ SILENCE: Final = 3.0  # seconds without a report, after which the page says that
 WATCH_INTERVAL: Final = 4.0  # seconds between two requests that keep the reports coming
 RETRY: Final = 1.0  # seconds until a channel layer that failed is tried again
 CHECK_INTERVAL: Final = 4.0  # seconds between two checks whether the user may still see the page
-REFUSED: Final = 4403  # code with which the socket is closed, after HTTP's 403
+REFUSED: Final = 4403  # WebSocket close code, modeled on HTTP 403
 
 
 class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
@@ -71,16 +72,16 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
             self._rights = await rights_now(scope)
 
     async def _watch(self) -> None:
-        """Ask the node for reports again and again. Its first answer has the samples of the last minutes."""
+        """Keep asking the node to send reports. Its first response contains the samples of the last few minutes."""
         is_first = True
         while True:
             try:
                 samples = await asyncio.to_thread(ask, load_settings(), "watch", timeout=2.0)
                 if is_first:
-                    await self._say(samples=samples)
+                    await self._send_json(samples=samples)
                     is_first = False
             except (RaftlogError, OSError) as error:
-                await self._say(off=f"This host's node does not answer ({error}). Is `manage.py raft run` running?")
+                await self._send_json(off=node_not_responding(error))
             await asyncio.sleep(WATCH_INTERVAL)
 
     async def _follow(self, page: str) -> None:
@@ -92,35 +93,34 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
                 followed = group(settings.cluster, settings.node_id)
                 await channels.group_add(followed, channel)
                 try:
-                    await self._pass_on(channels, channel, page)
+                    await self._forward(channels, channel, page)
                 finally:
-                    with contextlib.suppress(Exception):  # else the layer would fill a channel that nobody reads
+                    with contextlib.suppress(Exception):  # otherwise the layer would fill a channel that nobody reads
                         await channels.group_discard(followed, channel)
-            except Exception as error:  # noqa: BLE001  (of whichever layer the project uses)
+            except Exception as error:  # depends on the project's channel layer
                 reason = f"{type(error).__name__}: {error}"
                 logger.info("live updates are off: %s", reason, extra=log_fields("live_off", reason=reason))
-                await self._say(
-                    off=f"The channel layer does not answer ({type(error).__name__}). Check CHANNEL_LAYERS."
-                )
+                text = _("The channel layer is not responding (%(error)s). Check CHANNEL_LAYERS.")
+                await self._send_json(off=text % {"error": type(error).__name__})
                 await asyncio.sleep(RETRY)
 
-    async def _pass_on(self, channels: Any, channel: str, page: str) -> None:
-        """Return when reports stop. The caller then joins the group again: a layer forgets members after a day."""
+    async def _forward(self, channels: Any, channel: str, page: str) -> None:
+        """Forward reports until they stop. The caller then rejoins the group, because membership expires in a day."""
         while True:
             try:
                 message = await asyncio.wait_for(channels.receive(channel), SILENCE)
             except TimeoutError:
-                await self._say(off="Nothing is heard from the node over the channel layer. Check CHANNEL_LAYERS.")
+                await self._send_json(off=_("No reports are arriving over the channel layer. Check CHANNEL_LAYERS."))
                 return
             html = await sync_to_async(fragment, thread_sensitive=False)(page, message["report"], self._rights)
-            await self._say(html=html, sample=message["sample"])
+            await self._send_json(html=html, sample=message["sample"])
 
-    async def _say(self, **what: Any) -> None:
+    async def _send_json(self, **what: Any) -> None:
         await self._send({"type": "websocket.send", "text": json.dumps(what)})
 
 
 def rights_of(user: Any) -> set[str]:
-    """Names of the permissions of raftlog that a user of the admin has."""
+    """Return the names of the raftlog permissions that an admin user has."""
     if not (user.is_authenticated and user.is_active and user.is_staff):
         return set()
     return {
@@ -129,7 +129,7 @@ def rights_of(user: Any) -> set[str]:
 
 
 async def rights_now(scope: dict[str, Any]) -> set[str]:
-    """As rights_of(), for the user whom the session of the page has now."""
+    """Like rights_of(), for the user who is currently logged in to the page's session."""
     store = import_module(django_settings.SESSION_ENGINE).SessionStore
     user = await get_user({"session": store(scope["session"].session_key)})
     rights: set[str] = await database_sync_to_async(rights_of)(user)
@@ -156,12 +156,12 @@ def fragment(page: str, report: dict[str, Any], rights: set[str]) -> str:
 
 
 def live_application() -> Any:
-    """The ASGI application for LIVE_PATH: sessions of the site's own users, origins of its own hosts."""
+    """Return the ASGI application for LIVE_PATH, which requires a session and an origin in ALLOWED_HOSTS."""
     return AllowedHostsOriginValidator(AuthMiddlewareStack(LiveConsumer.as_asgi()))
 
 
 def with_live(application: Any) -> Any:
-    """`application`, with LIVE_PATH served beside it. `raft run` does this by itself; others do it in asgi.py."""
+    """Wrap `application` to also serve LIVE_PATH. `raft run` does this itself; other servers need it in asgi.py."""
     live = live_application()
 
     async def serve(scope: dict[str, Any], receive: Any, send: Any) -> None:

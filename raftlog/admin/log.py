@@ -1,7 +1,4 @@
-"""The page "Log": decoded entries, the newest first, with the time at which they were applied and their outcome.
-
-Each view runs on the thread of its request.
-"""
+"""The "Log" page: decoded entries, newest first, with the time they were applied and their outcome."""
 
 from __future__ import annotations
 
@@ -14,8 +11,9 @@ from typing import Any, Final
 import msgspec
 from django import forms
 from django.http import HttpRequest, HttpResponseBase
+from django.utils.translation import gettext_lazy as _
 
-from raftlog.admin.pages import TIMEOUT, render
+from raftlog.admin.pages import TIMEOUT, node_not_responding, render
 from raftlog.cluster.ask import ask
 from raftlog.cluster.entries import KIND_NAMES, line_of, plain, shorten
 from raftlog.cluster.read_log import WINDOW, NodeSource, Reader, columns_of
@@ -28,21 +26,23 @@ from raftlog.state_machine.failures import decode_failure, refusal_of
 from raftlog.state_machine.transactions.certify import decode_apply_result
 
 PAGE_ENTRIES: Final = 50
-LOOKED_THROUGH: Final = 5_000  # entries for one page, where it is filtered
-LOOKED_BYTES: Final = 8 << 20  # of entries for one page, but at least one entry
+LOOKED_THROUGH: Final = 5_000  # entries searched for one filtered page
+LOOKED_BYTES: Final = 8 << 20  # bytes of entries searched for one page; at least one entry is always read
 DETAILS: Final = 20_000  # characters of one entry's details
 STATUS: Final = {APPLIED: "applied", FAILED: "failed"}
 
 
 class FilterForm(forms.Form):
-    before = forms.IntegerField(required=False, min_value=1, label="Up to index")
-    term = forms.IntegerField(required=False, min_value=1, label="Term")
+    before = forms.IntegerField(required=False, min_value=1, label=_("Up to index"))
+    term = forms.IntegerField(required=False, min_value=1, label=_("Term"))
     kind = forms.ChoiceField(
-        required=False, choices=[("", "any"), *((name, name) for name in sorted(KIND_NAMES.values()))], label="Kind"
+        required=False,
+        choices=[("", _("any")), *((name, name) for name in sorted(KIND_NAMES.values()))],
+        label=_("Kind"),
     )
-    command = forms.CharField(required=False, max_length=200, label="Command")
-    # No regular expression: one can run for years, and while it does, no thread of the node runs.
-    text = forms.CharField(required=False, max_length=200, label="Text", help_text="what its line holds, in any case")
+    command = forms.CharField(required=False, max_length=200, label=_("Command"))
+    # Not a regular expression, because a pathological one would block every thread of the node indefinitely.
+    text = forms.CharField(required=False, max_length=200, label=_("Text"), help_text=_("Case-insensitive search."))
 
     def matches(self, entry: dict[str, Any]) -> bool:
         wanted = self.cleaned_data
@@ -62,12 +62,12 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
         try:
             context |= found(load_settings(), form)
         except (RaftlogError, OSError) as error:
-            context["problem"] = f"This host's node does not answer ({error}). Is `manage.py raft run` running?"
+            context["problem"] = node_not_responding(error)
     return render(request, "log", context, status=200 if form.is_valid() else 400)
 
 
 def found(settings: Settings, form: FilterForm) -> dict[str, Any]:
-    """Entries for one page, and where the next older ones begin. Raises RaftlogError, OSError."""
+    """Return the entries for one page, and where the older ones start. Raises RaftlogError, OSError."""
     with contextlib.closing(NodeSource(settings)) as source, columns_of(settings.database) as columns:
         reader = PublicReader(source, columns, arguments=True)
         last = min(form.cleaned_data["before"] or source.last_index, source.last_index)
@@ -91,7 +91,7 @@ def found(settings: Settings, form: FilterForm) -> dict[str, Any]:
 
 
 class PublicReader(Reader):
-    """Entries without secrets. They are hidden before anything is searched, so that a search cannot guess them."""
+    """Reads entries with secrets hidden. They are hidden before searching, so that a search cannot reveal them."""
 
     def entries(self, first: int, last: int) -> Iterator[dict[str, Any]]:
         for entry in super().entries(first, last):
@@ -109,10 +109,10 @@ class PublicReader(Reader):
 def newest_within(
     reader: Reader, matches: Callable[[dict[str, Any]], bool], first: int, last: int, max_bytes: int
 ) -> tuple[list[dict[str, Any]], int]:
-    """Up to PAGE_ENTRIES that match, the newest first, and the lowest index that was looked at.
+    """Return up to PAGE_ENTRIES matching entries, newest first, and the lowest index that was searched.
 
-    A window is read from its old end on. So it begins small, and grows as the sizes of entries allow. A window that is
-    too large is read again in smaller parts. At least one entry is read, so that each page goes further back.
+    A window is read from its oldest entry, so it starts small and grows as entry sizes allow. One that turns out too
+    large is retried in smaller pieces. At least one entry is read, so that every page makes progress.
     """
     found: list[dict[str, Any]] = []
     window, left = 1, max_bytes
@@ -141,11 +141,11 @@ def add_outcomes(settings: Settings, entries: list[dict[str, Any]]) -> None:
     """Add the time at which each entry was applied on this node, and its outcome, if the node remembers them."""
     indices = {"first": entries[-1]["index"], "last": entries[0]["index"]}
     answer = ask(settings, "applied", indices, timeout=TIMEOUT)
-    ends = [last for last, _ in answer["moments"]]
+    ends = [last for last, _time in answer["moments"]]
     outcomes = {index: (status, result) for index, status, result in answer["outcomes"]}
     for entry in entries:
         position = bisect.bisect_left(ends, entry["index"])
-        # The node remembers batches by their last entry. The oldest may begin after this entry.
+        # The node records batches by their last entry, so the oldest batch may start after this entry.
         if position < len(ends) and (position or entry["index"] == ends[0]):
             at = answer["moments"][position][1]
             entry["applied_at"] = datetime.datetime.fromtimestamp(at, datetime.UTC)
@@ -154,23 +154,23 @@ def add_outcomes(settings: Settings, entries: list[dict[str, Any]]) -> None:
 
 
 def end_of(entry: dict[str, Any], status: int, result: bytes) -> dict[str, str]:
-    """{"status", "text"}: the result of a command, the reason of a failure or conflict."""
-    said = STATUS.get(status, "refused")
+    """Return {"status", "text"}, where the text is a command's result or the reason for a failure or conflict."""
+    label = STATUS.get(status, "refused")
     try:
         if status not in STATUS:
-            return {"status": said, "text": refusal_of(Outcome(b"", status, 0, result))[1]}
+            return {"status": label, "text": refusal_of(Outcome(b"", status, 0, result))[1]}
         if "changes" in entry:
             apply_result = decode_apply_result(result)
             return {"status": apply_result.kind.name.lower().replace("_", " "), "text": apply_result.reason}
         if status == FAILED:
             failure = decode_failure(result)
-            return {"status": said, "text": f"{type(failure).__name__}: {failure}"}
+            return {"status": label, "text": f"{type(failure).__name__}: {failure}"}
         value = codec.decode(result) if "command" in entry else None
         if SECRET.search(entry.get("command", "")):
             value = hide(value)
-        return {"status": said, "text": "" if value is None else shorten(value)}
+        return {"status": label, "text": "" if value is None else shorten(value)}
     except msgspec.MsgspecError as error:
-        return {"status": said, "text": f"cannot be decoded: {error}"}
+        return {"status": label, "text": _("cannot be decoded: %(error)s") % {"error": error}}
 
 
 def shown(entry: dict[str, Any]) -> dict[str, Any]:
@@ -184,5 +184,6 @@ def details_of(entry: dict[str, Any]) -> str:
     text = msgspec.json.format(msgspec.json.encode(plain(kept)), indent=2).decode()
     if len(text) <= DETAILS:
         return text
-    whole = f"manage.py raft log --from {entry['index']} --limit 1 --json"
-    return f"{text[:DETAILS]}…\n({len(text):,} characters; all of them: {whole})"
+    command = f"manage.py raft log --from {entry['index']} --limit 1 --json"
+    note = _("%(count)s characters in total. To see them all, run: %(command)s")
+    return f"{text[:DETAILS]}…\n({note % {'count': format(len(text), ','), 'command': command}})"

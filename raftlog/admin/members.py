@@ -1,7 +1,4 @@
-"""The page "Members": the members of the cluster, and changes of them, with the quorum before and after.
-
-Each view runs on the thread of its request.
-"""
+"""The "Members" page: lists the members and makes membership changes, showing the quorum before and after."""
 
 from __future__ import annotations
 
@@ -13,6 +10,8 @@ from django.contrib import messages
 from django.core.exceptions import PermissionDenied
 from django.db import DatabaseError
 from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
+from django.utils.translation import gettext_lazy as _
+from django.utils.translation import gettext_noop
 
 from raftlog import conf
 from raftlog.admin.cluster import colours
@@ -26,58 +25,61 @@ from raftlog.models import Cluster as ClusterModel
 
 logger = logging.getLogger("raftlog.admin")
 
-PATIENCE: Final = 3.0  # seconds to find the leader
+LEADER_TIMEOUT: Final = 3.0  # seconds to find the leader
 NODE_ID_LENGTH: Final = 64
 
-# Action on a member -> its title.
+# Action -> its title. The page shows it translated; the admin history stores it in English, as Django does.
 ACTIONS: Final = {
-    "promote": "Make {0} a voter",
-    "demote": "Make {0} a learner",
-    "remove": "Remove {0}",
-    "replace": "Replace {0}",
-    "transfer": "Hand leadership over to {0}",
-    "add": "Add {0}",
-    "abandon": "Give up the change that is under way",
+    "promote": gettext_noop("Make %(node)s a voter"),
+    "demote": gettext_noop("Make %(node)s a learner"),
+    "remove": gettext_noop("Remove %(node)s"),
+    "replace": gettext_noop("Replace %(node)s with %(by)s"),
+    "transfer": gettext_noop("Transfer leadership to %(node)s"),
+    "add": gettext_noop("Add %(node)s"),
+    "abandon": gettext_noop("Abandon the change in progress"),
 }
 
 
 class NodeForm(forms.Form):
-    """The form for a node that is to be added."""
+    """The form for adding a node."""
 
-    node_id = forms.CharField(max_length=NODE_ID_LENGTH, label="Node id", help_text="NODE_ID of the new node")
+    node_id = forms.CharField(max_length=NODE_ID_LENGTH, label=_("Node ID"), help_text=_("The new node's NODE_ID."))
     address = forms.CharField(
-        max_length=200, label="Address", help_text="its ADDRESS, ws://host:port or wss://host:port"
+        max_length=200, label=_("Address"), help_text=_("Its ADDRESS: ws://host:port or wss://host:port.")
     )
-    learner = forms.BooleanField(required=False, label="Learner", help_text="it gets everything and never votes")
+    learner = forms.BooleanField(
+        required=False, label=_("Learner"), help_text=_("A learner receives all changes but never votes.")
+    )
 
     def clean_address(self) -> str:
         address = str(self.cleaned_data["address"])
         try:
             conf.parse_address(address)
         except ValueError as error:
-            raise forms.ValidationError(f"{error}; write ws://host:port or wss://host:port") from error
+            message = _("%(error)s. Use ws://host:port or wss://host:port.")
+            raise forms.ValidationError(message, params={"error": error}) from error
         return address
 
 
 class Change:
-    """One action of one request, and the members after it. Never changed. Raises RaftlogError if it is impossible."""
+    """A requested action and the resulting membership. Immutable. Raises RaftlogError if the action is impossible."""
 
     def __init__(self, action: str, data: dict[str, Any]) -> None:
         if action not in ACTIONS:
-            raise ConfigurationChangeRefused(
-                f"{action!r} is no action; there are {', '.join(ACTIONS)}. Reload the page"
-            )
+            message = _("%(action)r is not one of the actions %(actions)s. Reload the page.")
+            raise ConfigurationChangeRefused(message % {"action": action, "actions": ", ".join(ACTIONS)})
         self.action = action
         self.node_id = str(data.get("node_id", ""))
-        self.cluster = Cluster(load_settings(), patience=PATIENCE)
+        self.cluster = Cluster(load_settings(), patience=LEADER_TIMEOUT)
         self.before = self.cluster.configuration
-        self.title = ACTIONS[action].format(self.node_id)  # _target() may say more
+        self._names = {"node": self.node_id, "by": str(data.get("by", ""))}
+        self.title = _(ACTIONS[action]) % self._names
         self.target = self._target(data)
         if self.target is not None:
             self.cluster.refuse_impossible(self.target)
 
     def _target(self, data: dict[str, Any]) -> Configuration | None:
-        """The members after the action. None: they stay as they are."""
+        """Return the membership after the action, or None if it does not change."""
         if self.action == "abandon":
             return None
         if self.action == "add":
@@ -86,41 +88,40 @@ class Change:
         member = self.cluster.member(self.node_id)
         if self.action == "transfer":
             if not member["voter"]:
-                raise ConfigurationChangeRefused(f"{self.node_id} cannot lead: make it a voter first")
+                raise ConfigurationChangeRefused(_("%(node)s cannot lead. Make it a voter first.") % self._names)
             return None
         if self.action == "remove":
             return self.before.without(self.node_id)
         if self.action == "replace":
             by = str(data["by"])
             if by == self.node_id:
-                raise ConfigurationChangeRefused(
-                    f"a node that comes back under the same name takes two steps: manage.py raft replace {by} ADDRESS"
-                )
-            self.title = f"Replace {self.node_id} by {by}"
+                message = _("To reuse a node ID, which takes two steps, run: manage.py raft replace %(by)s ADDRESS")
+                raise ConfigurationChangeRefused(message % self._names)
             server = self._new_server(by, str(data["address"]), self.before.priority_of(self.node_id))
             return self.before.without(self.node_id).with_server(by, server, voter=member["voter"])
         return self.before.with_server(self.node_id, self.before.servers[self.node_id], voter=self.action == "promote")
 
     def _new_server(self, node_id: str, address: str, priority: int) -> Server:
         if node_id in self.before.servers:
-            raise ConfigurationChangeRefused(
-                f"{node_id} is a member already; give another node id. If it comes back with an empty disk, run "
-                f"manage.py raft replace {node_id} ADDRESS"
+            message = _(
+                "%(node)s is already a member. Choose another node ID or, if it is returning with an empty disk, run: "
+                "manage.py raft replace %(node)s ADDRESS"
             )
+            raise ConfigurationChangeRefused(message % {"node": node_id})
         return Server(address, self.cluster.incarnation_at(address, node_id), priority)
 
     @property
     def quorum(self) -> tuple[str, str]:
-        """How many voters may fail before the change, and after it, in words."""
+        """Describe how many voters may fail before and after the change."""
         return tolerance(len(self.before.voters)), tolerance(len((self.target or self.before).voters))
 
     @property
-    def words(self) -> str:
-        """The change in words, for the history."""
-        return f"{self.title}: {describe(self.target or self.before)}"
+    def summary(self) -> str:
+        """Describe the change for the admin history."""
+        return f"{ACTIONS[self.action] % self._names}: {describe(self.target or self.before)}"
 
     def carry_out(self, asked_by: str) -> None:
-        """Begin the change. Raises RaftlogError."""
+        """Start the change. Raises RaftlogError."""
         if self.action == "transfer":
             self.cluster.hand_over(self.node_id, f"{asked_by} in the admin")
         elif self.action == "abandon":
@@ -169,59 +170,60 @@ def act(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     except RaftlogError as error:
         messages.error(request, str(error))
     else:
-        messages.success(request, f"{change.title}: begun. This page follows it.")
-    return HttpResponseRedirect(request.path)  # of whichever AdminSite
+        messages.success(request, _("%(change)s: started. This page shows the progress.") % {"change": change.title})
+    return HttpResponseRedirect(request.path)  # works with any AdminSite
 
 
 def begin_and_record(request: HttpRequest, change: Change) -> None:
-    """Write a row into the admin's history, carry the change out, and complete the row with the outcome.
+    """Record the change in the admin history, carry it out, and then add the outcome to the record.
 
-    If this process dies in between, the row still says "asked for". So it is known who wanted the change, and the log
-    says whether it was made. Without a row nothing is changed. Raises RaftlogError.
+    If this process dies in between, the record still says "requested", so it shows who wanted the change, and the log
+    shows whether it was made. Nothing is changed without a record. Raises RaftlogError.
     """
     try:
-        row = record(request, change, f"{change.words} (asked for)")
+        row = record(request, change, f"{change.summary} (requested)")
     except (DatabaseError, RaftlogError) as error:
-        hint = "commands such as `manage.py raft remove` work without it"
-        raise ConfigurationChangeRefused(
-            f"Nothing was done: the admin's history cannot be written ({error}); {hint}."
-        ) from error
+        message = _(
+            "Nothing was done: the admin history cannot be written (%(error)s). "
+            "Commands such as `manage.py raft remove` work without it."
+        )
+        raise ConfigurationChangeRefused(message % {"error": error}) from error
     try:
         change.carry_out(request.user.get_username())
     except RaftlogError as error:
         outcome = "not confirmed" if isinstance(error, ChangeUnconfirmed) else "failed"
-        complete(row, f"{change.words} ({outcome}: {error})")
+        complete(row, f"{change.summary} ({outcome}: {error})")
         raise
-    complete(row, f"{change.words} (begun)")
+    complete(row, f"{change.summary} (started)")
 
 
-def record(request: HttpRequest, change: Change, said: str) -> Any:
+def record(request: HttpRequest, change: Change, message: str) -> Any:
     """Write a row into the admin's history. The row is durable when this returns."""
-    # Imported here, because `raft dashboard-url` uses this module in projects without these apps.
+    # Imported here, because the standalone dashboard uses this module in projects without these apps.
     from django.contrib.admin.models import CHANGE, LogEntry
     from django.contrib.contenttypes.models import ContentType
 
     if not request.user.is_authenticated:
-        raise PermissionDenied("the history needs a user: log in first")
+        raise PermissionDenied("the admin history requires a user: log in first")
     return LogEntry.objects.create(
         user_id=request.user.pk,
         content_type_id=ContentType.objects.get_for_model(ClusterModel, for_concrete_model=False).pk,
         object_id=change.node_id,
         object_repr=f"member {change.node_id}" if change.node_id else "cluster",
         action_flag=CHANGE,
-        change_message=said,
+        change_message=message,
     )
 
 
-def complete(row: Any, said: str) -> None:
-    """Add the outcome to the row. If that fails, the row stays "asked for", and the log has a warning."""
-    row.change_message = said
+def complete(row: Any, message: str) -> None:
+    """Add the outcome to the row. If that fails, the row still says "requested" and a warning is logged."""
+    row.change_message = message
     try:
         row.save(update_fields=["change_message"])
     except (DatabaseError, RaftlogError) as error:
         logger.warning(
-            "the history does not say how this went: %s: %s. See the members with `manage.py raft members`",
-            said,
+            "could not record the outcome in the admin history: %s: %s. Check it with `manage.py raft members`",
+            message,
             error,
-            extra=log_fields("history_incomplete", about=said, reason=str(error)),
+            extra=log_fields("history_incomplete", about=message, reason=str(error)),
         )

@@ -1,4 +1,4 @@
-"""Shared by the cluster's pages in the admin: permissions, paths, and the report on the cluster."""
+"""Helpers for the cluster's admin pages: permissions, paths and the cluster status report."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from django.conf import settings as django_settings
 from django.core.exceptions import PermissionDenied
 from django.http import HttpRequest
 from django.template.response import TemplateResponse
+from django.utils.translation import gettext as _
 
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.status import collect
@@ -22,7 +23,11 @@ def may(request: HttpRequest, permission: str) -> bool:
 
 def refuse_unless(request: HttpRequest, permission: str) -> None:
     if not may(request, permission):
-        raise PermissionDenied(f"this needs the permission raftlog.{permission}: ask a superuser for it")
+        raise PermissionDenied(f"this requires the permission raftlog.{permission}: ask a superuser to grant it")
+
+
+def node_not_responding(error: Exception) -> str:
+    return _("This host's node is not responding (%(error)s). Is `manage.py raft run` running?") % {"error": error}
 
 
 def path_of(scope: dict[str, Any]) -> str:
@@ -36,6 +41,6 @@ def render(request: HttpRequest, template: str, context: dict[str, Any], status:
 
 
 def report_of_cluster(settings: Settings | None = None) -> dict[str, Any]:
-    """The report of `raft status`. It blocks the caller's thread while the nodes are asked."""
+    """Return the `raft status` report. Blocks while the nodes are queried."""
     settings = settings or load_settings()
     return collect(settings, lambda target: fetch_status(settings, target, timeout=TIMEOUT), TIMEOUT)

@@ -1,7 +1,4 @@
-"""The page "Sessions and locks": the processes that propose, and who holds the locks of raftlog.contrib.locks.
-
-Each view runs on the thread of its request.
-"""
+"""The "Sessions and locks" page: the processes that propose entries, and the holders of raftlog.contrib.locks."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ from raftlog.state_machine.metadata.sessions import SESSION_TTL, read_sessions
 from raftlog.state_machine.metadata.tables import AppliedIndex, has_tables
 
 SHOWN: Final = 100
-LOCKS: Final = "raftlog_locks"  # label of the battery
+LOCKS: Final = "raftlog_locks"  # the contrib app's label
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
@@ -43,12 +40,12 @@ def found(alias: str) -> dict[str, Any]:
             }
             for key, each in sorted(newest.items(), key=lambda item: -item[1].last_log_time)[:SHOWN]
         ]
-    applied, ttl = AppliedIndex.objects.using(alias).get(), f"{SESSION_TTL / 3600e6:g} hours"
-    return {"applied": applied, "total": len(programs), "ttl": ttl, "sessions": rows, "locks": locks(alias)}
+    applied, hours = AppliedIndex.objects.using(alias).get(), f"{SESSION_TTL / 3600e6:g}"
+    return {"applied": applied, "total": len(programs), "ttl_hours": hours, "sessions": rows, "locks": locks(alias)}
 
 
 def locks(alias: str) -> list[tuple[str, list[str], list[list[Any]]]]:
-    """Name, columns and rows of each table of the battery. Empty if it is not installed."""
+    """Return the name, columns and rows of each table of the locks app, or nothing if it is not installed."""
     if not apps.is_installed("raftlog.contrib.locks"):
         return []
     tables = []

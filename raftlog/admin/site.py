@@ -1,7 +1,4 @@
-"""The ModelAdmin of the cluster, whose URLs are the pages.
-
-Each view runs on the thread of its request.
-"""
+"""The cluster's ModelAdmin, which serves the pages. Each view runs in the thread of its request."""
 
 from __future__ import annotations
 
@@ -17,13 +14,13 @@ from raftlog.admin.tabs import PAGES, Page, module_of
 
 
 class ClusterAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
-    """Pages instead of a list of rows."""
+    """Shows the cluster's pages instead of a change list."""
 
     def get_urls(self) -> list[URLPattern]:
         patterns = []
         for page in PAGES:
             view = self.admin_site.admin_view(partial(self.show, page))
-            # Under ATOMIC_REQUESTS a row of the history would appear after the change, and vanish with a failure.
+            # With ATOMIC_REQUESTS, the history row would commit after the change, or be rolled back on failure.
             for alias in connections:
                 view = transaction.non_atomic_requests(using=alias)(view)
             patterns.append(

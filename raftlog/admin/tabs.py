@@ -5,23 +5,25 @@ from __future__ import annotations
 from importlib import import_module
 from typing import Any, Final, NamedTuple
 
+from django.utils.translation import gettext_lazy as _
+
 
 class Page(NamedTuple):
-    """One page, and its tab. It never changes."""
+    """A page and its tab."""
 
-    name: str  # also of its module
-    title: str
-    permission: str = ""  # a user needs this one in addition to view_cluster. "": no other one
+    name: str  # also the name of its module
+    title: Any  # a lazily translated string
+    permission: str = ""  # required in addition to view_cluster, if not empty
     live: bool = False  # whether the open page updates itself (live.py)
 
 
 PAGES: Final = [
-    Page("cluster", "Cluster", live=True),
-    Page("members", "Members", live=True),
-    Page("log", "Log", permission="view_log"),
-    Page("elections", "Elections", live=True),
-    Page("sessions", "Sessions and locks"),
-    Page("consistency", "Consistency"),
+    Page("cluster", _("Cluster"), live=True),
+    Page("members", _("Members"), live=True),
+    Page("log", _("Log"), permission="view_log"),
+    Page("elections", _("Elections"), live=True),
+    Page("sessions", _("Sessions and locks")),
+    Page("consistency", _("Consistency")),
 ]
 
 

@@ -1,4 +1,4 @@
-"""Filters for the admin's pages about the cluster: `{% load raftlog_cluster %}`. Any thread may call them."""
+"""Template filters for the cluster's admin pages: `{% load raftlog_cluster %}`. They are thread-safe."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ register.filter(view.snapshot_of)
 
 @register.filter
 def number_or_dash(value: Any) -> str:
-    """A number with its thousands set apart; a dash where there is none."""
+    """Format a number with thousands separators, or return a dash for None."""
     if value is None:
         return "–"
     return f"{value:,}" if isinstance(value, int) else str(value)
@@ -24,11 +24,11 @@ def number_or_dash(value: Any) -> str:
 
 @register.filter
 def size_or_dash(value: Any) -> str:
-    """A number of bytes for people; a dash where it is not known. A template passes "" for a missing variable."""
+    """Format a size in bytes, or return a dash if it is unknown. Templates pass "" for a missing variable."""
     return "–" if value in (None, "") else filesizeformat(value)
 
 
 @register.filter
 def milliseconds(value: Any) -> str | None:
-    """A number of seconds as a duration for people; None where it is not known."""
+    """Format a duration given in seconds, or return None if it is unknown."""
     return view.milliseconds(value or None)

@@ -181,7 +181,7 @@ def carried_out(monkeypatch, error=None, breaks=False):
     monkeypatch.setattr(members, "record", record)
     try:
         request = SimpleNamespace(user=SimpleNamespace(get_username=lambda: "ada"))
-        members.begin_and_record(request, SimpleNamespace(words="Remove c: voters a, b", carry_out=carry_out))
+        members.begin_and_record(request, SimpleNamespace(summary="Remove c: voters a, b", carry_out=carry_out))
     except (ConfigurationChangeRefused, KeyboardInterrupt) as raised:
         happened.append(type(raised).__name__)
     return happened
@@ -189,17 +189,17 @@ def carried_out(monkeypatch, error=None, breaks=False):
 
 def test_the_history_has_a_row_before_the_change_and_says_afterwards_how_it_went(with_admin, monkeypatch):
     words = "Remove c: voters a, b"
-    assert carried_out(monkeypatch) == [f"{words} (asked for)", "the change of ada", f"{words} (begun)"]
+    assert carried_out(monkeypatch) == [f"{words} (requested)", "the change of ada", f"{words} (started)"]
     assert carried_out(monkeypatch, ConfigurationChangeRefused("no leader")) == [
-        f"{words} (asked for)", "the change of ada", f"{words} (failed: no leader)", "ConfigurationChangeRefused",
+        f"{words} (requested)", "the change of ada", f"{words} (failed: no leader)", "ConfigurationChangeRefused",
     ]  # fmt: skip
-    # The history keeps the row "asked for" if the process dies, or if the database cannot be reached.
+    # The history keeps the row "requested" if the process dies, or if the database cannot be reached.
     assert carried_out(monkeypatch, KeyboardInterrupt()) == [
-        f"{words} (asked for)",
+        f"{words} (requested)",
         "the change of ada",
         "KeyboardInterrupt",
     ]
-    assert carried_out(monkeypatch, breaks=True) == [f"{words} (asked for)", "the change of ada"]
+    assert carried_out(monkeypatch, breaks=True) == [f"{words} (requested)", "the change of ada"]
 
 
 def test_nothing_is_changed_where_the_history_cannot_be_written(with_admin, monkeypatch):
@@ -209,7 +209,7 @@ def test_nothing_is_changed_where_the_history_cannot_be_written(with_admin, monk
         raise OperationalError("no majority")
 
     monkeypatch.setattr(members, "record", record)
-    change = SimpleNamespace(words="Remove c", carry_out=lambda asked_by: pytest.fail("carried out"))
+    change = SimpleNamespace(summary="Remove c", carry_out=lambda asked_by: pytest.fail("carried out"))
     with pytest.raises(ConfigurationChangeRefused, match=r"Nothing was done: .*no majority"):
         members.begin_and_record(None, change)
 
@@ -236,6 +236,6 @@ def test_a_replacement_names_both_nodes_and_keeps_the_priority(monkeypatch):
     )
     monkeypatch.setattr(members, "Cluster", lambda settings, patience: cluster)
     change = members.Change("replace", {"node_id": "c", "by": "d", "address": "ws://d:1"})
-    assert change.title == "Replace c by d"
+    assert change.title == "Replace c with d"
     assert change.target.voters == ("a", "d")
     assert change.target.priority_of("d") == 7

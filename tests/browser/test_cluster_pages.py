@@ -95,7 +95,7 @@ def test_a_node_is_added_and_goes_from_learner_to_voter_on_the_page(browser, all
     assert "4 voters, of which 1 may fail" in tab.text(".rl-confirm")
     tab.shoot(tmp_path, "confirm")
     tab.page.click("input[value='Yes, I’m sure']")
-    tab.wait_for_text(".messagelist", "Add d: begun.")
+    tab.wait_for_text(".messagelist", "Add d: started.")
     tab.wait_for_text("tr[data-node=d]", "voter")
     tab.wait_for_text("#rl-health", "4 of 4 up")
     tab.shoot(tmp_path, "members")
@@ -104,7 +104,7 @@ def test_a_node_is_added_and_goes_from_learner_to_voter_on_the_page(browser, all
         "from django.contrib.admin.models import LogEntry; e = LogEntry.objects.latest('pk');"
         "print(e.user.username, e.content_type.model, e.object_repr, e.change_message)",
     )
-    assert "admin cluster member d Add d: voters a, b, c, d (begun)" in history
+    assert "admin cluster member d Add d: voters a, b, c, d (started)" in history
     tab.page.click("button[aria-label='Remove d']")
     tab.page.click("input[value='Yes, I’m sure']")
     tab.wait_for_text("#rl-health", "3 of 3 up")
@@ -131,11 +131,11 @@ def test_leadership_is_handed_over(browser, all_up):
     tab = open_tab(browser, all_up.other)
     tab.open("members")
     # To whom the page offers it: an election may have come since anybody was asked who leads.
-    button = tab.page.wait_for_selector("button[aria-label^='Hand leadership over to ']")
+    button = tab.page.wait_for_selector("button[aria-label^='Transfer leadership to ']")
     to = button.get_attribute("aria-label").split()[-1]
     button.click()
     tab.page.click("input[value='Yes, I’m sure']")
-    tab.wait_for_text(".messagelist", "begun")
+    tab.wait_for_text(".messagelist", "started")
     all_up.wait_for(lambda found: found[to] and found[to]["role"] == "leader", 30, f"{to} leads")
     tab.open("elections")
     tab.wait_for_text("#rl-terms", f"hands leadership over to {to}")
@@ -194,7 +194,7 @@ def test_without_javascript_the_pages_show_the_state(browser, all_up):
         assert tab.open(name).status == 200
     tab.open("cluster")
     assert tab.text("#rl-health") == "3 of 3 up; one more may fail."
-    assert tab.text("#rl-live").startswith("This page shows one moment")
+    assert tab.text("#rl-live").startswith("This page does not update automatically")
     tab.page.context.close()
 
 

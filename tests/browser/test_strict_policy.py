@@ -10,7 +10,7 @@ from tests.browser.test_cluster_pages import PAGES, browser  # noqa: F401  (a fi
 pytestmark = pytest.mark.processes
 
 # The labels of buttons on the members' page. Each leads to a page that asks for confirmation.
-CONFIRMATIONS = ["Make", "Remove", "Hand leadership over to"]
+CONFIRMATIONS = ["Make", "Remove", "Transfer leadership to"]
 FRAGMENT = '<div id="rl-fragment">'
 
 

@@ -199,7 +199,7 @@ def test_another_request_with_the_same_key_is_refused(other):
     response = post(**{"body": {"n": 1}} | other)
     assert response.status_code == 422
     assert response["Content-Type"] == "application/problem+json"
-    assert "for another operation" in response.json()["detail"]
+    assert "for a different operation" in response.json()["detail"]
     assert Item.objects.count() == 1
 
 

@@ -1,4 +1,4 @@
-/* Follows the cluster: puts the HTML that the server sends in its place, and draws the charts. No other file needed. */
+/* Live updates: swaps in the HTML that the server sends and draws the charts. It has no dependencies. */
 "use strict";
 (() => {
     const status = document.getElementById("rl-live");
@@ -7,14 +7,14 @@
     const KEPT = 300, RETRY = 2000;
     let samples = [];
 
-    const say = (text, on) => {
+    const setStatus = (text, on) => {
         if (status.textContent !== text) status.textContent = text;
         status.classList.toggle("rl-on", on);
         status.classList.toggle("rl-off", !on);
     };
 
-    // Elements stay the same objects while their content changes: one that is made anew between the press and the
-    // release of a mouse button gets no click, and loses the focus. Rows are known by their node, buttons by their value.
+    // Elements are updated in place, because one that is replaced between mouse down and mouse up loses the click
+    // and the focus. Rows are identified by their node, and buttons by their value.
     const keyOf = (node) => node.id || (node.dataset && node.dataset.node) || (node.nodeName === "BUTTON" && node.value) || "";
     const isSame = (old, wanted) => old.nodeName === wanted.nodeName && keyOf(old) === keyOf(wanted);
     const IN_USE = "button:hover, button:active, button:focus";
@@ -36,7 +36,7 @@
             while (next !== end) {
                 const node = next;
                 next = node.nextSibling;
-                if (!isInUse(node)) node.remove(); // else with a later update
+                if (!isInUse(node)) node.remove(); // otherwise a later update removes it
             }
         };
         for (const child of [...wanted.childNodes]) {
@@ -53,14 +53,14 @@
         removeUntil(null);
     };
 
-    // While a hand is on a button nothing moves: another button could come under the pointer.
-    const STILL = 3000; // ms after which a pointer that does not move is no hand
+    // Pause updates while the pointer is on a button, so that another button can't move under it.
+    const STILL = 3000; // ms after which a motionless pointer no longer pauses updates
     let movedAt = -STILL;
     document.addEventListener("pointermove", () => { movedAt = performance.now(); });
     const isAimedAt = () => fragment.querySelector("button:hover, button:active") && performance.now() - movedAt < STILL;
 
     const show = (html) => {
-        if (isAimedAt()) return; // the next one comes within a second
+        if (isAimedAt()) return; // the next update comes within a second
         const made = document.createElement("template");
         made.innerHTML = html;
         const token = document.querySelector("input[name=csrfmiddlewaretoken]");
@@ -70,19 +70,19 @@
         updateChildren(fragment, made.content);
     };
 
-    // One for each stretch without a gap: where nothing was measured, nothing is drawn.
+    // One polyline per run of consecutive values, so that gaps in the measurements stay blank.
     const lines = (values, top, className) => {
-        const stretches = [[]];
+        const runs = [[]];
         values.forEach((value, number) => {
-            const points = stretches[stretches.length - 1];
+            const points = runs[runs.length - 1];
             if (value === null || value === undefined) {
-                if (points.length) stretches.push([]);
+                if (points.length) runs.push([]);
                 return;
             }
             const x = 300 * (KEPT - values.length + number) / (KEPT - 1);
             points.push(x.toFixed(1) + "," + (78 - 74 * value / top).toFixed(1));
         });
-        return stretches.filter((points) => points.length).map((points) => {
+        return runs.filter((points) => points.length).map((points) => {
             const polyline = document.createElementNS("http://www.w3.org/2000/svg", "polyline");
             if (points.length === 1) points.push(points[0]); // a dot
             polyline.setAttribute("points", points.join(" "));
@@ -97,7 +97,7 @@
         const top = Math.max(1e-9, ...series.flat().filter((value) => value !== null && value !== undefined));
         svg.replaceChildren();
         samples.forEach((sample, number) => {
-            // An election: the term is another one than a second ago.
+            // Mark an election: the term differs from the previous sample's.
             if (number && sample.term !== samples[number - 1].term) {
                 const mark = document.createElementNS("http://www.w3.org/2000/svg", "line");
                 const x = 300 * (KEPT - samples.length + number) / (KEPT - 1);
@@ -121,16 +121,16 @@
 
     const lag = () => Math.max(0, ...[...fragment.querySelectorAll("[data-behind]")].map((cell) => parseInt(cell.textContent.replace(/[^0-9]/g, "") || "0", 10)));
 
-    // The pages of `raft dashboard-url`, which have no session for a socket: loaded again, and again.
+    // The standalone dashboard has no session for a WebSocket, so it polls.
     const poll = async () => {
         try {
             const answer = await fetch(location.pathname, {cache: "no-store"});
             if (!answer.ok) throw new Error(await answer.text());
             const page = new DOMParser().parseFromString(await answer.text(), "text/html");
             show(page.getElementById("rl-fragment").innerHTML);
-            say("Live.", true);
+            setStatus(status.dataset.on, true);
         } catch (error) {
-            say("Live updates are off; they are tried again. " + error.message, false);
+            setStatus(`${status.dataset.off} ${status.dataset.retrying} ${error.message}`, false);
         }
         setTimeout(poll, RETRY);
     };
@@ -140,23 +140,23 @@
         const socket = new WebSocket(address);
         socket.onopen = () => socket.send(JSON.stringify({page: status.dataset.page}));
         socket.onmessage = (event) => {
-            const told = JSON.parse(event.data);
-            if (told.off) say("Live updates are off: " + told.off, false);
+            const message = JSON.parse(event.data);
+            if (message.off) setStatus(`${status.dataset.off} ${message.off}`, false);
             // A live sample may have come before the history.
-            const earlier = (told.samples || []).filter((each) => !samples.length || each.at < samples[0].at);
+            const earlier = (message.samples || []).filter((each) => !samples.length || each.at < samples[0].at);
             samples = earlier.concat(samples).slice(-KEPT);
-            if (told.html) {
-                show(told.html);
-                say("Live.", true);
+            if (message.html) {
+                show(message.html);
+                setStatus(status.dataset.on, true);
             }
-            if (told.sample && (!samples.length || told.sample.at > samples[samples.length - 1].at)) {
-                told.sample.lag = lag();
-                samples = samples.concat([told.sample]).slice(-KEPT);
+            if (message.sample && (!samples.length || message.sample.at > samples[samples.length - 1].at)) {
+                message.sample.lag = lag();
+                samples = samples.concat([message.sample]).slice(-KEPT);
             }
             drawAll();
         };
         socket.onclose = () => {
-            say("Live updates are off: the connection has ended; it is tried again.", false);
+            setStatus(`${status.dataset.off} ${status.dataset.retrying}`, false);
             setTimeout(connect, RETRY);
         };
     };
