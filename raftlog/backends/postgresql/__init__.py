@@ -1,1 +1,1 @@
-"""ENGINE = "raftlog.backends.postgresql": PostgreSQL, whose transactions go through the log. Begin with interceptor.py."""
+"""The PostgreSQL backend, ENGINE = "raftlog.backends.postgresql". Start with interceptor.py."""

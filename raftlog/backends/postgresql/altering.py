@@ -1,8 +1,8 @@
-"""Finds altered tables (backends/altering.py): a table counts if PostgreSQL has another definition or file for it now.
+"""Finds the tables that a schema entry altered (backends/altering.py): those whose definition or file has changed.
 
-PostgreSQL also counts the rows that each transaction has changed, so that a statement that changes rows is found.
+PostgreSQL's per-transaction row counters also reveal schema statements that change rows.
 
-The thread of the connection runs this, and owns all fields.
+Runs in the connection's thread, which owns all fields.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {REPLICATED}
 
 
 class Altering(BaseAltering):
-    """See BaseAltering. Tables that were written go by their OIDs."""
+    """See BaseAltering. Written tables are identified by their OIDs."""
 
     _applier: TransactionApplier
 
@@ -37,7 +37,7 @@ class Altering(BaseAltering):
 
     @contextmanager
     def statement(self) -> Iterator[None]:
-        """Stands around a schema statement. Rows that it changes are not captured: it changes them on every host."""
+        """Wrap a schema statement. The rows it changes are not captured, because it runs on every host."""
         self.note_definitions()
         before = dict(self._cursor.execute(_CHANGED_ROWS.encode()).fetchall())
         row = self._cursor.execute("SELECT current_setting('raftlog.rows'), set_config('raftlog.rows', '-', true)")
@@ -74,11 +74,11 @@ class Altering(BaseAltering):
             applier.schema.forget()
 
     def _disorder(self, name: str) -> None:
-        """Move rows on this disk: each host has them in another order, and a statement must not depend on it."""
+        """Change the physical row order, which differs between hosts, to expose a statement that depends on it."""
         table_schema = self._applier.rows.table_schema_of(name)
         if table_schema is None or table_schema.is_view:
             return
-        # Any column will do, but for a key that PostgreSQL always generates.
+        # Any column will do, except a GENERATED ALWAYS key.
         column = next(
             (name for name in table_schema.columns if table_schema.takes_keys or name != table_schema.autoincrement),
             None,
@@ -92,5 +92,5 @@ class Altering(BaseAltering):
                 f"WHERE ctid = (SELECT ctid FROM ONLY {table_schema.sql_name} LIMIT 1)".encode()
             )
         except (psycopg.IntegrityError, psycopg.ProgrammingError):
-            # The row breaks a constraint that is NOT VALID, or the constraint needs another search path.
+            # The row violates a NOT VALID constraint, or the constraint needs a different search path.
             self._cursor.execute("ROLLBACK TO disorder")

@@ -1,6 +1,6 @@
-"""The connection that applies the log on PostgreSQL: see raftlog/backends/apply_port.py.
+"""The connection that applies the log on PostgreSQL (see raftlog/backends/apply_port.py).
 
-The thread of the connection runs this, and owns all fields.
+Runs in the connection's thread, which owns all fields.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class ApplyPort(BaseApplyPort):
 
     def __init__(self, interceptor: StatementInterceptor) -> None:
         super().__init__(interceptor)
-        # The state of the sequence raftlog.edits at the last was_changed_elsewhere(); None: there was none.
+        # The state of the raftlog.edits sequence at the last was_changed_elsewhere(), or None before the first.
         self._edits: tuple[int, bool] | None = None
         with interceptor.internal():
             interceptor.applier.make_tables()
@@ -51,7 +51,7 @@ class ApplyPort(BaseApplyPort):
         interceptor.unblocker.start()
 
     def leave(self) -> None:
-        """The connection is an application's again."""
+        """Return the connection to application use."""
         self._interceptor.applies = False
         self._interceptor.applier.versions.forget()
         self._interceptor.execute_internally(READ_ONLY)
@@ -59,7 +59,7 @@ class ApplyPort(BaseApplyPort):
     def apply(self, index: int, body: bytes, mode: Mode) -> ApplyResult:
         interceptor, write_set = self._interceptor, decode_write_set(body)
         if write_set.is_schema and mode is not Mode.ALONE:
-            raise RetryBatch(Mode.ALONE)  # a batch that fails is applied again from its start
+            raise RetryBatch(Mode.ALONE)  # a failed batch is retried from the start
         with interceptor.internal():
             interceptor.ensure_open()
             return interceptor.applier.apply(index, write_set, mode)
@@ -68,7 +68,7 @@ class ApplyPort(BaseApplyPort):
         interceptor = self._interceptor
         interceptor.applier.effects = b"", []
         with interceptor.internal():
-            if interceptor.context.has_settings():  # the command's role or time zone must not hold for what follows
+            if interceptor.context.has_settings():  # the command's role or time zone must not leak into later work
                 interceptor.applier.enter()
             if not interceptor.capture.has_changes:
                 return
@@ -78,7 +78,7 @@ class ApplyPort(BaseApplyPort):
             interceptor.restart_capture()
 
     def was_changed_elsewhere(self) -> bool:
-        """A superuser can write with the triggers switched off. The trigger raftlog_watch fires all the same."""
+        """Detect writes by a superuser who disabled triggers. The raftlog_watch trigger fires regardless."""
         (edits,) = self._interceptor.execute_internally("SELECT last_value, is_called FROM raftlog.edits")
         before, self._edits = self._edits, edits
         return bool(edits != before)

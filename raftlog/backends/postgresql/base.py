@@ -1,7 +1,7 @@
-"""The PostgreSQL backend for Django: the stock one (psycopg 3), whose transactions go through the log.
+"""Django's stock PostgreSQL backend (psycopg 3), extended to replicate its transactions through the log.
 
-ENGINE = "raftlog.backends.postgresql". It has one more of the OPTIONS than the stock backend: "isolation", which is
-"serializable" (the default) or "snapshot".
+ENGINE = "raftlog.backends.postgresql". It adds one key to OPTIONS: "isolation", which is "serializable" (the default)
+or "snapshot".
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         for option in ("pool", "isolation_level"):
             if self.settings_dict["OPTIONS"].get(option):
                 raise ImproperlyConfigured(
-                    f"settings.DATABASES[{self.alias!r}]['OPTIONS'][{option!r}] does not go with raftlog: remove it."
+                    f"settings.DATABASES[{self.alias!r}]['OPTIONS'][{option!r}] is not supported by raftlog: remove it."
                 )
         if self._is_replicated:
             params["cursor_factory"] = guarded.ServerBindingCursor if self._binds_on_server else guarded.Cursor
@@ -51,7 +51,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     @property
     def _is_replicated(self) -> bool:
-        # Django has another connection, to the database `postgres`, which creates and drops test databases.
+        # Django uses a separate connection to the `postgres` database to create and drop test databases.
         return bool(self.alias != NO_DB_ALIAS)
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
@@ -85,7 +85,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return self.settings_dict["OPTIONS"].get("server_side_binding") is True
 
     def ensure_connection(self) -> None:
-        # PostgreSQL ends the connection of a transaction that holds up the log.
+        # The connection may have been terminated because its transaction blocked the log (unblocker.py).
         if self.connection is not None and self.connection.closed and not self.in_atomic_block:
             self.close()
         super().ensure_connection()

@@ -1,9 +1,9 @@
-"""The changes of the open transaction, as the triggers report them, with notes of statements between them.
+"""The open transaction's row changes, as reported by the triggers, interleaved with notes about statements.
 
-Everything is in the order in which it happened. A row is read by the shape that its table had at that time. So before a
-schema statement, the shapes of the rows captured so far are looked up.
+Everything is kept in the order in which it happened. A row must be parsed with the schema that its table had at the
+time, so the table schemas of the rows captured so far are looked up before each schema statement.
 
-The connection's thread runs this, with no lock.
+Runs in the connection's thread, without a lock.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from raftlog.state_machine.transactions.write_set import (
     Statement,
 )
 
-Note = Statement | SequenceSet | None  # None: the tables that were truncated since the last note start their keys anew
+Note = Statement | SequenceSet | None  # None: the tables truncated since the last note restart their keys
 START: Final = "set_config('raftlog.rows', '+', true), set_config('raftlog.chunk', '', true)"
 ROWS: Final = "SELECT current_setting('raftlog.rows'), current_setting('raftlog.chunk')"
 _OPERATIONS: Final = {"I": INSERT, "U": UPDATE, "D": DELETE}
@@ -39,7 +39,7 @@ _HEADER: Final = re.compile(r"(\D)(\d+) (\d+) (\d+) (\d+) ")
 def _changes(rows: str) -> Iterator[tuple[str, int, str, str, str]]:
     """The changes in the setting raftlog.rows: kind, OID of the table, old row, new row, search path.
 
-    Kinds: I, U or D for a row; T for a truncated table; S for a note, whose number takes the place of the OID.
+    Kinds: I, U or D for a row, T for a truncated table, and S for a note, whose number replaces the OID.
     """
     position = 1
     while position < len(rows):
@@ -62,15 +62,15 @@ class Capture:
         self.clear()
 
     def clear(self) -> None:
-        # Something was captured since clear(), and may have been undone. _on_notice() changes these three fields.
+        # Whether anything was captured since clear(), even if rolled back. _on_notice() sets these three fields.
         self.has_changes = False
-        self.bytes = 0  # the size of all chunks so far, also of undone ones
-        # Number of a chunk -> the number before it, rows.
+        self.bytes = 0  # the size of all chunks so far, including rolled-back ones
+        # Chunk number -> (previous chunk number, rows).
         self._chunks: dict[str, tuple[str, str]] = {}
         self._notes: dict[int, Note] = {}  # by number
         self._old_schemas: dict[tuple[int, int], Table] = {}  # by (number of the last schema statement, OID)
         self.has_statements = False  # a schema statement was noted
-        self.has_set_keys = False  # a counter of automatic keys was set, so keys in blocks may be taken
+        self.has_set_keys = False  # an auto-increment counter was set, so reserved keys may already be in use
 
     def _on_notice(self, diagnostic: Diagnostic) -> None:
         if diagnostic.sqlstate != CAPTURED:
@@ -92,18 +92,18 @@ class Capture:
         self._cursor.execute(f"SELECT raftlog.add('S', {self._last_note}, NULL, NULL)".encode())
 
     def before_statement(self) -> None:
-        """The next statement may change the schema."""
+        """Resolve the schemas of the rows captured so far, because the next statement may change them."""
         if self.has_changes:
             for _ in self._with_schemas(*self._cursor.execute(ROWS).fetchall()[0]):
                 pass
         self._schema.forget()
 
     def row_count(self) -> int:
-        """How many changes PostgreSQL has sent so far, with those that were undone."""
+        """Count the changes that PostgreSQL has sent so far, including rolled-back ones."""
         return sum(1 for _, rows in self._chunks.values() for _ in _changes(rows))
 
     def read(self) -> tuple[list[Captured], dict[int, TableSchema]]:
-        """All changes, and the shapes by the numbers that they name. Inside the transaction."""
+        """Return all changes, and the table schemas that they refer to by number. Call inside the transaction."""
         return self.parse(*self._cursor.execute(ROWS).fetchall()[0])
 
     def parse(self, rows: str, last_chunk: str) -> tuple[list[Captured], dict[int, TableSchema]]:
@@ -130,7 +130,7 @@ class Capture:
         return found, dict(enumerate(numbers))
 
     def _with_schemas(self, rows: str, chunk: str) -> Iterator[tuple[str, Table | Note, str, str, str]]:
-        """Each change that was not undone, with its note, or with the shape of its table at that time."""
+        """Yield each change that was not rolled back, with its note or its table's schema at the time."""
         texts, last_statement = [rows], 0
         while chunk:
             chunk, rows = self._chunks[chunk]

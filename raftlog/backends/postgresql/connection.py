@@ -1,6 +1,6 @@
-"""The raw connection and its cursors: every statement goes through StatementInterceptor, whichever API the application uses.
+"""The raw connection and its cursors, which route every statement through StatementInterceptor, whatever the API.
 
-Thread-safety: one thread at a time uses the connection, as Django has it.
+As in Django, only one thread at a time uses the connection.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from raftlog.client.exceptions import NotReplicable
 
 
 class GuardedCursor:
-    """Mixed into Django's cursors: gives each statement to StatementInterceptor, which runs it or refuses it."""
+    """A mixin for Django's cursors that passes each statement to StatementInterceptor to be run or rejected."""
 
     connection: Connection
 
@@ -48,11 +48,11 @@ class GuardedCursor:
 
 
 class Cursor(GuardedCursor, stock.Cursor):
-    """Django's default: puts the parameters into the text."""
+    """Django's default cursor, which interpolates parameters on the client."""
 
 
 class ServerBindingCursor(GuardedCursor, stock.ServerBindingCursor):
-    """For OPTIONS["server_side_binding"]: sends the parameters beside the text."""
+    """The cursor for OPTIONS["server_side_binding"], which sends parameters separately."""
 
 
 class ServerSideCursor(GuardedCursor, stock.ServerSideCursor):
@@ -64,7 +64,7 @@ class NamedServerBindingCursor(GuardedCursor, psycopg.ServerCursor):
 
 
 class Connection(psycopg.Connection):
-    """To psycopg it is always in autocommit mode. StatementInterceptor sends BEGIN, and decides how a transaction ends."""
+    """Always in autocommit mode for psycopg. StatementInterceptor sends BEGIN and decides how a transaction ends."""
 
     interceptor: StatementInterceptor  # set by DatabaseWrapper.get_new_connection(), once
 
@@ -96,10 +96,10 @@ class Connection(psycopg.Connection):
     def _check_open(self) -> None:
         if self.closed:
             self.interceptor.rollback()
-            raise psycopg.OperationalError("the connection is closed")  # psycopg's own words, as without raftlog
+            raise psycopg.OperationalError("the connection is closed")  # the same message as psycopg's
 
     def _start_query(self) -> PQGen[None]:
-        # The statements of a cursor that was made by other means do not go through StatementInterceptor.
+        # Statements from a cursor that was created some other way would bypass StatementInterceptor.
         if hasattr(self, "interceptor") and not self.interceptor.internal_depth:
             raise NotReplicable("raftlog does not see the statements of this cursor; use connection.cursor()")
         return super()._start_query()

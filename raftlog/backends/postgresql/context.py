@@ -1,7 +1,7 @@
-"""Remembers the statements that made a transaction's savepoints and settings, so that they can be sent again.
+"""Records the statements that created a transaction's savepoints and settings, so that they can be replayed.
 
-raftlog rolls a local transaction back in two places: at its commit, and in Transaction.renew_snapshot(). PostgreSQL
-then forgets its savepoints and settings.
+raftlog rolls back the local transaction at commit and in Transaction.renew_snapshot(), and PostgreSQL then discards its
+savepoints and settings.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ class _Sent(NamedTuple):
     savepoint: str  # its name as in SQL; "": this is a setting
     sql: str
     parameters: Any = None
-    lasts: bool = False  # the setting holds after the transaction, too
+    lasts: bool = False  # the setting outlives the transaction
 
 
 class Context:
@@ -23,7 +23,7 @@ class Context:
 
     def __init__(self) -> None:
         self._sent: list[_Sent] = []  # only those that are in force
-        # A function or trigger of the project has run, and may have set anything: a new transaction would differ.
+        # A project function or trigger has run and may have set anything, so a replay could differ.
         self.is_opaque = False
 
     def set(self, sql: str, parameters: Any, *, lasts: bool) -> None:
@@ -34,9 +34,9 @@ class Context:
         if kind is Kind.SAVEPOINT:
             self._sent.append(_Sent(name, f"SAVEPOINT {name}"))
             return
-        place = max(place for place, one in enumerate(self._sent) if one.savepoint == name)
-        since = self._sent[place:]
-        self._sent[place:] = since[:1] if kind is Kind.ROLLBACK_TO else [one for one in since if not one.savepoint]
+        position = max(position for position, one in enumerate(self._sent) if one.savepoint == name)
+        since = self._sent[position:]
+        self._sent[position:] = since[:1] if kind is Kind.ROLLBACK_TO else [one for one in since if not one.savepoint]
 
     def has_settings(self) -> bool:
         return any(not one.savepoint for one in self._sent)
@@ -46,5 +46,5 @@ class Context:
         return [(one.sql, one.parameters) for one in self._sent]
 
     def settings(self) -> list[tuple[str, Any]]:
-        """The settings that go on after the commit."""
+        """Return the settings that persist after the commit."""
         return [(one.sql, one.parameters) for one in self._sent if one.lasts]

@@ -1,8 +1,8 @@
-"""A cache of the shapes of tables and the epochs of keys, which all connections of this process share.
+"""A cache of table schemas and key epochs, shared by all connections of this process.
 
-Django closes its connection after each request. Its next one would ask PostgreSQL for the shapes of tables again.
+Django closes its connection after each request, so without the cache every request would query the catalog again.
 
-Thread-safety: any thread may use all of this, with no lock. Two threads that make a value at once make the same.
+Thread-safe without a lock, because two threads that compute a value concurrently get the same result.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from raftlog.backends.postgresql.table_schema import Catalog
 
 Value = TypeVar("Value")
 
-MAX_DATABASES: Final = 16  # a process of tests sees many
+MAX_DATABASES: Final = 16  # a test process sees many
 
 
 class Newest(Generic[Value]):
-    """A value that is made anew for each entry that changes what it is about."""
+    """A cached value that is recomputed after each entry that invalidates it."""
 
     def __init__(self, make: Callable[[], Value]) -> None:
         self._make = make
@@ -30,7 +30,7 @@ class Newest(Generic[Value]):
         if index == newest:
             return value
         value = self._make()
-        if index > newest:  # else a transaction has an older snapshot, and its value serves nobody else
+        if index > newest:  # otherwise the transaction has an older snapshot, whose value nobody else needs
             self._held = (index, value)
         return value
 
@@ -39,11 +39,11 @@ class Database:
     """One database, until a snapshot is installed in it."""
 
     def __init__(self, positions_table: int) -> None:
-        # OID of raftlog_appliedindex. An installed snapshot brings another table of this name.
+        # OID of raftlog_appliedindex. Installing a snapshot replaces that table.
         self.positions_table = positions_table
-        # The shapes of tables, after the last entry that changed the schema.
+        # The table schemas as of the last entry that changed the schema.
         self.catalogs: Newest[Catalog] = Newest(Catalog)
-        # Table -> index of the last entry that set back its automatic keys, after the last such entry for any table.
+        # Table -> index of the last entry that reset its auto-increment counter, as of the last reset of any table.
         self.key_epochs: Newest[dict[str, int]] = Newest(dict)
 
 
@@ -52,7 +52,7 @@ _databases: dict[tuple[object, str], Database] = {}
 
 
 def find(log: object, name: str, positions_table: int) -> Database | None:
-    """None: the process has not seen this database yet, or another one was in its place."""
+    """Return None if this process has not seen the database yet, or if it has been replaced since."""
     found = _databases.get((log, name))
     return found if found is not None and found.positions_table == positions_table else None
 

@@ -1,10 +1,10 @@
-"""The reads of one transaction: its statements are noted as they run, and worked out only if it wrote.
+"""A transaction's read set. Statements are recorded as they run, and analyzed only if the transaction writes.
 
-At the commit, PostgreSQL's own locks name every table that the transaction read, also through views, functions and
-foreign keys. A lookup by primary key, as Django writes it, counts as a read of that row. A rollback to a savepoint
-releases locks, but the reads have happened. For those, the words of the statements name the tables.
+At commit, PostgreSQL's own locks name every table that the transaction read, including through views, functions and
+foreign keys. A primary key lookup, as Django writes it, counts as a read of just that row. Rolling back to a savepoint
+releases locks although the reads did happen, so those tables are found from the words in the statements.
 
-The connection's thread runs this, with no lock. Rule: certification.
+Runs in the connection's thread, without a lock. Rule: certification.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from raftlog.backends.postgresql.table_schema import Schema, Table
 from raftlog.backends.transaction import Reads
 from raftlog.state_machine.transactions.table_schema import OWN_TABLES_SQL
 
-ADVISORY: Final = "a"  # in the place of a relation's kind
+ADVISORY: Final = "a"  # used in place of a relation's kind
 LOCKS: Final = f"""
 SELECT n.nspname, c.relname, coalesce(c.relkind, '{ADVISORY}'), l.mode
 FROM pg_locks l LEFT JOIN pg_class c ON c.oid = l.relation LEFT JOIN pg_namespace n ON n.oid = c.relnamespace
@@ -42,8 +42,8 @@ class ReadSet:
 
     def __init__(self, schema: Schema) -> None:
         self._schema = schema
-        self._lookups: list[tuple[StatementInfo, Sequence[Any]]] = []  # statements by one column, with its values.
-        # Words of the statements that are no lookups, and of those among them that read the rows that they write.
+        self._lookups: list[tuple[StatementInfo, Sequence[Any]]] = []  # single-column lookups and their values
+        # Words of all other statements, and of those among them that read the rows they write.
         self._words: set[str] = set()
         self._target_words: set[str] = set()
         # Words of statements that insert given values, and read nothing.
@@ -75,11 +75,11 @@ class ReadSet:
             self._target_words |= info.words
 
     def inserted(self, table_schema: Table) -> None:
-        """Untried rows were written to this table, which reads nothing."""
+        """Record a write through the insert fast path, which reads nothing."""
         self._inserting_words.add(table_schema.name)
 
     def keep(self, reads: Reads) -> None:
-        """The transaction was begun again, so the locks of its earlier reads are gone."""
+        """Keep the earlier reads of a restarted transaction, whose locks are gone."""
         self._kept = reads
 
     def rolled_back_to_savepoint(self) -> None:
@@ -87,13 +87,13 @@ class ReadSet:
         self._lost_lookups = len(self._lookups)
 
     def failed(self, info: StatementInfo) -> None:
-        """A statement met a row that was there already, and so the transaction has read it."""
+        """Record that a statement failed on an existing row, which counts as reading it."""
         self._lost_words |= info.words
 
     def settle(self, locks: Sequence[Lock], *, targets_only: bool) -> Reads:
-        """Work out what the transaction has read. `locks`: all that it holds.
+        """Compute the read set from `locks`, all the locks that the transaction holds.
 
-        `targets_only`: only rows that it looked for to change or lock them. Snapshot isolation needs no others.
+        With `targets_only`, include only the rows it looked up to change or lock, as snapshot isolation requires.
         """
         reads = Reads() if targets_only else Reads(set(self._kept.tables), dict(self._kept.rows))
         keyed = self._settle_lookups(reads, targets_only)
@@ -109,7 +109,7 @@ class ReadSet:
                 counts = is_opaque or name not in keyed or lock.table in words
                 if targets_only:
                     counts = counts and lock.mode == "RowShareLock"
-            else:  # it was written: was it also looked through?
+            else:  # it was written; check whether it was also scanned
                 seen = lock.table in self._target_words
                 is_named = lock.table in self._words or lock.table in self._inserting_words or name in keyed
                 counts = seen or not is_named
@@ -138,7 +138,7 @@ class ReadSet:
         return keyed
 
     def _lookup_table(self, info: StatementInfo, values: Sequence[Any]) -> Table | None:
-        """None: the statement may have read other rows than those with these keys."""
+        """Return None if the statement may have read rows other than those with these keys."""
         assert info.by_column is not None
         if not info.calls.isdisjoint(self._schema.functions()):
             return None

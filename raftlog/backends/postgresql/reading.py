@@ -1,6 +1,6 @@
-"""Reads PostgreSQL's rows from one snapshot, to check fingerprints and to compare with a peer (backends/reading.py).
+"""Reads rows from one PostgreSQL snapshot, to check fingerprints and compare with a peer (backends/reading.py).
 
-One thread at a time uses a reader, with no lock. The node cancels a reader that holds up a schema change.
+One thread at a time uses a reader, without a lock. The node cancels a reader that blocks a schema change.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class Snapshot(BaseSnapshot):
 
     def last_written(self, table: str, key: list[Any]) -> int:
         table_schema = self.table_schema(table)
-        is_view = table_schema is not None and table_schema.is_view  # it has no marks, but REFRESH is a schema entry
+        is_view = table_schema is not None and table_schema.is_view  # no versions, but REFRESH is a schema entry
         return self._versions.positions().last_schema if is_view else super().last_written(table, key)
 
     def _computed(self, table_schema: Table) -> dict[str, str]:
@@ -94,7 +94,7 @@ class Snapshot(BaseSnapshot):
     def _images(
         self, table_schema: Table, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
     ) -> Iterator[Image]:
-        """`limit` does not hold for a table without a key, since its equal rows cannot be told apart."""
+        """`limit` does not apply to a table without a key, because its identical rows cannot be told apart."""
         key = (
             table_schema.image_text
             if table_schema.hidden_key

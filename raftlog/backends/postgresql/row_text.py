@@ -1,7 +1,7 @@
-"""Rows as text: PostgreSQL's literal of a composite value, taken apart and put together.
+"""Parses and builds rows as PostgreSQL composite value literals.
 
-record_out puts a field into double quotes where it must, doubles quotes and backslashes in it, and writes nothing for
-NULL. Its input function accepts the text of `record()`, for all types.
+record_out double-quotes a field if necessary, doubles the quotes and backslashes in it, and writes nothing for NULL.
+PostgreSQL accepts the output of `record()` as input for all types.
 """
 
 from __future__ import annotations

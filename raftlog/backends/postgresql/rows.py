@@ -1,6 +1,6 @@
 """Reads and rewrites the tables that a schema entry has altered, so that all hosts hold the same rows.
 
-TableRows implements state_machine.altered.Rows. The connection's thread runs this, with no lock.
+TableRows implements state_machine.transactions.altered.Rows. It runs in the connection's thread, without a lock.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from raftlog.backends.postgresql.table_schema import Schema, Table
 from raftlog.state_machine.transactions.altered import BATCH
 from raftlog.state_machine.transactions.table_schema import quoted
 
-# A constraint that is NOT VALID holds for new rows only. PostgreSQL takes a row that is written again for a new one.
+# A NOT VALID constraint applies only to new rows, and PostgreSQL treats a rewritten row as new.
 _NOT_VALID: Final = b"""
 SELECT conname, pg_get_constraintdef(oid), obj_description(oid, 'pg_constraint') FROM pg_constraint
 WHERE conrelid = to_regclass(%s) AND contype = 'c' AND NOT convalidated AND coninhcount = 0"""
@@ -52,7 +52,7 @@ class TableRows:
 
     @contextmanager
     def old_rows_may_stay(self, table_schema: Table) -> Iterator[None]:
-        """Inside, rows that break a constraint that is NOT VALID can be written again."""
+        """Within this context, rows that violate a NOT VALID constraint can be rewritten."""
         constraints = self._cursor.execute(_NOT_VALID, (table_schema.sql_name,)).fetchall()
         table = f"ALTER TABLE {table_schema.sql_name}"
         for name, _, _ in constraints:
@@ -80,14 +80,14 @@ class TableRows:
             literals.append(table_schema.literal(image))
         self._cursor.execute(table_schema.update_from_rows(columns).encode(), (literals,))
 
-    def replace(self, table_schema: Table, doomed: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]) -> None:
+    def replace(self, table_schema: Table, obsolete: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]) -> None:
         """No trigger fires, so rows that refer to these stay as they are."""
         if table_schema.is_view:
-            self._refill(table_schema, doomed, images)
+            self._refill(table_schema, obsolete, images)
             return
         size = 1 if table_schema.hidden_key else BATCH
-        for start in range(0, len(doomed), size):
-            rows = [table_schema.key_of(image) for image in doomed[start : start + size]]
+        for start in range(0, len(obsolete), size):
+            rows = [table_schema.key_of(image) for image in obsolete[start : start + size]]
             parameters = (
                 [table_schema.key_literal(rows[0])] if table_schema.hidden_key else table_schema.key_arrays(rows)
             )
@@ -99,12 +99,12 @@ class TableRows:
             literals = [table_schema.literal(image) for image in images[start : start + BATCH]]
             self._cursor.execute(table_schema.insert().encode(), (literals,))
 
-    def _refill(self, view: Table, doomed: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]) -> None:
-        """PostgreSQL fills a materialized view only by its query. So for this moment the catalog calls it a table.
+    def _refill(self, view: Table, obsolete: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]) -> None:
+        """Refill a materialized view by briefly marking it as a table, because otherwise only its query can fill it.
 
-        A role that may not change the catalog keeps the rows that the query gives here.
+        If the role may not change the catalog, the view keeps the rows that its query returns on this host.
         """
-        rows = [*images, *(Counter(self.images(view)) - Counter(map(tuple, doomed))).elements()]
+        rows = [*images, *(Counter(self.images(view)) - Counter(map(tuple, obsolete))).elements()]
         self._cursor.execute("SAVEPOINT raftlog_view")
         try:
             self._cursor.execute("SET LOCAL allow_system_table_mods = on")

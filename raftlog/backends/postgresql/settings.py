@@ -1,9 +1,11 @@
-"""Settings of a session that decide what a statement does: read where it runs, set where it is applied.
+"""Session settings that affect a statement's result: read where it first runs, and set wherever it is applied.
 
-An entry carries the settings that differ from PostgreSQL's built-in values. So neither a host's configuration nor its
-roles decide anything. Time limits, and settings of the planner and of PostgreSQL's log, change no result and stay out.
-No catalog lists a project's own settings (`app.tenant`). Their names are looked for in the statements of the session,
-and PostgreSQL gives their values. The connection's thread runs this, with no lock. Rule: observed effects.
+An entry carries the settings that differ from PostgreSQL's built-in defaults, so a host's configuration and roles have
+no influence. Timeouts, planner settings and logging settings don't affect results and are left out. No catalog lists a
+project's custom settings (such as `app.tenant`), so their names are found in the session's statements and their values
+are read from PostgreSQL.
+
+Runs in the connection's thread, without a lock. Rule: observed effects.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from typing import Any, Final
 
 import psycopg
 
-_DECIDES: Final = """
+_AFFECTS_RESULTS: Final = """
 s.context IN ('user', 'superuser') AND (s.category LIKE 'Client Connection Defaults / Statement Behavior'
     OR s.category LIKE 'Client Connection Defaults / Locale and Formatting'
     OR s.category LIKE 'Version and Platform Compatibility%' OR s.category = 'Customized Options')
@@ -22,7 +24,7 @@ AND s.name NOT IN ('client_encoding', 'client_min_messages', 'session_replicatio
 AND s.name !~ '(_timeout$|^(default_)?transaction_|^vacuum_|^lc_|^raftlog\\.)'"""
 _READ: Final = f"""
 SELECT s.name, s.setting FROM pg_settings s
-WHERE s.setting IS DISTINCT FROM s.boot_val AND {_DECIDES.replace("%", "%%")}
+WHERE s.setting IS DISTINCT FROM s.boot_val AND {_AFFECTS_RESULTS.replace("%", "%%")}
 UNION ALL SELECT given.name, current_setting(given.name, true)
 FROM unnest(ARRAY['role'] || %s::text[]) AS given (name)
 WHERE current_setting(given.name, true) IS DISTINCT FROM 'none'"""
@@ -32,7 +34,7 @@ own AS (SELECT set_config(given.name, given.value, true) FROM given
         WHERE given.name LIKE '%%.%%' AND given.name NOT IN (SELECT name FROM pg_settings))
 SELECT set_config(s.name, coalesce(given.value, s.boot_val), true)
 FROM pg_settings s LEFT JOIN given ON given.name = s.name
-WHERE s.setting IS DISTINCT FROM coalesce(given.value, s.boot_val) AND {_DECIDES.replace("%", "%%")}
+WHERE s.setting IS DISTINCT FROM coalesce(given.value, s.boot_val) AND {_AFFECTS_RESULTS.replace("%", "%%")}
 UNION ALL SELECT count(*)::text FROM own"""
 _ROLE: Final = "SELECT set_config('role', %s, true)"
 _OWN_NAME: Final = re.compile(r"\b[A-Za-z_]\w*\.[A-Za-z_]\w*\b")
@@ -40,7 +42,7 @@ _SETS: Final = re.compile(r"\bset", re.IGNORECASE)
 
 
 def own_names(sql: str, parameters: Any) -> set[str]:
-    """Words that may name settings of the project's own, if a statement may set some. Too many do no harm."""
+    """Return possible names of custom settings in a statement that may set some. False positives are harmless."""
     if not _SETS.search(sql):
         return set()
     values = parameters.values() if isinstance(parameters, Mapping) else parameters or ()
@@ -49,7 +51,7 @@ def own_names(sql: str, parameters: Any) -> set[str]:
 
 
 def read(cursor: psycopg.Cursor[Any], names: Iterable[str]) -> dict[str, str]:
-    """The settings under which the next statement runs. `names`: settings that the project may have made."""
+    """Return the settings for the next statement. `names` are custom settings that the project may have set."""
     found = cursor.execute(_READ.encode(), (sorted(names),)).fetchall()
     return {name: value for name, value in found if value is not None}
 

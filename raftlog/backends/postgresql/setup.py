@@ -1,16 +1,16 @@
-"""The objects that raftlog keeps in a PostgreSQL database: its tables, and the functions and triggers that capture.
+"""The objects that raftlog keeps in a PostgreSQL database: its tables, and the capture functions and triggers.
 
-The schema `raftlog` has the functions. The project's own schema has the tables (`raftlog_…`). Each replicated table has
-three triggers. Two of them capture: one for each row that is inserted, updated or deleted, one for TRUNCATE. They write
-the row's text into the setting `raftlog.rows`. PostgreSQL takes that back with the savepoint or statement that is
-undone. When the setting is long, it is sent to the client as an INFO message, and `raftlog.chunk` names this chunk.
-Each chunk names the one before it, so the chain holds only changes that were not undone.
+The functions are in the `raftlog` schema, and the tables (`raftlog_…`) in the project's own. Each replicated table has
+three triggers. Two of them capture changes: one for each inserted, updated or deleted row, and one for TRUNCATE. They
+append the row's text to the setting `raftlog.rows`, which PostgreSQL rolls back along with a savepoint or statement.
+When the setting grows long, it is sent to the client as an INFO message, and `raftlog.chunk` identifies that chunk.
+Each chunk refers to the previous one, so the chain contains only changes that were not rolled back.
 
-Only raftlog's own transactions have `raftlog.rows`. In any other, the triggers raise, so a replicated row cannot change
-unnoticed. While an entry is applied, session_replication_role is `replica` and these two do not fire. A superuser can
-set that, too. So the third trigger always fires, and counts changes that were neither captured nor raftlog's.
+Only raftlog's own transactions set `raftlog.rows`. In any other the triggers raise an error, so a replicated row cannot
+change unnoticed. While an entry is applied, session_replication_role is `replica` and these two don't fire. Because a
+superuser can set that too, the third trigger always fires and counts changes that raftlog didn't make.
 
-The connection's thread runs these functions. make_tables() holds the advisory lock ADVISORY_KEY.
+These functions run in the connection's thread. make_tables() holds the advisory lock ADVISORY_KEY.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ import psycopg
 
 from raftlog.backends.postgresql.table_schema import REPLICATED
 
-# SQLSTATE of the triggers' messages, and of their refusal.
+# SQLSTATEs of the triggers' messages and of their error.
 CAPTURED: Final = "RL000"
 NOT_CAPTURING: Final = "RL001"
-# An advisory lock for the connection that makes the tables, or that applies its own entries.
+# An advisory lock for the connection that creates the tables, or that applies its own entries.
 ADVISORY_KEY: Final = 0x7261_6674_6C6F_6701
 # `raftlog.rows` is sent when it is longer than this. Each row copies the whole setting once.
 _BUFFER: Final = 2_000
@@ -44,8 +44,8 @@ _SETTINGS: Final = " ".join(f"SET {name} = '{value}'" for name, value in CANONIC
 
 # Only transactions that raftlog begins may write. Any other would write on this host alone.
 READ_ONLY: Final = "SET default_transaction_read_only = on"
-# Counts the catalog's rows that the transaction has written, which each change of the schema raises, and its advisory
-# locks.
+# Counts the catalog rows that the transaction has written, which every schema change increases, and the advisory locks
+# that it holds.
 EFFECTS_OF_CODE: Final = (
     "SELECT sum(pg_stat_get_xact_tuples_inserted(oid) + pg_stat_get_xact_tuples_updated(oid) "
     "+ pg_stat_get_xact_tuples_deleted(oid)), (SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid() "
@@ -70,7 +70,7 @@ BEGIN
     IF held = '-' THEN  -- a statement that is replayed as such
         RETURN;
     END IF;
-    IF held = '+' THEN  -- the first change since the last look: tell the client
+    IF held = '+' THEN  -- the first change since the last read: notify the client
         RAISE INFO USING ERRCODE = '{CAPTURED}', MESSAGE = '';
     END IF;
     held := held || kind || relation || ' ' || coalesce(length(before), 0) || ' ' || coalesce(length(after), 0) || ' '
@@ -80,7 +80,7 @@ BEGIN
         RAISE INFO USING ERRCODE = '{CAPTURED}',
             MESSAGE = number || ' ' || coalesce(current_setting('raftlog.chunk', true), '') || ' ' || held;
         PERFORM set_config('raftlog.chunk', number::text, true);
-        held := '=';  -- the changes so far are sent
+        held := '=';  -- the changes so far have been sent
     END IF;
     PERFORM set_config('raftlog.rows', held, true);
 END $$"""
@@ -154,7 +154,7 @@ BEGIN
     END LOOP;
 END $$"""
 
-# Counters of automatic keys. Sequences do not serve: transactions that are rolled back move them, too.
+# Auto-increment counters. Sequences are unsuitable, because rolled-back transactions advance them too.
 _COUNTERS: Final = "CREATE TABLE IF NOT EXISTS raftlog_counters (name text PRIMARY KEY, value bigint NOT NULL)"
 
 # A project may write under another role (SET ROLE), and raftlog's triggers must still work.
@@ -170,7 +170,7 @@ _OWN_SCHEMA: Final = (
     "WHERE c.relname = 'raftlog_appliedindex' AND c.relkind = 'r' "
     "ORDER BY n.nspname LIKE 'raftlog\\_%', c.oid LIMIT 1), current_schema(), 'public')"
 )
-# A name that no other database has had. It changes when the server restarts, since OIDs may mean other things then.
+# A unique name for the database. It changes when the server restarts, because OIDs may then have been reused.
 _DATABASE: Final = (
     "concat_ws(' ', (SELECT oid FROM pg_database WHERE datname = current_database()), "
     "extract(epoch FROM pg_postmaster_start_time()))"
@@ -183,7 +183,7 @@ def own_schema(cursor: psycopg.Cursor) -> str:
 
 
 def start_session(cursor: psycopg.Cursor) -> tuple[str, str]:
-    """For a new connection of an application. Returns own_schema(), and a name for the database (known.py)."""
+    """Set up a new application connection. Returns own_schema() and a name for the database (known.py)."""
     cursor.execute(f"{READ_ONLY}; {_OWN_SCHEMA}, {_DATABASE}".encode())
     cursor.nextset()
     ((schema, database),) = cursor.fetchall()
@@ -191,7 +191,7 @@ def start_session(cursor: psycopg.Cursor) -> tuple[str, str]:
 
 
 def cluster_id_of(cursor: psycopg.Cursor, own: str) -> str:
-    """The id of the cluster whose log made this database; "": not known yet. `own`: stands before raftlog's tables."""
+    """Return the id of this database's cluster, or "" if it is unknown. `own` is the prefix of raftlog's tables."""
     table = f"{own}raftlog_appliedindex"
     if cursor.execute("SELECT to_regclass(%s) IS NULL", (table,)).fetchone() == (True,):
         return ""
@@ -200,7 +200,7 @@ def cluster_id_of(cursor: psycopg.Cursor, own: str) -> str:
 
 
 def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> None:
-    """Make raftlog's tables, functions and triggers where they are missing. Outside a transaction."""
+    """Create any of raftlog's tables, functions and triggers that are missing. Call outside a transaction."""
     cursor.execute("BEGIN READ WRITE")
     try:
         cursor.execute("SET LOCAL client_min_messages = warning")
@@ -208,7 +208,7 @@ def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> No
         in_own_schema = "SELECT set_config('search_path', quote_ident(%s), true)", (own_schema(cursor),)
         cursor.execute(*in_own_schema)
         cursor.execute("CREATE SCHEMA IF NOT EXISTS raftlog")
-        # Its last value is the newest entry that changed the database. Transactions with an older snapshot see it, too.
+        # Its last value is the latest entry that changed the database, and is visible even from older snapshots.
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.newest MINVALUE 0")
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.chunks")
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.edits")

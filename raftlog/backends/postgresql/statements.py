@@ -1,6 +1,6 @@
-"""Describes a statement to StatementInterceptor by its text: its kind, the tables that it looks at, and why it is refused.
+"""Classifies a statement for StatementInterceptor: its kind, the tables it reads, and any reason to reject it.
 
-Descriptions never change, so all threads share them. Rules: certification, schema entries, host's write lock.
+Descriptions are immutable, so all threads share them. Rules: certification, schema entries, host's write lock.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _KINDS: Final = {
     **dict.fromkeys(("VACUUM", "ANALYZE", "REINDEX", "CLUSTER", "CHECKPOINT"), Kind.MAINTENANCE),
 }
 
-# Django writes these words before a parenthesis. None of them can be a function of the project's.
+# Django writes these words before a parenthesis. None of them can be a project's function.
 _NO_CODE: Final = frozenset(
     (
         "AND",
@@ -57,29 +57,29 @@ _NO_CODE: Final = frozenset(
     )
 )
 _LOCKS: Final = ("UPDATE", "SHARE", "KEY", "NO")
-# With one of these words, a SELECT may leave out a call in its list.
+# With one of these words, a SELECT may not evaluate every call in its select list.
 _MAY_SKIP: Final = ("FROM", "WHERE", "HAVING", "LIMIT", "OFFSET", "FETCH", "CASE", "AND", "OR")
-_PLAIN_CASTS: Final = ("TEXT", "VARCHAR", "BOOL", "BOOLEAN")  # they change no name and no flag of set_config()
+_PLAIN_CASTS: Final = ("TEXT", "VARCHAR", "BOOL", "BOOLEAN")  # these don't change a name or flag passed to set_config()
 LASTING_REFUSAL: Final = (
-    "this set_config() is refused: its value may be lost at the commit, which rolls the local transaction back. "
-    "Use a statement of its own, SELECT set_config('name', value, false), or end the call with true"
+    "this set_config() is refused: its value may be lost at commit, which rolls back the local transaction. "
+    "Use a separate statement, SELECT set_config('name', value, false), or pass true as the last argument"
 )
 ADVISORY_REFUSAL: Final = (
-    "an advisory lock, which holds on this host alone; use raftlog.lock(name), which holds in the whole cluster"
+    "an advisory lock, which applies to this host only; use raftlog.lock(name), which applies to the whole cluster"
 )
 _TEMPORARY: Final = (
-    "a temporary table goes with the local transaction, which is rolled back when it is proposed; use a table that "
-    "stays, or a WITH clause"
+    "a temporary table would be lost, because the local transaction is rolled back when it is proposed; use a "
+    "permanent table or a WITH clause"
 )
-_UNLOGGED: Final = "an unlogged table is emptied on the host that crashes, and not on the others; leave out UNLOGGED"
+_UNLOGGED: Final = "an unlogged table would be emptied on a host that crashes, but not on the others; remove UNLOGGED"
 TWO_PHASE_REFUSAL: Final = (
     "a two-phase commit would be decided on this host alone; use atomic(), whose transaction all hosts commit"
 )
 _OTHER_CONNECTION: Final = (
-    "it concerns the server, not the replicated database; run it on each server with another connection"
+    "it affects the server, not the replicated database; run it on each server through a separate connection"
 )
 _OWN_TABLES: Final = {"raftlog_appliedindex", "raftlog_tables", "raftlog_slots", "raftlog_counters"}
-_OF_THE_SERVER: Final = ("DATABASE", "TABLESPACE", "ROLE", "USER", "GROUP", "SYSTEM")
+_SERVER_OBJECTS: Final = ("DATABASE", "TABLESPACE", "ROLE", "USER", "GROUP", "SYSTEM")
 _LARGE_OBJECTS: Final = ("LO_CREATE", "LO_CREAT", "LO_IMPORT", "LO_PUT", "LO_FROM_BYTEA", "LO_UNLINK", "LOWRITE")
 _ADVISORY_LOCKS: Final = tuple(
     f"PG_{attempt}ADVISORY_{scope}LOCK{kind}"
@@ -88,8 +88,8 @@ _ADVISORY_LOCKS: Final = tuple(
     for kind in ("", "_SHARED")
 )
 
-# Statements, as Django writes them, that look at one table by one column. An UPDATE may have any expression without
-# SELECT before its last WHERE: such an expression sees only the row itself.
+# Statements, as Django writes them, that filter one table by one column. An UPDATE may have any expression without
+# SELECT before its last WHERE, because such an expression sees only the row itself.
 _NAME: Final = r'"([^"]+)"'
 _VALUES: Final = r"(?:= %s|IN \(((?:%s, )*%s)\))"
 _BY_COLUMN: Final = (
@@ -106,17 +106,17 @@ _GIVEN_VALUES: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class StatementInfo:
-    """The description of a text with one statement. For a text of Kind.SEVERAL only `refusal` and `parts` count."""
+    """Describes a single SQL statement. For Kind.SEVERAL only `refusal` and `parts` are meaningful."""
 
     kind: Kind
-    # The verb, in capitals: of WITH … INSERT it is INSERT.
+    # The main keyword in uppercase. For WITH … INSERT it is INSERT.
     word: str = ""
-    # Why it is refused; "": it is not.
+    # The reason for rejecting it, or "" if it is allowed.
     refusal: str = ""
     # (table, column): the statement finds its rows by this column only. Its last parameters are the values.
     by_column: tuple[str, str] | None = None
     values: int = 0  # how many of them there are
-    # It looks for the rows that it changes or locks: UPDATE, DELETE, ON CONFLICT, and SELECT … FOR UPDATE.
+    # It searches for rows to change or lock: UPDATE, DELETE, ON CONFLICT, and SELECT … FOR UPDATE.
     has_targets: bool = False
     # SELECT … FOR UPDATE.
     locks: bool = False
@@ -130,15 +130,15 @@ class StatementInfo:
     sets_context: bool = False
     # It is sent again after the commit: all of Kind.SESSION but SET LOCAL, SET CONSTRAINTS and SET TRANSACTION.
     lasts: bool = False
-    # The settings that its calls of set_config() give a value for the session. None: the text does not tell.
+    # The settings that its set_config() calls set for the session, or None if the SQL doesn't reveal them.
     lasting_names: tuple[str, ...] | None = ()
     # Names of sequences, or of tables with a sequence, that it sets.
     sets: tuple[str, ...] = ()
-    # TRUNCATE … RESTART IDENTITY: the automatic keys of the tables begin anew.
+    # TRUNCATE … RESTART IDENTITY, which resets the tables' auto-increment counters.
     restarts: bool = False
     # All words and names outside of strings, as PostgreSQL writes names. Those of its tables are among them.
     words: frozenset[str] = frozenset()
-    # Names before a parenthesis, which may be functions, without the most usual ones.
+    # Names before a parenthesis, which may be functions, excluding the most common ones.
     calls: frozenset[str] = frozenset()
     # The statements of a text of Kind.SEVERAL.
     parts: tuple[str, ...] = ()
@@ -154,8 +154,8 @@ def describe(sql: str) -> StatementInfo:
     word = words[words.main_keyword()]
     refusal = _refusal(word, words)
     names = {
-        place: token.text.lower() if token.kind == TokenKind.WORD else token.text
-        for place, token in enumerate(tokens)
+        position: token.text.lower() if token.kind == TokenKind.WORD else token.text
+        for position, token in enumerate(tokens)
         if token.kind in (TokenKind.WORD, TokenKind.NAME)
     }
     text = without_comments(sql, tokens).rstrip("; ")
@@ -180,7 +180,7 @@ def describe(sql: str) -> StatementInfo:
         sets=tuple(_sequences_set(words)),
         restarts=word == "TRUNCATE" and words.has(("RESTART",), ("IDENTITY",)),
         words=frozenset(names.values()),
-        calls=frozenset(names[place] for place in names if words[place + 1] == "(" and words[place] not in _NO_CODE),
+        calls=frozenset(names[position] for position in names if words[position + 1] == "(" and words[position] not in _NO_CODE),
     )
 
 
@@ -196,9 +196,9 @@ def _several(parts: tuple[str, ...]) -> StatementInfo:
 
 def _kind(word: str, words: Words) -> Kind:
     if word == "COPY":
-        way = next((words[place] for place in words.at_top() if words[place] in ("FROM", "TO")), "")
-        return Kind.WRITE if way == "FROM" else Kind.READ
-    if word == "SELECT" and any(words[place] == "INTO" for place in words.at_top()):
+        direction = next((words[position] for position in words.at_top() if words[position] in ("FROM", "TO")), "")
+        return Kind.WRITE if direction == "FROM" else Kind.READ
+    if word == "SELECT" and any(words[position] == "INTO" for position in words.at_top()):
         return Kind.SCHEMA
     if word == "ROLLBACK" and words.has(("TO",)):
         return Kind.ROLLBACK_TO
@@ -206,34 +206,34 @@ def _kind(word: str, words: Words) -> Kind:
 
 
 def _refusal(word: str, words: Words) -> str:
-    """Why a statement is refused; "" where it is not."""
+    """Return the reason for rejecting a statement, or "" if it is allowed."""
     changes_schema = word in ("CREATE", "ALTER", "DROP")
     is_prepared = words[1] == "PREPARED" or (words[0] == "PREPARE" and words[1] == "TRANSACTION")
     reasons = (
         (_makes_temporary(word, words), _TEMPORARY),
         (changes_schema and words.has(("CREATE", "SET"), ("UNLOGGED",)), _UNLOGGED),
-        (changes_schema and words[1] in _OF_THE_SERVER and words[2] != "MAPPING", _OTHER_CONNECTION),
-        (words[0] == "LOCK", "LOCK TABLE would hold back this host alone; use select_for_update()"),
+        (changes_schema and words[1] in _SERVER_OBJECTS and words[2] != "MAPPING", _OTHER_CONNECTION),
+        (words[0] == "LOCK", "LOCK TABLE would block this host only; use select_for_update()"),
         (is_prepared, TWO_PHASE_REFUSAL),
         (words.has(_ADVISORY_LOCKS, ("(",)), ADVISORY_REFUSAL),
         (words.has(_LARGE_OBJECTS, ("(",)), "large objects are not captured; use a bytea column"),
-        (_switches_triggers_off(words), "capture rests on triggers, and so do foreign keys; leave them on"),
-        (_writes_to_own(word, words), "the table or schema belongs to raftlog, which alone writes to it; leave it out"),
+        (_switches_triggers_off(words), "change capture and foreign keys rely on triggers; leave them enabled"),
+        (_writes_to_own(word, words), "the table or schema belongs to raftlog, and only raftlog may write to it"),
     )
     return next((reason for is_met, reason in reasons if is_met), "")
 
 
 def _writes_to_own(word: str, words: Words) -> bool:
     """Whether a statement may write to raftlog's own tables, or name another object of its schema."""
-    names = {words.text(place) for place, token in enumerate(words.tokens) if token.kind != TokenKind.STRING}
+    names = {words.text(position) for position, token in enumerate(words.tokens) if token.kind != TokenKind.STRING}
     if word in ("CREATE", "ALTER", "DROP", "TRUNCATE", "UPDATE", "DELETE", "INSERT") and names & _OWN_TABLES:
         return True
-    in_own_schema = any(words.text(place) == "raftlog" and words[place + 1] == "." for place in range(len(words)))
+    in_own_schema = any(words.text(position) == "raftlog" and words[position + 1] == "." for position in range(len(words)))
     return word != "SELECT" and in_own_schema
 
 
 def _set_configs(words: Words) -> list[int]:
-    return [place for place in range(len(words)) if words[place] == "SET_CONFIG" and words[place + 1] == "("]
+    return [position for position in range(len(words)) if words[position] == "SET_CONFIG" and words[position + 1] == "("]
 
 
 def _switches_triggers_off(words: Words) -> bool:
@@ -241,47 +241,47 @@ def _switches_triggers_off(words: Words) -> bool:
         return True
     if any(words.text(call + 2).startswith(("session_replication_role", "raftlog.")) for call in _set_configs(words)):
         return True
-    place = words.find(("ENABLE", "DISABLE"), ("TRIGGER",))
-    return place >= 0 and (words[place + 2] in ("ALL", "USER") or words.text(place + 2).startswith("raftlog_"))
+    position = words.find(("ENABLE", "DISABLE"), ("TRIGGER",))
+    return position >= 0 and (words[position + 2] in ("ALL", "USER") or words.text(position + 2).startswith("raftlog_"))
 
 
 def _makes_temporary(word: str, words: Words) -> bool:
-    place = 1
-    while words[place] in ("OR", "REPLACE", "LOCAL", "GLOBAL"):
-        place += 1
+    position = 1
+    while words[position] in ("OR", "REPLACE", "LOCAL", "GLOBAL"):
+        position += 1
     into = words.find(("INTO",), ("TEMP", "TEMPORARY"), ("TABLE", ""))
-    return (word == "CREATE" and words[place] in ("TEMP", "TEMPORARY")) or (word == "SELECT" and into >= 0)
+    return (word == "CREATE" and words[position] in ("TEMP", "TEMPORARY")) or (word == "SELECT" and into >= 0)
 
 
 def _sequences_set(words: Words) -> Iterator[str]:
     """The first argument of setval(): a sequence, or the table of pg_get_serial_sequence()."""
-    for place, token in enumerate(words.tokens):
-        if token.text == "SETVAL" and words[place + 1] == "(":
-            inside = words.tokens[place + 2 : place + 5]
+    for position, token in enumerate(words.tokens):
+        if token.text == "SETVAL" and words[position + 1] == "(":
+            inside = words.tokens[position + 2 : position + 5]
             yield from [other.text for other in inside if other.kind == TokenKind.STRING][:1]
 
 
 def _lasting_names(words: Words) -> tuple[str, ...] | None:
-    """PostgreSQL does not tell whether a value is local. So a call that lasts must be sure to run, and to run alone."""
+    """PostgreSQL doesn't report whether a value is local, so a session-level call must be certain to run, alone."""
     casts = {at for at in range(len(words)) if words[at] == words[at + 1] == ":" and words[at + 2] in _PLAIN_CASTS}
     words = Words([token for at, token in enumerate(words.tokens) if casts.isdisjoint((at, at - 1, at - 2))])
     lasting, local = [], []
-    for place in _set_configs(words):
-        end = words.behind_parentheses(place + 1)
-        is_named = words[place + 3] == "," and words.tokens[place + 2].kind == TokenKind.STRING
-        name, flag = words.text(place + 2) if is_named else "", words.text(end - 2) if words[end - 3] == "," else ""
+    for position in _set_configs(words):
+        end = words.behind_parentheses(position + 1)
+        is_named = words[position + 3] == "," and words.tokens[position + 2].kind == TokenKind.STRING
+        name, flag = words.text(position + 2) if is_named else "", words.text(end - 2) if words[end - 3] == "," else ""
         if flag in ("true", "t", "on", "yes", "1"):
             local.append(name)
-        elif flag in ("false", "f", "off", "no", "0") and name and place in words.at_top():
+        elif flag in ("false", "f", "off", "no", "0") and name and position in words.at_top():
             lasting.append(name)
         else:
             return None
-    may_skip = words[0] != "SELECT" or any(words[place] in _MAY_SKIP for place in words.at_top())
+    may_skip = words[0] != "SELECT" or any(words[position] in _MAY_SKIP for position in words.at_top())
     return None if lasting and (may_skip or {"", *lasting}.intersection(local)) else tuple(lasting)
 
 
 def _by_column(sql: str, words: Words) -> tuple[str, str] | None:
-    selects = sum(words[place] == "SELECT" for place in range(len(words)))
+    selects = sum(words[position] == "SELECT" for position in range(len(words)))
     if selects > (words[0] == "SELECT") or words.has(("JOIN",)) or (words[0] == "UPDATE" and words.has(("FROM",))):
         return None
     if any("%s" in token.text for token in words.tokens if token.kind == TokenKind.NAME):
@@ -297,10 +297,10 @@ def savepoint_name(sql: str) -> str:
 
 
 def replayable(sql: str) -> str:
-    """A schema statement as it travels: an index is built inside the transaction, not concurrently."""
+    """Return a schema statement as it is replicated: an index is built in the transaction, not concurrently."""
     words = Words(postgresql_tokens(sql))
-    place = words.find(("CONCURRENTLY",))
-    if words[0] not in ("CREATE", "DROP", "ALTER", "REFRESH") or place < 0:
+    position = words.find(("CONCURRENTLY",))
+    if words[0] not in ("CREATE", "DROP", "ALTER", "REFRESH") or position < 0:
         return sql
-    token = words.tokens[place]
+    token = words.tokens[position]
     return sql[: token.start].rstrip() + sql[token.stop :]

@@ -1,8 +1,8 @@
-"""The shapes of PostgreSQL's tables, from the catalog, as capture and certification need them.
+"""PostgreSQL table schemas, read from the catalog for capture and certification.
 
-A table of the project's own schema goes by its name, one of another schema by `schema.table`. The image of a row is the
-text of its columns in their order, without generated columns. The whole image addresses a row of a table without a
-primary key. Thread-safety: a Schema belongs to one connection.
+A table in the project's own schema is identified by its name, and any other by `schema.table`. A row image is the text
+of the row's columns in order, excluding generated columns. In a table without a primary key, the whole image identifies
+the row. A Schema belongs to one connection and is not thread-safe.
 
 Tests: test_statements.py and test_transaction.py in tests/backends/postgresql.
 """
@@ -73,8 +73,8 @@ REPLICATED: Final = f"""c.relkind = 'r' AND c.relpersistence = 'p' AND c.relname
     AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')"""
 _NAMES: Final = f"""
 SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {REPLICATED}"""
-# Everything that belongs to a table: its file, columns, constraints, indexes and triggers. The labels of an enum are
-# part of it, since they change the text of rows. For composite types and names of objects, too much decides the text: a
+# Everything that defines a table: its file, columns, constraints, indexes and triggers. Enum labels are included,
+# because they change the text of rows. The text of composite types and object names depends on too much to track, so a
 # table with such a column always counts as changed.
 _DEFINITIONS: Final = f"""
 SELECT n.nspname, c.relname, md5(concat(c.relfilenode, ';',
@@ -104,7 +104,7 @@ WHERE n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')
     AND NOT EXISTS (SELECT 1 FROM pg_depend d WHERE d.objid = p.oid AND d.classid = 'pg_proc'::regclass
                     AND d.deptype = 'e')"""
 
-# Functions that may write, with those of extensions.
+# Functions that may write, including those of extensions.
 _VOLATILE: Final = """
 SELECT p.proname FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
 WHERE p.provolatile = 'v' AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')"""
@@ -143,14 +143,14 @@ class Table(TableSchema):
     referring: list[ForeignKey]
     # It has the project's own triggers, rules or policies, so a statement on it may read anything.
     is_opaque: bool
-    # Whether a value may be given for the automatic key.
+    # Whether an explicit value may be given for the auto-increment key.
     takes_keys: bool
-    # The sequence of the automatic key, quoted, with its schema; "": none.
+    # The auto-increment key's sequence, quoted and schema-qualified, or "".
     sequence: str
     # A materialized view: its rows come from a query.
     is_view: bool
-    # Positions of each deferrable unique constraint. PostgreSQL checks these by triggers, and none fires while an entry
-    # is applied. So apply.py checks them.
+    # The column positions of each deferrable unique constraint. PostgreSQL enforces these with triggers, which don't
+    # fire while an entry is applied, so apply.py checks them.
     deferrable: tuple[tuple[int, ...], ...]
     # A column may hold names of database objects (regclass, regconfig), whose text depends on the search_path.
     may_name_objects: bool
@@ -160,7 +160,7 @@ class Table(TableSchema):
         return f"raftlog.row_text({row})" if self.may_name_objects else f"{row}::text"
 
     def image(self, literal: str) -> Image:
-        """The image in the text of a whole row."""
+        """Convert the text of a whole row to its image."""
         return tuple(compress(fields(literal), self.is_stored))
 
     def literal(self, image: Sequence[Any]) -> str:
@@ -170,18 +170,18 @@ class Table(TableSchema):
         values = iter(image)
         return record(next(values) if is_stored else None for is_stored in self.is_stored)
 
-    # Statements. Keys come as one array of texts for each column, rows as one array of their texts.
+    # Statements. Keys are passed as one text array per column, and rows as one array of row literals.
 
     def key_arrays(self, rows: Sequence[Sequence[Any]]) -> list[list[Any]]:
         """`rows` begin with a key."""
         return [[row[number] for row in rows] for number in range(len(self.key))]
 
     def key_literal(self, row: Sequence[Any]) -> str:
-        """The one row of a table without a key."""
+        """Return the literal that identifies a row of a table without a key."""
         return record(row[: len(self.key)])
 
     def select_by_key(self) -> str:
-        """Gives (number of the key from 1, text of its row); of a table without a key, one row if it exists."""
+        """SQL that returns (1-based key number, row text). Without a primary key, one row if there is a match."""
         if self.hidden_key:
             return f"SELECT 1 FROM ONLY {self.sql_name} AS raftlog_row WHERE {self.image_text} = %s LIMIT 1"
         return (
@@ -195,18 +195,18 @@ class Table(TableSchema):
         return f"INSERT INTO {self.sql_name} ({listed}) OVERRIDING SYSTEM VALUE SELECT {values} FROM {self._rows_given}"
 
     def update_from_rows(self, changed: Sequence[int]) -> str:
-        """Rows whose keys stay."""
+        """SQL that updates rows whose keys don't change."""
         key = " AND ".join(f"target.{name} = given.{name}" for name in self.names(self.key))
         return f"{self._update(changed)} FROM {self._rows_given} WHERE {key}"
 
     def update_key(self, changed: Sequence[int]) -> str:
-        """One row: its new text, then its old key."""
+        """SQL that updates one row. Parameters: its new text, then its old key."""
         keys = self._keys_given.replace("AS given", "AS old_key")
         key = self._key_matches("target").replace("given.", "old_key.")
         return f"{self._update(changed)} FROM {self._rows_given}, {keys} WHERE {key}"
 
     def update_one(self, changed: Sequence[int]) -> str:
-        """One row of a table without a key: its new text, then its old image."""
+        """SQL that updates one row of a table without a key. Parameters: its new text, then its old image."""
         return f"{self._update(changed)} FROM {self._rows_given} WHERE target.ctid = {self._one}"
 
     def delete_by_key(self) -> str:
@@ -217,7 +217,7 @@ class Table(TableSchema):
         )
 
     def duplicates(self, positions: Sequence[int]) -> str:
-        """Gives a row if one of the rows with these keys has the same values in these columns as another row."""
+        """SQL that returns a row if any row with the given keys duplicates another row in these columns."""
         columns = ", ".join(self.names(positions))
         written = f"SELECT {columns} FROM {self.sql_name}"
         if not self.hidden_key:
@@ -259,15 +259,15 @@ class Table(TableSchema):
 
 @dataclass
 class Catalog:
-    """The tables after one entry that changed the schema. Each part is read when it is first needed.
+    """The tables as of one schema entry, loaded lazily.
 
-    Connections share it (known.py): dictionaries only grow, and two threads that read a part find the same.
+    Connections share it (known.py). That is safe because the dicts only grow, and concurrent loads get equal results.
     """
 
     by_oid: dict[int, Table] = field(default_factory=dict)
     by_name: dict[str, Table] = field(default_factory=dict)
     foreign_keys: list[ForeignKey] | None = None
-    names: dict[str, frozenset[str]] = field(default_factory=dict)  # a query -> the names that it gave
+    names: dict[str, frozenset[str]] = field(default_factory=dict)  # query -> the names that it returned
 
 
 class Schema:
@@ -292,7 +292,7 @@ class Schema:
 
     @contextmanager
     def apart(self) -> Iterator[None]:
-        """Inside, other connections get nothing that is read: the project's own code may be changing the schema."""
+        """Within this context nothing is shared with other connections, because project code may change the schema."""
         shared = self._catalog
         self._catalog = Catalog(dict(shared.by_oid), dict(shared.by_name), shared.foreign_keys, dict(shared.names))
         try:
@@ -310,7 +310,7 @@ class Schema:
         return ".".join(map(quoted, self._split(name)))
 
     def table(self, name: str) -> Table:
-        """Raises KeyError where there is none of this name."""
+        """Raises KeyError if there is no such table."""
         table_schema = self._catalog.by_name.get(name)
         return table_schema or self._load("n.nspname = %s AND c.relname = %s", *self._split(name))
 
@@ -344,7 +344,7 @@ class Schema:
         return self._names(_FUNCTIONS)
 
     def code(self) -> tuple[frozenset[str], frozenset[str]]:
-        """Names of functions that may write, and of tables with triggers or rules: not PostgreSQL's, nor raftlog's."""
+        """Return the names of the project's functions that may write, and of its tables with triggers or rules."""
         return self._names(_VOLATILE), self._names(_TRIGGERED)
 
     def _names(self, sql: str) -> frozenset[str]:

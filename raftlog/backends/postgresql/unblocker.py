@@ -1,4 +1,4 @@
-"""A thread that cancels local transactions that block the state machine: entries of the log go first."""
+"""A thread that cancels local transactions that block the state machine, because log entries take priority."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from raftlog.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.apply")
 
-# Seconds for which apply waits at least for the locks of a local transaction. At most it waits twice as long.
+# Apply waits at least this many seconds for a local transaction's locks, and at most twice as long.
 PATIENCE: Final = 0.1
 RECONNECT_AFTER: Final = 1.0  # seconds
-# The first time, a running statement is cancelled. The next time, or where a transaction waits for its client, the
-# connection is ended.
+# A running statement is cancelled first. If it still blocks the next time, or if the transaction is idle, its
+# connection is terminated.
 _UNBLOCK: Final = """
 SELECT a.pid, coalesce(a.application_name, ''), a.state, left(a.query, 200),
     CASE WHEN a.state = 'active' AND NOT a.pid = ANY(%s) THEN pg_cancel_backend(a.pid)
@@ -27,7 +27,7 @@ FROM pg_stat_activity a WHERE a.pid = ANY(pg_blocking_pids(%s))
 
 
 class Unblocker(threading.Thread):
-    """Cancels transactions that block one connection for longer than PATIENCE. Their applications meet a conflict.
+    """Cancels transactions that block one connection for longer than PATIENCE. The application sees a conflict.
 
     It lives as long as that connection: see ApplyPort.cancel_blockers() and Transaction.close().
     """
@@ -54,12 +54,12 @@ class Unblocker(threading.Thread):
             try:
                 with psycopg.Connection.connect(**self._parameters, autocommit=True) as connection:
                     self._watch(connection)
-            except psycopg.Error as error:  # also where this role may not end a transaction of another one
+            except psycopg.Error as error:  # including when this role may not terminate another role's transaction
                 fields = log_fields("database_unusable", reason=str(error).strip())
                 logger.warning(
-                    "cannot end what holds up the log, trying again: %s. "
+                    "cannot terminate a transaction that blocks the log, retrying: %s. "
                     "If permission is denied, run `GRANT pg_signal_backend TO` the node's role. A superuser's "
-                    "transaction must be ended by hand",
+                    "transaction must be terminated manually",
                     str(error).strip(),
                     extra=fields,
                 )
@@ -72,8 +72,8 @@ class Unblocker(threading.Thread):
                 blockers = connection.execute(_UNBLOCK, ([pid for pid, *_ in blockers], self._pid)).fetchall()
                 for pid, name, state, query, _ in blockers:
                     logger.warning(
-                        "process %d of the database (%s, %s) held up the log, and was cancelled. Run it again; "
-                        "if this happens often, make it shorter: %s",
+                        "database process %d (%s, %s) blocked the log and was cancelled. Retry the transaction, "
+                        "and shorten it if this happens often: %s",
                         pid,
                         name or "no name",
                         state,

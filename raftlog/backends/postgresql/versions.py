@@ -1,7 +1,7 @@
-"""The marks of certification (state_machine/transactions/versions.py) in PostgreSQL, and the counters of automatic keys.
+"""PostgreSQL storage for row and table versions (state_machine/transactions/versions.py) and auto-increment counters.
 
-One connection at a time applies entries: that of the node's state-machine thread, or the holder of the advisory lock
-where entries are applied inline.
+Only one connection at a time applies entries: that of the node's apply thread or, when entries are applied inline, the
+holder of the advisory lock.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ WHERE given.value BETWEEN q.seqmin AND q.seqmax AND coalesce(pg_sequence_last_va
 
 
 class Versions(versions.Versions):
-    """`schema` holds raftlog's tables. Each statement names it, since a session may look for names elsewhere."""
+    """`schema` holds raftlog's tables. Every statement names it, because the search_path may not include it."""
 
     vendor = "postgresql"
     placeholder = "%s"
@@ -51,15 +51,15 @@ class Versions(versions.Versions):
         self._sequences: dict[str, int] = {}
 
     def counter(self, name: str) -> int:
-        """The last automatic key that was given out for table `name`; 0: none."""
+        """Return the last auto-increment key allocated for table `name`, or 0."""
         return int(self._rows("SELECT max(value) FROM {}raftlog_counters WHERE name = %s", name)[0][0] or 0)
 
     def set_counter(self, name: str, value: int) -> None:
-        """It is written at once, so that a savepoint undoes it with the rows."""
+        """Write the counter immediately, so that rolling back to a savepoint reverts it along with the rows."""
         self._cursor.execute(_SET_COUNTER.format(SQL(self.own), name, value), prepare=False)
 
     def move_sequence(self, sequence: str, value: int) -> None:
-        """Before the commit, the sequence must pass `value`. No verdict depends on sequences."""
+        """Advance the sequence past `value` before the commit. No apply result depends on sequences."""
         if sequence:
             self._sequences[sequence] = max(self._sequences.get(sequence, 0), value)
 

@@ -178,7 +178,7 @@ def test_a_lasting_setting_that_would_be_lost_is_refused_before_it_runs(hosts):
         "SELECT set_config('x.who', 'ann', 1 = 2)",
         "SELECT set_config('x.who', 'ann', false), set_config('x.who', 'bob', true)",
     ):
-        with pytest.raises(NotReplicable, match="a statement of its own"), transaction.atomic(one.alias):
+        with pytest.raises(NotReplicable, match="a separate statement"), transaction.atomic(one.alias):
             one.run(sql)
     assert one.run("SELECT count(*), current_setting('x.who', true) FROM plain") == [(0, None)]
 

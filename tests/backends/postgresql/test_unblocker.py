@@ -25,7 +25,7 @@ def test_a_role_that_may_not_cancel_tries_again(caplog):
                     owner.execute("LOCK TABLE locked")
                     unblocker.begun()
                     reader.start()
-                    wait_until(lambda: "cannot end what holds up the log" in caplog.text)
+                    wait_until(lambda: "cannot terminate a transaction that blocks the log" in caplog.text)
                 reader.join(30)
                 assert unblocker.is_alive()
                 unblocker.stop()
