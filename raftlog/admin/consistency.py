@@ -54,7 +54,7 @@ class Comparison:
                 digest.begin()
                 digest.follow(self._note)
                 self.found = report(digest)
-        except Exception as error:  # the page displays any error
+        except Exception as error:  # noqa: BLE001  (the page displays any error)
             self.error = f"{type(error).__name__}: {error}"
 
     def _note(self, members: list[MemberDigest]) -> None:

@@ -97,7 +97,7 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
                 finally:
                     with contextlib.suppress(Exception):  # otherwise the layer would fill a channel that nobody reads
                         await channels.group_discard(followed, channel)
-            except Exception as error:  # depends on the project's channel layer
+            except Exception as error:  # noqa: BLE001  (depends on the project's channel layer)
                 reason = f"{type(error).__name__}: {error}"
                 logger.info("live updates are off: %s", reason, extra=log_fields("live_off", reason=reason))
                 text = _("The channel layer is not responding (%(error)s). Check CHANNEL_LAYERS.")
