@@ -1,4 +1,4 @@
-"""The site, which `manage.py raft run` serves beside raft. With DEBUG it has static files too."""
+"""The ASGI application that `manage.py raft run` serves. With DEBUG it also serves static files."""
 
 import os
 

@@ -1,12 +1,12 @@
-"""Settings of the demo: a small bank whose database is replicated.
+"""Settings for the demo, a small bank with a replicated database.
 
-With no environment variable at all it is one node. Several nodes share these settings and differ in:
+By default it runs as a single node. Multiple nodes share these settings and differ in these environment variables:
 
 - RAFTLOG_NODE_ID: the name of this node, such as b
 - RAFTLOG_MEMBERS: all nodes, as in a=ws://127.0.0.1:8001,b=ws://127.0.0.1:8002,c=ws://127.0.0.1:8003
-- RAFTLOG_DATA_DIR: the folder of this node (default: demo-data/<node id> beside manage.py)
-- RAFTLOG_DATABASE: the SQLite file of this node (default: db.sqlite3 in that folder)
-- RAFTLOG_OPTIONS: more keys of RAFTLOG, as a JSON object
+- RAFTLOG_DATA_DIR: this node's data directory (default: demo-data/<node id> next to manage.py)
+- RAFTLOG_DATABASE: this node's SQLite file (default: db.sqlite3 in that directory)
+- RAFTLOG_OPTIONS: additional RAFTLOG settings, as a JSON object
 """
 
 import json

@@ -10,6 +10,6 @@ from demo_site.bank import views
 urlpatterns = [
     path("", views.front, name="front"),
     path("admin/", admin.site.urls),
-    path("favicon.ico", RedirectView.as_view(url=static("bank/icon.svg"))),  # of the admin's pages too
+    path("favicon.ico", RedirectView.as_view(url=static("bank/icon.svg"))),  # also used by the admin
     path("raft/", include("raftlog.urls")),
 ]

@@ -1,4 +1,4 @@
-"""For app processes (gunicorn, say) beside `manage.py raft run`: they propose through the host's node."""
+"""The WSGI application, for servers such as Gunicorn. They propose writes through the host's `manage.py raft run`."""
 
 import os
 

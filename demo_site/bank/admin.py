@@ -1,4 +1,4 @@
-"""The bank in Django's admin: what is written here is replicated like everything else."""
+"""The bank in Django's admin. Changes made here are replicated like any other write."""
 
 from django.contrib import admin
 from django.db.models import F
@@ -27,7 +27,7 @@ class AccountAdmin(admin.ModelAdmin):
 
 
 class ReadOnlyAdmin(admin.ModelAdmin):
-    """Money moves by commands and payments only: a row by itself would move none."""
+    """Read-only, because adding or editing a row would not move any money."""
 
     list_select_related = ["source", "target"]
 

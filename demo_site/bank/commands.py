@@ -1,6 +1,6 @@
-"""The commands of the bank. Each runs on every node, in the same order, with the same result.
+"""The bank's commands. Each runs on every node, in the same order and with the same result.
 
-So a command takes time and random numbers from `ctx`, and never from its machine.
+A command must therefore get the time and random numbers from `ctx`, never from its host.
 """
 
 from django.db.models import F
@@ -15,7 +15,7 @@ class NotEnoughMoney(Exception):
 
 @command
 def open_account(ctx, *, name: str, balance: int = 0) -> int:
-    """A new account, with what is paid in at once (cents); returns its number. A name that is taken is refused."""
+    """Open an account with an initial balance in cents and return its id. The name must be unique."""
     if balance < 0:
         raise ValueError(f"balance is {balance}; it cannot be negative")
     return Account.objects.create(name=name, balance=balance, paid_in=balance).pk
@@ -23,9 +23,9 @@ def open_account(ctx, *, name: str, balance: int = 0) -> int:
 
 @command
 def pay_in(ctx, *, name: str, amount: int) -> None:
-    """`name` pays in `amount` cents; the first time, that opens an account."""
+    """Deposit `amount` cents for `name`, opening an account if there is none."""
     if amount < 1:
-        raise ValueError(f"amount is {amount}; at least 1 can be paid in")
+        raise ValueError(f"amount is {amount}; it must be at least 1")
     account = Account.objects.filter(name=name)
     if not account.update(balance=F("balance") + amount, paid_in=F("paid_in") + amount):
         Account.objects.create(name=name, balance=amount, paid_in=amount)
@@ -35,7 +35,7 @@ def pay_in(ctx, *, name: str, amount: int) -> None:
 def transfer(ctx, *, source: str, target: str, amount: int, reference: str = "") -> int:
     """Move `amount` cents; returns the transfer's number."""
     if amount < 1:
-        raise ValueError(f"amount is {amount}; at least 1 can be moved")
+        raise ValueError(f"amount is {amount}; it must be at least 1")
     if source == target:
         raise ValueError(f"{source} is both source and target")
     payer = Account.objects.get(name=source)

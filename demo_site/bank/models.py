@@ -1,11 +1,12 @@
-"""The bank: accounts that have money, transfers and payments that say how it moved.
+"""The bank's models: accounts, and the transfers and payments between them. All are ordinary Django models.
 
-Ordinary models. A transfer is a command (commands.py) and runs on every node: right for accounts that everybody
-uses. A payment is plain Django code (payments.py): it runs once, and its rows go to the other nodes.
-Two things always hold, on every node, whatever is killed (`audit` says what does not):
+A transfer is a command (commands.py) and runs on every node, which suits heavily contended accounts. A payment is plain
+Django code (payments.py) that runs once, and its rows are replicated to the other nodes.
 
-- no balance is ever negative;
-- no money is made or lost: what an account has is what was paid in, and what transfers and payments brought and took.
+Two invariants hold on every node, whichever processes are killed (`audit` reports violations):
+
+- No balance is ever negative.
+- No money is created or lost: a balance is the account's deposits, plus what it received, minus what it sent.
 """
 
 from django.db import models
@@ -41,7 +42,7 @@ class Transfer(models.Model):
 
 
 class Payment(models.Model):
-    # Chosen by the one who pays, so that who does not know whether it was made can pay again, and it is made once.
+    # Chosen by the payer, so that a payment with an unknown outcome can be retried without being made twice.
     reference = models.CharField(max_length=64, primary_key=True)
     source = models.ForeignKey(Account, on_delete=models.PROTECT, related_name="paid")
     target = models.ForeignKey(Account, on_delete=models.PROTECT, related_name="received")

@@ -1,4 +1,4 @@
-"""A payment: plain Django code in a transaction, which knows nothing of nodes."""
+"""A payment: plain Django code in a transaction, unaware of replication."""
 
 from django.db import transaction
 from django.db.models import F
@@ -10,10 +10,10 @@ from raftlog import retry_on_conflict
 
 @retry_on_conflict
 def pay(*, reference: str, source: int, target: int, amount: int) -> None:
-    """Move `amount` cents between accounts (their ids), once for each reference however often it is called.
+    """Move `amount` cents between the accounts with these ids, at most once per reference.
 
-    Raises NotEnoughMoney, and what a commit can raise. After an unknown outcome it may be called again, also on another
-    node: the transaction reads whether its payment is there, and that read is certified.
+    Raises NotEnoughMoney, or any error from the commit. It is safe to retry after an unknown outcome, even on another
+    node, because the transaction checks whether the payment exists and that read is certified.
     """
     with transaction.atomic():
         if Payment.objects.filter(pk=reference).exists():

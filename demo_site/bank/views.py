@@ -1,4 +1,4 @@
-"""One page: what this node's database holds, and forms that propose commands."""
+"""A single page that shows this node's data, with forms that propose commands."""
 
 from django.conf import settings
 from django.contrib import messages
@@ -12,7 +12,7 @@ from raftlog import RaftlogError
 
 
 def front(request: HttpRequest) -> HttpResponse:
-    """GET shows the bank as this node has it; POST proposes a command and comes back."""
+    """GET shows the bank as this node sees it. POST proposes a command and redirects back."""
     if request.method == "POST":
         try:
             messages.success(request, _act(request.POST))
@@ -30,7 +30,7 @@ def front(request: HttpRequest) -> HttpResponse:
 
 
 def _act(form) -> str:
-    """Raises what the command raised, or why it could not be proposed."""
+    """Propose the command. Raises the command's exception, or an error if it could not be proposed."""
     if form.get("action") == "open":
         name = form.get("name", "").strip()
         if not name:

@@ -1,4 +1,4 @@
-"""The databases of all nodes, read as files: held to the ledger, to the bank's rules, and to each other."""
+"""Reads every node's database file and checks it against the ledger, the bank's invariants and the other nodes."""
 
 import hashlib
 import sqlite3
@@ -65,7 +65,7 @@ def compare(databases: Mapping[str, Path], acknowledged: Iterable[str], refused:
 
 
 def audit(database: sqlite3.Connection) -> Iterator[str]:
-    """A text for each account whose balance is negative, or does not fit its transfers."""
+    """Yield a message for each account whose balance is negative or does not match its transfers."""
     moved = """
         WITH moved AS (
             SELECT source_id, target_id, amount FROM bank_transfer
@@ -84,13 +84,13 @@ def audit(database: sqlite3.Connection) -> Iterator[str]:
 
 
 def tables(database: sqlite3.Connection) -> list[str]:
-    """All that are the same on every node, raftlog's own included; not SQLite's."""
+    """Return the tables that must be identical on every node, including raftlog's but not SQLite's."""
     names = [name for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table' ORDER BY name")]
     return [name for name in names if not name.startswith("sqlite_") and name not in NODE_LOCAL_TABLES]
 
 
 def content_hash(database: sqlite3.Connection, table: str) -> str:
-    """Of all rows and all columns, types included, in an order that depends on nothing but the rows."""
+    """Hash all values and their types, independently of the order of the rows."""
     hasher = hashlib.blake2b(digest_size=16)
     rows = sorted(repr(row) for row in database.execute(f'SELECT * FROM "{table}"'))
     for row in rows:

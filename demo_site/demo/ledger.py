@@ -10,9 +10,9 @@ from raftlog.runtime import clock
 
 
 class Ledger:
-    """Hands out `total` writes, and notes the outcome of each. Thread-safe.
+    """Hands out `total` writes and records the outcome of each. Thread-safe.
 
-    `payments` of the writes are payments, spread evenly over the run. The others are transfers.
+    `payments` is how many of them are payments, spread evenly over the run. The rest are transfers.
     """
 
     def __init__(self, total: int, payments: int = 0) -> None:
@@ -63,12 +63,12 @@ class Ledger:
             self._times.append(now)
 
     def refuse(self, reference: str) -> None:
-        """The command itself raised, which is an answer too: it changed nothing."""
+        """Record that the command raised an exception, so it is known to have changed nothing."""
         with self._lock:
             self._refused.add(reference)
 
     def give_up(self, reference: str, error: BaseException) -> None:
-        """No answer: it may have been applied, once, or not."""
+        """Record an unknown outcome: the write was applied either once or not at all."""
         with self._lock:
             self._unknown.add(reference)
             self._errors.append(f"{reference}: {type(error).__name__}: {error}")

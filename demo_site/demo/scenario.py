@@ -1,4 +1,4 @@
-"""The story itself: start, write, kill, elect, restart, catch up, compare."""
+"""The demo's scenario: start, write, kill, elect, restart, catch up, compare."""
 
 import math
 import secrets
@@ -13,7 +13,7 @@ from demo_site.demo.writers import Writers, open_accounts
 from raftlog.runtime import clock
 from raftlog.testing.processes import POLL_INTERVAL, NodeProcess, ProcessCluster, ProcessTimeout, leader_of
 
-KILL_AT = 0.35  # of all writes acknowledged: the nodes are killed
+KILL_AT = 0.35  # the share of writes after which the nodes are killed
 RESTART_AT = 0.65  # … and started again
 ACCOUNTS = 20
 PAYMENTS = 0.1  # the share of payments, which are transactions of the ORM; the other writes are commands
@@ -23,7 +23,7 @@ WRITE_TIMEOUT = 120.0  # seconds without any progress
 
 @dataclass
 class Result:
-    """The demo's answer; the keys of --json."""
+    """The demo's result. The fields are the keys of --json."""
 
     ok: bool = False
     nodes: int = 0
@@ -35,7 +35,7 @@ class Result:
     databases_equal: bool = False
     failover_ms: float | None = None  # from the kill until another node says that it leads
     write_gap_ms: float | None = None  # longest time without an acknowledged write around the kill
-    catch_up_ms: float | None = None  # from starting the processes until all that was committed then is applied
+    catch_up_ms: float | None = None  # from the restart until everything committed before it is applied
     unknown: int = 0  # neither acknowledged nor refused
     problems: list[str] = field(default_factory=list)
 
@@ -44,7 +44,7 @@ class Result:
 
 
 class Scenario:
-    """Runs in one thread, besides the writers'. `cluster` must not be started; `prepare` gets a node with tables."""
+    """Runs in one thread alongside the writers. `cluster` must not be started; `prepare` gets a migrated node."""
 
     def __init__(
         self,
@@ -77,27 +77,27 @@ class Scenario:
                 self._wait_for_writes(RESTART_AT)
                 now = clock.monotonic()
                 self.result.write_gap_ms = _ms(self.ledger.longest_gap(killed_at, now))
-                self.story.say(f"writes stood still for {self.result.write_gap_ms} ms", "bold")
+                self.story.say(f"writes paused for {self.result.write_gap_ms} ms", "bold")
                 self._restart()
             self._wait_for_writes(1.0)
             self.result.transactions = self.ledger.paid_count
         self._compare()
         return self.result
 
-    # The chapters
+    # The steps
 
     def _start(self) -> None:
-        self.story.say(f"starting {len(self.cluster)} nodes, each with a database and a log of its own")
+        self.story.say(f"starting {len(self.cluster)} nodes, each with its own database and log")
         self.cluster.start()
         self._wait_until(lambda statuses: leader_of(statuses) is not None, START_TIMEOUT, "a first leader")
         leader = self.cluster.wait_for_leader(START_TIMEOUT)
         self.story.say(f"{leader} was elected, in term {self._term(leader)}", "bold green")
-        self.story.say("manage.py migrate, on one node for all of them")
+        self.story.say("running manage.py migrate on one node, which migrates them all")
         self.cluster.migrate()
         self.prepare(self.cluster[leader])
 
     def _kill(self) -> float:
-        """Kill the leader, and followers besides it; returns when. Ends once another node leads."""
+        """Kill the leader and any extra followers, and wait for a new leader. Returns the time of the kill."""
         leader = self.cluster.wait_for_leader(START_TIMEOUT)
         term = self._term(leader)
         followers = [node.node_id for node in self.cluster if node.node_id != leader]
@@ -107,7 +107,7 @@ class Scenario:
         killed_at = clock.monotonic()
         self.cluster.kill(self.down)
         self.story.say(
-            f"kill -9 {names}, with {self.ledger.acknowledged_count} writes acknowledged and writers at work",
+            f"kill -9 {names}, with {self.ledger.acknowledged_count} writes acknowledged and more in flight",
             "bold red",
         )
 
@@ -133,7 +133,7 @@ class Scenario:
         for node_id in sorted(restarted):
             self.cluster[node_id].start()
         names = ", ".join(sorted(restarted))
-        self.story.say(f"starting {names} again; {committed} entries are committed")
+        self.story.say(f"restarting {names}; {committed} entries are committed")
 
         def caught_up(statuses: dict[str, Any]) -> bool:
             found = [statuses[node_id] for node_id in restarted]
@@ -141,7 +141,7 @@ class Scenario:
 
         self._wait_until(caught_up, START_TIMEOUT, f"{names} catching up")
         self.result.catch_up_ms = _ms(clock.monotonic() - started_at)
-        self.story.say(f"{names} caught up, {self.result.catch_up_ms} ms after the start of the process", "bold green")
+        self.story.say(f"{names} caught up, {self.result.catch_up_ms} ms after restarting", "bold green")
 
     def _compare(self) -> None:
         index = self.cluster.wait_all_applied(START_TIMEOUT)
@@ -163,24 +163,24 @@ class Scenario:
     # Waiting
 
     def _wait_for_writes(self, share: float) -> None:
-        """Until that share of all commands has been answered. Raises ProcessTimeout where nothing moves any more."""
+        """Wait until that share of all writes has been answered. Raises ProcessTimeout if progress stops."""
         moved_at, last = clock.monotonic(), -1
         while (answered := self.ledger.answered_count) < share * self.ledger.total:
             if answered != last:
                 moved_at, last = clock.monotonic(), answered
-            statuses = self._look()
+            statuses = self._poll()
             if clock.monotonic() - moved_at > WRITE_TIMEOUT:
                 raise ProcessTimeout(f"no write was answered for {WRITE_TIMEOUT} s\n{self.cluster.describe(statuses)}")
             clock.sleep(0.1)
 
     def _wait_until(self, reached: Callable[[dict[str, Any]], bool], timeout: float, what: str) -> None:
         deadline = clock.monotonic() + timeout
-        while not reached(statuses := self._look()):
+        while not reached(statuses := self._poll()):
             if clock.monotonic() > deadline:
                 raise ProcessTimeout(f"{what}: not within {timeout} s\n{self.cluster.describe(statuses)}")
             clock.sleep(POLL_INTERVAL)
 
-    def _look(self) -> dict[str, Any]:
+    def _poll(self) -> dict[str, Any]:
         self.cluster.refuse_dead()
         statuses = self.cluster.statuses()
         self.story.show(statuses, self.down, self.ledger.acknowledged_count)

@@ -1,4 +1,4 @@
-"""How the demo tells what happens: a table that moves in a terminal, plain lines elsewhere."""
+"""The demo's progress output: a live table in a terminal, and plain lines otherwise."""
 
 from collections.abc import Mapping
 from typing import Any, TextIO

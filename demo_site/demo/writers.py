@@ -1,6 +1,6 @@
 """Application processes, one on each host, which move money through the node of their host.
 
-If that node is killed, its process waits until the node is back. The processes of the other hosts go on.
+If that node is killed, its process waits for it to come back, while the other hosts' processes continue.
 """
 
 import json
@@ -23,7 +23,7 @@ def open_accounts(node: NodeProcess, count: int) -> dict[str, int]:
 
 
 def print_new_accounts(count: int) -> None:
-    """The work of open_accounts(), in a process beside the node."""
+    """Do the work of open_accounts(), in a process on the node's host."""
     from demo_site.bank.commands import open_account
 
     names = [f"account {number}" for number in range(1, count + 1)]

@@ -1,1 +1,1 @@
-"""The page that shows how Raft works, on real nodes whose messages can be held back."""
+"""An interactive page that shows how Raft works, using real nodes whose messages can be delayed."""

@@ -1,10 +1,9 @@
-"""Slow motion: a connection between two nodes that holds back what is new in its messages, as a slow network would.
+"""Slow motion: a connection between two nodes that delays new information, as a slow network would.
 
-New are entries, the news that they are on a disk, the news that they are committed, and votes. Other messages pass at
-once. They say that their sender is still there, so no node takes another one for dead. Raft bears it that messages are
-late, change their order, or get lost.
+New information means entries, acknowledgements, commit index updates and votes. Other messages pass immediately and
+serve as heartbeats, so no node thinks that another has failed. Raft tolerates late, reordered and lost messages.
 
-No thread sends the held messages. The next message that passes takes along what is due, ten times a second.
+There is no sender thread. Held messages that are due go out with the next message that passes, ten times a second.
 """
 
 from __future__ import annotations
@@ -25,13 +24,13 @@ PIECE: Final = 100  # entries of one message in slow motion
 PIECE_INTERVAL: Final = 0.1  # seconds between two pieces of a longer one
 WAITS: Final = float("inf")
 UNKNOWN: Final = -1
-VOTES: Final = ("vote", "no")  # they need no step: a candidate waits only so long
+VOTES: Final = ("vote", "no")  # these never wait for a step, because the election would time out
 
 
 class Pace:
-    """How long the messages of this process are held. Its fields change at any time."""
+    """How long this process delays messages. The fields may change at any time."""
 
-    seconds = 0.0  # that a message is on its way; 0: none is held
+    seconds = 0.0  # the delay of each message; 0 disables it
     by_steps = False  # whether a message leaves only once `step` changes
     step = 0
 
@@ -58,16 +57,16 @@ class Gate:
         self.reset()
 
     def reset(self) -> None:
-        """The connection or the term is new, or the peer lacks something: what was on its way is lost."""
+        """Drop all held messages, because the connection or term is new or the peer is missing entries."""
         self.held: tuple[Held, ...] = ()
         self._term = 0
         self._has_voted = False
-        # The highest indices that the other side has or is about to get. UNKNOWN: the next message says so.
+        # The highest indices that the peer has or is about to receive. UNKNOWN until the next message.
         self._entries = 0
         self._stored = self._told = self._will_tell = UNKNOWN
 
     def pass_on(self, messages: Sequence[PeerMessage]) -> list[PeerMessage]:
-        """The messages that may go on now: those that are due, and those with nothing new."""
+        """Return the messages to deliver now: those that are due, and those with no new information."""
         now = self._now()
         if self._step != Pace.step:
             self._step = Pace.step
@@ -85,7 +84,7 @@ class Gate:
         return passing
 
     def _note(self, message: Any) -> None:
-        """This message goes on."""
+        """Record that this message is being delivered."""
         if type(message) is AppendEntries:
             self._told = max(self._told, message.leader_commit)
             self._entries = max(self._entries, message.entries.last_index if message.entries.payloads else 0)
@@ -93,7 +92,7 @@ class Gate:
             self._stored = max(self._stored, message.match_index)
 
     def _without_news(self, message: Any, now: float) -> Iterator[PeerMessage]:
-        """Hold back what is new in `message`, and give the rest."""
+        """Hold back the new information in `message` and yield the rest."""
         if type(message) is AppendEntries:
             told = max(self._told, self._will_tell)
             if message.entries.payloads:
@@ -110,14 +109,14 @@ class Gate:
                 self._stored = message.match_index
                 return
         elif type(message) is RequestVoteResponse and not message.pre_vote:
-            if not self._has_voted:  # a candidate asks again and again
+            if not self._has_voted:  # a candidate repeats its request
                 self._has_voted = True
                 self._hold("vote" if message.vote_granted else "no", message, 0, 0, now)
             return
         yield message
 
     def _hold_entries(self, message: AppendEntries, now: float) -> None:
-        """A leader without an answer sends its entries again. Only those count that are not on their way yet."""
+        """Hold only the entries that are not yet in flight, because a leader resends unacknowledged entries."""
         first, last = max(message.entries.first_index, self._entries + 1), message.entries.last_index
         for number, start in enumerate(range(first, last + 1, PIECE)):
             end = min(last, start + PIECE - 1)
@@ -137,15 +136,15 @@ def part(message: AppendEntries, first: int, last: int) -> AppendEntries:
 
 
 class HeldChannel(WebSocketPeerChannel):
-    """The connection by which a node asks a peer, with a gate for the questions and one for the answers."""
+    """A node's outgoing connection to a peer, with one gate for requests and one for responses."""
 
-    # All of this process.
+    # All channels of this process.
     channels: list[HeldChannel] = []
 
     def __init__(self, peer_id: str, *arguments: Any, **options: Any) -> None:
         self.peer_id = peer_id
         self.questions, self.answers = Gate(), Gate()
-        # Set by the thread that reads, for the one that sends: the peer lacks entries that were sent.
+        # Set by the reading thread to tell the sending thread that the peer is missing entries.
         self._restart = False
         super().__init__(peer_id, *arguments, **options)
         self.channels.append(self)

@@ -1,6 +1,7 @@
-"""The room behind the page: the nodes, the wires between them, and what they tell of themselves.
+"""The cluster behind the page: the nodes, the network between them, and the state that they report.
 
-All of it runs in the event loop of the page's server. That is the main thread, whose end would end the nodes.
+Everything runs in the page server's event loop. That is in the main thread, because the nodes exit with the thread that
+started them.
 """
 
 import asyncio
@@ -12,31 +13,32 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from demo_site.room.held import VOTES
 from demo_site.room.story import Story
-from demo_site.room.view import View
-from demo_site.room.witness import FOLDER, MAX_BYTES, ROOM, open_socket
+from demo_site.room.view import SHOWN, View, health_of
+from demo_site.room.witness import DIRECTORY_VARIABLE, MAX_BYTES, ROOM, open_socket
 from raftlog.runtime import clock
 from raftlog.testing.processes import ProcessCluster, free_ports, node_names
 from tests.torture.proxy import ProxyNetwork
 
-# A killed leader is missed at once, since its connections end. One that is cut off is missed after this time.
-ELECTION_TIMEOUT = 1.5  # seconds. In slow motion votes travel nearly as long
+# A killed leader is noticed immediately, because its connections close. A partitioned one is noticed after this time.
+ELECTION_TIMEOUT = 1.5  # seconds; in slow motion, votes take nearly this long
 FLIGHT = 0.9  # seconds that a message takes in slow motion
 PACES = {"live": (0.0, False), "slow": (FLIGHT, False), "steps": (FLIGHT, True)}
-LOOK_INTERVAL = 0.05  # seconds
-BANK_INTERVAL = 0.4  # seconds between two looks at the nodes' rows
-SILENT = 2.5  # seconds without a sign of life: a node that starts
+POLL_INTERVAL = 0.05  # seconds
+BANK_INTERVAL = 0.4  # seconds between reads of the nodes' rows
+SILENT = 2.5  # seconds without a report after which a node counts as starting
 KEPT_ENTRIES = 60
 
 
 class Room:
-    """Made and started before the event loop runs, healed and closed after it."""
+    """Created and started before the event loop runs, then healed and closed after it ends."""
 
     def __init__(self, count: int, directory: Path, command: tuple[str, ...], environment: dict[str, str]) -> None:
         names = node_names(count)
         ports = free_ports(2 * count)
-        self._folder = TemporaryDirectory(prefix="raftlog-room-")  # a short path, as sockets need
-        self._socket = open_socket(Path(self._folder.name) / ROOM)
+        self._socket_directory = TemporaryDirectory(prefix="raftlog-room-")  # a short path, as sockets need
+        self._socket = open_socket(Path(self._socket_directory.name) / ROOM)
         self.network = ProxyNetwork(names, ports)
         self.site_ports = dict(zip(names, ports[count:], strict=True))
         self.cluster = ProcessCluster(
@@ -46,10 +48,10 @@ class Room:
             command=command,
             options={"CLUSTER": "demo", "MEMBERS": self.network.members, "ELECTION_TIMEOUT": ELECTION_TIMEOUT},
             node_options=self.network.node_options(),
-            environment=environment | {FOLDER: self._folder.name},
+            environment=environment | {DIRECTORY_VARIABLE: self._socket_directory.name},
         )
         self.majority = count // 2 + 1
-        # The last words of each node, and when they came. A killed node has told what is still on its disk.
+        # Each node's last report, and when it arrived. For a killed node, it describes what is on its disk.
         self.seen: dict[str, dict[str, Any]] = {name: {} for name in names}
         self._heard_at = dict.fromkeys(names, float("-inf"))
         self._groups: list[frozenset[str]] = []  # the network is cut between them and the rest
@@ -65,53 +67,53 @@ class Room:
         self.cluster.start()
         self.cluster.wait_for_leader(120)
         self.cluster.migrate()
-        self.view.look(self)
+        self._refresh_view()
 
     def heal(self) -> int:
-        """Bring everything back, and wait for the last payments. Returns the index that all have applied.
+        """Restore all nodes and wait for the last payments. Returns the index that all have applied.
 
         Raises ProcessTimeout.
         """
         for node_id in self.seen:
             self.bring_back(node_id)
         self.cluster.wait_for_leader(60)
-        self._step += 1  # a node that says this number has got every payment that was sent before
+        self._step += 1  # a node that reports this step has received every earlier payment
         self.set_pace("live")
         self._socket.settimeout(60)
         while any(seen["step"] != self._step or seen["proposing"] for seen in self.seen.values()):
-            self._hear()
+            self._receive()
         return self.cluster.wait_all_applied(120)
 
     def close(self) -> None:
         self.cluster.close()
         self.network.close()
         self._socket.close()
-        self._folder.cleanup()
+        self._socket_directory.cleanup()
 
-    # Nodes and wires
+    # Nodes and network
 
     def kill(self, *node_ids: str) -> None:
         self.cluster.kill(node_ids)
-        self.view.look(self)
+        self._refresh_view()
 
     def cut(self, *node_ids: str) -> None:
         """Cut the network between these nodes and all others."""
         self._groups.append(frozenset(node_ids))
-        self._cut_wires()
+        self._partition()
 
     def bring_back(self, node_id: str) -> None:
         node = self.cluster[node_id]
         self._groups = [rest for group in self._groups if (rest := group - {node_id})]
-        self._cut_wires()
+        self._partition()
         if not node.is_running:
             self._heard_at[node_id] = float("-inf")
             node.start()
-        self.view.look(self)
+        self._refresh_view()
 
-    def _cut_wires(self) -> None:
+    def _partition(self) -> None:
         pairs = {(a, b) for a in self.seen for b in self.seen if not self.can_reach(a, b)}
         self.network.cut(pairs)
-        self.view.look(self)
+        self._refresh_view()
 
     def can_reach(self, one: str, other: str) -> bool:
         return all((one in group) == (other in group) for group in self._groups)
@@ -129,7 +131,7 @@ class Room:
         self._send_pace(self.seen)
 
     def step(self) -> None:
-        """Let go what waits for a step."""
+        """Release the messages that are waiting for a step."""
         self._step += 1
         self._send_pace(self.seen)
 
@@ -137,49 +139,51 @@ class Room:
         for node_id in node_ids:
             self._send(node_id, {"pace": [*PACES[self.pace], self._step]})
 
-    # Messages from the nodes and to them
+    # Messages to and from the nodes
 
     async def run(self) -> None:
-        """Listen and look until the event loop ends."""
-        asyncio.get_running_loop().add_reader(self._socket, self._hear)
+        """Receive reports and refresh the view until the event loop ends."""
+        asyncio.get_running_loop().add_reader(self._socket, self._receive)
         while True:
-            self.view.look(self)
-            await asyncio.sleep(LOOK_INTERVAL)
+            self._refresh_view()
+            await asyncio.sleep(POLL_INTERVAL)
 
     async def run_banks(self) -> None:
-        """Look at the nodes' rows until the event loop ends. A busy disk may hold that up."""
+        """Read the nodes' rows until the event loop ends. This is separate from run(), as a busy disk may delay it."""
         while True:
-            await self.view.look_at_banks(self)
+            for node in self.cluster:
+                if node.is_running:
+                    await self.view.show_bank(node.node_id, node.database, self.seen[node.node_id].get("applied"))
             await asyncio.sleep(BANK_INTERVAL)
 
     def _send(self, node_id: str, message: dict[str, Any]) -> bool:
-        """Whether the node will get it. One that is down does not."""
+        """Return whether the message was sent, which fails if the node is down."""
         try:
-            self._socket.sendto(json.dumps(message).encode(), f"{self._folder.name}/{node_id}")
+            self._socket.sendto(json.dumps(message).encode(), f"{self._socket_directory.name}/{node_id}")
         except OSError:
             return False
         return True
 
-    def _hear(self) -> None:
-        told = json.loads(self._socket.recv(MAX_BYTES))
-        node_id = told.pop("node")
+    def _receive(self) -> None:
+        report = json.loads(self._socket.recv(MAX_BYTES))
+        node_id = report.pop("node")
         seen = self.seen[node_id]
-        if seen.get("pid") != told["pid"]:
+        if seen.get("pid") != report["pid"]:
             self._send_pace([node_id])  # it has just started
         self._heard_at[node_id] = clock.monotonic()
-        for number, answer in told.pop("answers", ()):
+        for number, answer in report.pop("answers", ()):
             if (asked := self._asked.get(number)) is not None and not asked.done():
                 asked.set_result(answer)
-        for index, term, command, arguments in told.pop("entries", ()):
+        for index, term, command, arguments in report.pop("entries", ()):
             part = f"entry:{index}:{term}"
-            if part not in self.view:  # each new leader tells of the newest again
+            if part not in self.view:  # each new leader reports the latest entries again
                 self.view[part] = self.story.entry(command, arguments, node_id)
                 self._entries.append(part)
             if len(self._entries) > KEPT_ENTRIES:
                 self.view.pop(self._entries.popleft(), None)
-        for event in told.pop("events", ()):
+        for event in report.pop("events", ()):
             self.story.event(node_id, event, len(self.seen))
-        self.seen[node_id] = after = seen | told
+        self.seen[node_id] = after = seen | report
         self.story.replaced(node_id, seen, after)
 
     async def pay(self, node_id: str, command: str, payments: list[dict[str, Any]], timeout: float) -> list[str]:
@@ -192,11 +196,37 @@ class Room:
             if self._send(node_id, {"pay": waiting[:100]}):
                 del waiting[:100]
             else:
-                await asyncio.sleep(LOOK_INTERVAL)
+                await asyncio.sleep(POLL_INTERVAL)
         await asyncio.wait(asked.values(), timeout=timeout + 5)
         for number in asked:
             del self._asked[number]
         return [future.result() if future.done() else "no answer" for future in asked.values()]
+
+    # The view
+
+    def _refresh_view(self) -> None:
+        """Show the nodes, the messages in flight and the cluster's health."""
+        reach, view = self.reach(), self.view
+        for node_id, seen in self.seen.items():
+            node = {key: seen.get(key) for key in SHOWN}
+            node |= {"state": self.state_of(node_id), "cut": self.is_cut(node_id), "reaches": reach[node_id]}
+            view.show(f"node:{node_id}", node)
+        view.show("held", self._held_messages())
+        view.show("leader", self.leader)
+        view.show("pace", self.pace)
+        view.show("health", health_of(len(self.seen), len(self.up), max(reach.values()), self.leader))
+
+    def _held_messages(self) -> list[list[Any]]:
+        """Return [id, kind, from, to, first entry, last entry, arrival time] for each message in flight."""
+        held = []
+        for node_id, seen in self.seen.items():
+            for number, kind, peer, *rest in seen.get("held", ()):
+                # A message from a node that was killed, cut off or deposed never arrives.
+                role = "candidate" if kind in VOTES else "leader"
+                if seen["role"] == role and self.state_of(node_id) == "up" and self.can_reach(node_id, peer):
+                    ends = [peer, node_id] if kind in ("stored", *VOTES) else [node_id, peer]
+                    held.append([f"{seen['pid']}.{number}", kind, *ends, *rest])
+        return held
 
     # The state
 
@@ -231,5 +261,5 @@ class Room:
 
     async def until(self, reached: Callable[[], Any]) -> Any:
         while not (found := reached()):
-            await asyncio.sleep(LOOK_INTERVAL)
+            await asyncio.sleep(POLL_INTERVAL)
         return found

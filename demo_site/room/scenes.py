@@ -1,6 +1,6 @@
-"""Five scenes. Each does something to real nodes, and waits until they have answered it.
+"""Five scenes, each of which injects a failure into real nodes and waits for them to respond.
 
-A scene begins with all nodes up, whatever was before. It may be left at any moment, which brings all of them back.
+A scene starts by restoring all nodes. It can be left at any time, which also restores them.
 """
 
 import asyncio
@@ -12,8 +12,8 @@ from demo_site.room.room import Room
 from demo_site.room.visitors import Visitors
 
 MISSED = 2_400  # payments that a server misses while it is away
-AT_ONCE = 150  # of them under way
-READING = 2.5  # seconds for a sentence, before something else moves
+AT_ONCE = 150  # how many of those are in flight at a time
+READING = 2.5  # seconds to read a sentence before the next action
 
 WORDS = ("no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine")
 
@@ -34,26 +34,26 @@ class Scenes:
     def __init__(self, room: Room, visitors: Visitors) -> None:
         self.room = room
         self.visitors = visitors
-        self.most = (len(room.seen) - 1) // 2  # that may fail
+        self.most = (len(room.seen) - 1) // 2  # how many nodes may fail
         self._task: asyncio.Task[None] | None = None
         nodes, left = word(len(room.seen)), len(room.seen) - self.most
         self.scenes = {
             "election": Scene(
-                "The leader dies", "The others vote for a new one, and no confirmed payment is lost.", election
+                "The leader dies", "The others elect a new one, and no confirmed payment is lost.", election
             ),
             "lonely": Scene(
-                "A leader comes back", "What it wrote down alone was promised to nobody, and gives way.", lonely
+                "A leader comes back", "Entries that only it stored were never confirmed, so they are replaced.", lonely
             ),
             "most": Scene(
                 f"{word(self.most).capitalize()} of {nodes} die",
-                f"{word(left).capitalize()} are still more than half, so payments go on.",
+                f"{word(left).capitalize()} are still a majority, so payments continue.",
                 most,
             ),
             "split": Scene(
-                "The network breaks", "Only the side with more than half may write: there is one truth.", split
+                "The network splits", "Only the side with a majority can write, so the data never diverges.", split
             ),
             "behind": Scene(
-                "A server was away", f"It gets the {MISSED:,} payments that it has missed, in order.", behind
+                "A node catches up", f"It receives the {MISSED:,} payments that it missed, in order.", behind
             ),
         }
         room.view.show("scenes", [[name, scene.title, scene.point] for name, scene in self.scenes.items()])
@@ -79,13 +79,13 @@ class Scenes:
         await self.scenes[name].play(self)
         self.room.view.show("scene", "")
 
-    # The parts of a scene
+    # Building blocks for scenes
 
     def say(self, text: str) -> None:
         self.room.story.say(text, "scene")
 
     async def read(self, seconds: float = READING) -> None:
-        """Time to read, before something else moves."""
+        """Give the visitor time to read before the next action."""
         await asyncio.sleep(seconds)
 
     async def all_up(self) -> None:
@@ -106,12 +106,12 @@ class Scenes:
         )
 
     async def payments(self, count: int) -> None:
-        """Until so many more payments were acknowledged."""
+        """Wait until `count` more payments have been acknowledged."""
         before = self.visitors.count
         await self.room.until(lambda: self.visitors.count >= before + count)
 
     async def caught_up(self, *node_ids: str) -> None:
-        """Until these nodes have applied everything that is committed now."""
+        """Wait until these nodes have applied everything that is committed now."""
         room, goal = self.room, self.room.committed
         await room.until(lambda: all(each in room.up and room.seen[each]["applied"] >= goal for each in node_ids))
 
@@ -127,17 +127,15 @@ class Scenes:
 async def election(scenes: Scenes) -> None:
     room = scenes.room
     old = room.leader
-    scenes.say(f"{old} leads: each payment goes from {old} to all others. In a moment {old} dies.")
+    scenes.say(f"{old} leads, and sends each payment to all the others. In a moment, {old} will be killed.")
     await scenes.read()
     room.kill(old)
     await room.some_leader()
     await scenes.payments(2)
-    scenes.say(
-        f"{await room.some_leader()} goes on where {old} stopped. {old} is started again, and asks what it has missed."
-    )
+    scenes.say(f"{await room.some_leader()} continues where {old} left off. {old} restarts and catches up.")
     room.bring_back(old)
     await scenes.caught_up(old)
-    scenes.say(f"{old} has everything again, and follows {await room.some_leader()}.")
+    scenes.say(f"{old} is up to date again and follows {await room.some_leader()}.")
 
 
 async def lonely(scenes: Scenes) -> None:
@@ -145,34 +143,34 @@ async def lonely(scenes: Scenes) -> None:
     with scenes.nobody_else_pays():
         old = await write_alone(scenes)
         written = room.seen[old]["last"]
-    scenes.say("Nobody was told that these payments are done: one server is no majority.")
+    scenes.say("These payments were never confirmed, because one node is not a majority.")
     await room.until(lambda: room.leader not in ("", old))
     await room.until(lambda: room.committed > written)
-    scenes.say(f"The others have other entries at the same places. Now {old} comes back.")
+    scenes.say(f"The others have different entries at the same positions. Now {old} comes back.")
     await scenes.read()
     room.bring_back(old)
     await scenes.caught_up(old)
-    scenes.say(f"{old} has the same entries as all others. Its lost payments have to be made again.")
+    scenes.say(f"{old} now has the same log as the others. Its unconfirmed payments have to be retried.")
 
 
 async def write_alone(scenes: Scenes) -> str:
-    """Have a leader write what no other node gets. Returns the leader, which is cut off."""
+    """Make a leader write entries that no other node receives. Returns that leader, which is cut off."""
     room = scenes.room
     while True:
         await room.some_leader()
         await scenes.caught_up(*room.seen)
         old = room.leader
-        scenes.say(f"{old} leads. Its network fails, and it does not know that yet.")
+        scenes.say(f"{old} leads. Its network fails, but it doesn't know that yet.")
         end = room.seen[old]["last"] + 3
         room.cut(old)
         paying = asyncio.create_task(scenes.visitors.pay_many(old, 3, timeout=3))
         while room.seen[old]["last"] < end and not paying.done():
             await scenes.read(0.05)
         if room.seen[old]["last"] >= end:
-            scenes.say(f"Three people pay at {old}. It writes that down, and waits for the others in vain.")
+            scenes.say(f"Three people pay at {old}. It stores the payments, but no other node responds.")
             await paying
             return old
-        scenes.say(f"{old} has noticed before anybody paid. Once more.")
+        scenes.say(f"{old} noticed before anyone paid. Trying again.")
         await scenes.all_up()
 
 
@@ -181,18 +179,18 @@ async def most(scenes: Scenes) -> None:
     old = room.leader
     victims = [old, *(each for each in room.seen if each != old)][: scenes.most]
     left = len(room.seen) - len(victims)
-    scenes.say(f"In a moment {', '.join(victims)} die, all at once.")
+    scenes.say(f"In a moment, {', '.join(victims)} will be killed at once.")
     await scenes.read()
     room.kill(*victims)
     await room.some_leader()
     await scenes.payments(3)
     few = f"{word(left).capitalize()} of {word(len(room.seen))}"
-    scenes.say(f"{few} are left, and all payments arrive. With one less, they would stop.")
+    scenes.say(f"{few} are left, and payments still succeed. With one fewer, they would stop.")
     await scenes.read(2 * READING)
     for node_id in victims:
         room.bring_back(node_id)
     await scenes.caught_up(*victims)
-    scenes.say("All are back, and have what they missed.")
+    scenes.say("All nodes are back and have caught up.")
 
 
 async def split(scenes: Scenes) -> None:
@@ -200,34 +198,34 @@ async def split(scenes: Scenes) -> None:
     old = room.leader
     few = [old, *(each for each in room.seen if each != old)][: scenes.most]
     many = [each for each in room.seen if each not in few]
-    scenes.say(f"The network breaks: {', '.join(few)} cannot reach {', '.join(many)}. Nobody has died.")
+    scenes.say(f"The network splits: {', '.join(few)} cannot reach {', '.join(many)}. All nodes are running.")
     room.cut(*few)
     await room.until(lambda: room.leader in many and all(room.seen[each]["role"] != "leader" for each in few))
     while await scenes.visitors.pay(old, timeout=2) != "refused":
         await scenes.read(0.1)
-    scenes.say(f"Somebody pays at {old}. It refuses: {word(len(few))} of {word(len(room.seen))} are no majority.")
+    scenes.say(f"Somebody pays at {old}. It refuses: {word(len(few))} of {word(len(room.seen))} are not a majority.")
     await scenes.read()
     while await scenes.visitors.pay(await room.some_leader()) != "done":
         await scenes.read(0.1)
-    scenes.say(f"Somebody pays at {room.leader}. It is done: {word(len(many))} are more than half.")
+    scenes.say(f"Somebody pays at {room.leader}. It succeeds: {word(len(many))} are a majority.")
     await scenes.read()
     for node_id in few:
         room.bring_back(node_id)
     await scenes.caught_up(*few)
-    scenes.say("The network works again. There was only one truth all the time, so all agree.")
+    scenes.say("The network is repaired. Only one side could write, so all nodes agree.")
 
 
 async def behind(scenes: Scenes) -> None:
     room = scenes.room
     away = next(each for each in reversed(room.seen) if each != room.leader)
-    scenes.say(f"{away} is switched off. The others take {MISSED:,} payments, as fast as they can.")
+    scenes.say(f"{away} is killed. The others process {MISSED:,} payments as fast as they can.")
     room.kill(away)
     with scenes.nobody_else_pays():
         room.set_pace("live")
         while room.behind(away) < MISSED:
             await scenes.visitors.pay_in_many(await room.some_leader(), [100] * AT_ONCE)
         room.set_pace("slow")
-        scenes.say(f"{away} is {room.behind(away):,} behind. It starts, and says which entry is its last.")
+        scenes.say(f"{away} is {room.behind(away):,} entries behind. It restarts and reports its last entry.")
         await scenes.read()
         room.bring_back(away)
         await scenes.caught_up(away)

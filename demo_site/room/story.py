@@ -1,4 +1,4 @@
-"""The story in plain words: a line for each event, and a name for each entry."""
+"""The page's narration: a line for each event and a label for each entry."""
 
 import itertools
 from typing import Any
@@ -8,7 +8,7 @@ SETUP = "·"
 
 
 class Story:
-    """Adds its lines to `view`, as parts of their own: "line:<number>"."""
+    """Adds each line to `view` under its own key, "line:<number>"."""
 
     def __init__(self, view: dict[str, Any]) -> None:
         self._view = view
@@ -26,24 +26,22 @@ class Story:
         self._view.pop(f"line:{number - KEPT}", None)
 
     def event(self, node_id: str, event: dict[str, Any], nodes: int) -> None:
-        """An event of an election, as the node tells it."""
+        """Narrate an election event that a node reported."""
         kind, term = event["kind"], event["term"]
         if kind == "candidate":
             if term - 1 in self._candidates and self._winner != term - 1:
-                self.say(f"Several asked at once, so nobody got enough votes. {node_id} asks again.", kind)
+                self.say(f"The vote was split, so no candidate won. {node_id} tries again.", kind)
             elif term not in self._candidates:
-                self.say(
-                    f"{node_id} hears no leader. It becomes a candidate, and asks the others for their votes.", kind
-                )
+                self.say(f"{node_id} has not heard from a leader, so it becomes a candidate and requests votes.", kind)
             self._candidates.add(term)
         elif kind == "leader":
             self._winner = term
             self.say(f"A majority of the {nodes} voted for {node_id}. It is the leader now, in term {term}.", kind)
         elif kind == "stepped-down":
-            self.say(f"{node_id} reaches no majority any more, and stops leading.", "down")
+            self.say(f"{node_id} can no longer reach a majority, so it steps down.", "down")
 
     def replaced(self, node_id: str, before: dict[str, Any], after: dict[str, Any]) -> None:
-        """Say so if the node has thrown entries away."""
+        """Narrate any entries that the node has discarded."""
         gone = [
             index
             for index, term in terms(before).items()
@@ -51,19 +49,19 @@ class Story:
         ]
         if gone:
             what = f"entry {gone[0]}" if len(gone) == 1 else f"{len(gone)} entries"
-            self.say(f"{node_id} throws {what} away: too few disks had a copy. It takes what the leader has.", "down")
+            self.say(f"{node_id} discards {what} that no majority stored, and copies the leader's log.", "down")
 
     def entry(self, command: str, arguments: dict[str, Any], leader: str) -> tuple[str, str]:
-        """(what fits into a box, the sentence) for an entry of the log."""
+        """Return (short label, sentence) for a log entry."""
         name = command.rpartition(".")[2]
         if name == "transfer":
             amount = money(arguments["amount"])
             return amount, f"{arguments['source']} pays {arguments['target']} {amount}"
         if name in ("pay_in", "open_account"):
             amount = money(arguments.get("amount") or arguments.get("balance", 0))
-            return f"+{amount}" if len(amount) < 3 else "+", f"{arguments['name']} pays in {amount}"
+            return f"+{amount}" if len(amount) < 3 else "+", f"{arguments['name']} deposits {amount}"
         if name == "no-op":
-            return "★", f"{leader} begins to lead"
+            return "★", f"{leader} becomes the leader"
         return SETUP, "the site’s own housekeeping"
 
 

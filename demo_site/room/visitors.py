@@ -1,4 +1,4 @@
-"""The people who pay each other while the page is open, and what they were told."""
+"""Simulated customers who pay each other while the page is open, and the responses they received."""
 
 import asyncio
 import itertools
@@ -18,10 +18,10 @@ PAUSES = {"live": 0.15, "slow": 3.5 * FLIGHT, "steps": 0.0}  # seconds between t
 class Visitors:
     def __init__(self, room: Room) -> None:
         self.room = room
-        self.acknowledged: set[str] = set()  # references of the transfers whose payer was told that they are done
-        self.paid_in = 0  # cents, of which the same is true
+        self.acknowledged: set[str] = set()  # references of the acknowledged transfers
+        self.paid_in = 0  # acknowledged deposits, in cents
         self.count = 0  # of both kinds
-        self.is_resting = False  # a scene pays by itself
+        self.is_resting = False  # paused while a scene makes its own payments
         self._numbers = itertools.count(1)
         self._tasks: set[asyncio.Task[Any]] = set()
         self._done: deque[float] = deque()  # when the payments of the last seconds were acknowledged
@@ -38,7 +38,7 @@ class Visitors:
                 self._begin(self.pay(payer))
 
     async def _pause(self) -> None:
-        """Until the next payment is due. In slow motion one travels at a time, unless nothing moves."""
+        """Wait until the next payment is due. In slow motion only one is in flight at a time, unless it stalls."""
         began = clock.monotonic()
         self._next_step.clear()
         while (
@@ -49,14 +49,14 @@ class Visitors:
             await asyncio.sleep(0.05)
 
     def step(self) -> None:
-        """The next leg of what travels; if nothing does, the next payment."""
+        """Advance the messages in flight or, if there are none, start the next payment."""
         if self.room.view.get("held"):
             self.room.step()
         else:
             self._next_step.set()
 
     def _at(self) -> str:
-        """A node that somebody pays at: one that reaches a majority."""
+        """Choose a node for a payment, preferring one that can reach a majority."""
         up, reach = self.room.up, self.room.reach()
         able = [each for each in up if reach[each] >= self.room.majority]
         return random.choice(able or up or [""])
@@ -76,11 +76,11 @@ class Visitors:
         return answer
 
     async def pay_many(self, node_id: str, count: int, timeout: float = 60.0) -> list[str]:
-        """So many people pay each other, at this node. Returns what they were told."""
+        """Make `count` transfers at this node and return the responses."""
         return await self._pay_all(node_id, "transfer", [self.transfer() for _ in range(count)], timeout)
 
     async def pay_in_many(self, node_id: str, amounts: list[int]) -> list[str]:
-        """The people pay in these amounts in turn. That is less work for a database than a transfer."""
+        """Deposit these amounts for each person in turn, which is cheaper than a transfer."""
         payments = [{"name": name, "amount": amount} for name, amount in zip(itertools.cycle(PEOPLE), amounts)]
         return await self._pay_all(node_id, "pay_in", payments, 60.0)
 
@@ -94,20 +94,20 @@ class Visitors:
         return answers
 
     def pay_in(self, name: str) -> None:
-        """Somebody who looks at the page pays in."""
+        """Make a deposit for the person viewing the page."""
         if node_id := self._at():
             self._begin(self._pay_in(name, node_id))
 
     async def _pay_in(self, name: str, node_id: str) -> None:
         say = self.room.story.say
-        say(f"{name} pays in 10, at {node_id}.")
+        say(f"{name} deposits 10 at {node_id}.")
         [answer] = await self._pay_all(node_id, "pay_in", [{"name": name, "amount": 10_00}], 60.0)
         if answer == "done":
-            say(f"{name} is told: your 10 are safe. A majority has them on disk.")
+            say(f"{name} is told: your deposit is safe. A majority has it on disk.")
         elif answer == "refused":
-            say(f"{name} is told: nothing was done, since no majority can be reached.")
+            say(f"{name} is told: the deposit failed, because a majority cannot be reached.")
         else:
-            say(f"{name} gets no answer yet. The 10 may still arrive.")
+            say(f"{name} has no response yet. The deposit may still succeed.")
 
     def per_second(self) -> int:
         while self._done and self._done[0] < clock.monotonic() - 3:

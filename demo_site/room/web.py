@@ -1,4 +1,4 @@
-"""The page's server: a few files, a WebSocket that tells what has changed, and one place to act."""
+"""The page's server: static files, a WebSocket that pushes changes, and one endpoint for actions."""
 
 import asyncio
 import json
@@ -23,15 +23,15 @@ FILES = {
     "/log.js": (PAGE / "log.js", "text/javascript; charset=utf-8"),
     "/icon.svg": (ICON, "image/svg+xml"),
 }
-INTERVAL = 0.05  # seconds between two looks for changes
-LIVE_INTERVAL = 0.25  # the same at the live pace, whose single entries nobody can follow
+INTERVAL = 0.05  # seconds between checks for changes
+LIVE_INTERVAL = 0.25  # the same at live speed, where single entries are too fast to follow
 MAX_BODY = 1_000  # bytes
 MAX_NAME = 20  # characters of a visitor's name
-POLICY = "default-src 'self'; frame-ancestors 'none'"  # its socket is of its own origin too
+POLICY = "default-src 'self'; frame-ancestors 'none'"  # 'self' also covers the WebSocket
 
 
 def serve_page(room: Room, visitors: Visitors, port: int, on_listening: Callable[[str], None]) -> None:
-    """Until SIGINT or SIGTERM. In the main thread."""
+    """Serve until SIGINT or SIGTERM. Call from the main thread."""
     from raftlog.transport.daphne import DaphneServer  # installs the reactor of this process
 
     application = RoomApplication(room, visitors)
@@ -53,7 +53,7 @@ def serve_page(room: Room, visitors: Visitors, port: int, on_listening: Callable
 
 
 class RoomApplication:
-    """ASGI. It runs in the main thread's event loop, as starting a node must."""
+    """An ASGI application. It runs in the main thread's event loop, because nodes must be started from there."""
 
     def __init__(self, room: Room, visitors: Visitors) -> None:
         self._room = room
@@ -68,9 +68,9 @@ class RoomApplication:
         headers = dict(scope["headers"])
         origin = headers.get(b"origin", b"").decode(errors="replace")
         if origin and not self._is_ours(origin):
-            await refuse(scope, send, "this is a demo for its own page only")
+            await refuse(scope, send, "this demo only accepts requests from its own page")
         elif scope["type"] == "websocket":
-            await self._tell(receive, send)
+            await self._push_changes(receive, send)
         elif scope["method"] == "POST" and scope["path"] == "/act":
             await self._act(receive, send)
         elif scope["method"] == "GET" and scope["path"] in FILES:
@@ -79,7 +79,7 @@ class RoomApplication:
         else:
             await answer(send, 404, b"there is no such page\n", "text/plain")
 
-    async def _tell(self, receive: Any, send: Any) -> None:
+    async def _push_changes(self, receive: Any, send: Any) -> None:
         """Send each part of the view once, and again whenever it has changed."""
         await receive()
         await send({"type": "websocket.accept"})
@@ -95,7 +95,7 @@ class RoomApplication:
                     await send({"type": "websocket.send", "text": json.dumps(changed, separators=(",", ":"))})
                 await asyncio.wait([gone], timeout=LIVE_INTERVAL if self._room.pace == "live" else INTERVAL)
         except Disconnected:
-            return  # between the look and the send
+            return  # the browser disconnected just before the send
         finally:
             gone.cancel()
 
@@ -114,7 +114,7 @@ class RoomApplication:
         await answer(send, 200, b"{}", "application/json")
 
     def act(self, action: str, on: str) -> None:
-        """Do it to a node, a scene, a pace or a person. Raises ValueError for what makes no sense."""
+        """Perform `action` on a node, scene, pace or person. Raises ValueError if the request is invalid."""
         room, scenes = self._room, self._scenes
         on_nodes: dict[str, Callable[[str], None]] = {
             "kill": room.kill, "cut": room.cut, "back": room.bring_back
@@ -127,12 +127,12 @@ class RoomApplication:
                 raise ValueError(f"there is no node {on!r}")
             if action != "back" and not room.cluster[on].is_running:
                 raise ValueError(f"{on} is not running")
-            room.story.say(WORDS[action].format(on), "act")
+            room.story.say(NARRATION[action].format(on), "act")
             on_nodes[action](on)
         elif action in others:
             do, known = others[action]
             if on not in known:
-                raise ValueError(f"{on!r} is none of {', '.join(known)}")
+                raise ValueError(f"{on!r} is not one of {', '.join(known)}")
             do(on)
         elif action == "step":
             self._visitors.step()
@@ -140,15 +140,15 @@ class RoomApplication:
             scenes.leave()
         elif action == "pay":
             if not 0 < len(name := " ".join(on.split())) <= MAX_NAME:
-                raise ValueError(f"a name has 1 to {MAX_NAME} characters")
+                raise ValueError(f"a name must have 1 to {MAX_NAME} characters")
             self._visitors.pay_in(name)
         else:
-            raise ValueError(f"{action!r} is none of {', '.join([*on_nodes, *others, 'step', 'leave', 'pay'])}")
+            raise ValueError(f"{action!r} is not one of {', '.join([*on_nodes, *others, 'step', 'leave', 'pay'])}")
 
 
-WORDS = {
-    "kill": "You switch {} off, in the middle of its work (kill -9).",
-    "cut": "You cut the network cable of {}.",
+NARRATION = {
+    "kill": "You kill {} without warning (kill -9).",
+    "cut": "You disconnect {} from the network.",
     "back": "You bring {} back.",
 }
 

@@ -1,6 +1,6 @@
-"""Inside each node of `manage.py demo --serve`: it tells the room what changes here, and does what the room asks.
+"""Runs inside each node of `manage.py demo --serve`, reporting its state to the room and executing its requests.
 
-Both are datagrams of JSON between Unix sockets in one folder. So no process has to connect again after a kill.
+Both use JSON datagrams between Unix sockets in one directory, so no process has to reconnect after a kill.
 """
 
 import asyncio
@@ -25,16 +25,16 @@ from raftlog.consensus.log import RaftLog
 from raftlog.exceptions import NotProposed
 from raftlog.runtime import clock
 
-FOLDER = "RAFTLOG_ROOM"  # the variable with the sockets' folder
-ROOM = "room"  # the room's socket there. A node's has the node's name
-INTERVAL = 0.04  # seconds between two looks
-SIGN_OF_LIFE = 1.0  # seconds without a change
+DIRECTORY_VARIABLE = "RAFTLOG_ROOM"  # the environment variable that names the sockets' directory
+ROOM = "room"  # the room's socket there; a node's socket is named after the node
+INTERVAL = 0.04  # seconds between checks for changes
+SIGN_OF_LIFE = 1.0  # seconds after which a report is sent even if nothing changed
 TAIL = 40  # newest entries whose terms are sent
 MAX_BYTES = 200_000
 
 
 def open_socket(path: Path) -> socket.socket:
-    """A socket for datagrams at `path`, in place of one that a killed process has left."""
+    """Open a datagram socket at `path`, replacing any that a killed process left behind."""
     path.unlink(missing_ok=True)
     opened = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     opened.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * MAX_BYTES)
@@ -48,28 +48,28 @@ class Witness(threading.Thread):
 
     def __init__(self) -> None:
         super().__init__(name="demo-witness", daemon=True)
-        self._folder = Path(os.environ[FOLDER])
+        self._socket_directory = Path(os.environ[DIRECTORY_VARIABLE])
         self._tasks: set[asyncio.Task[None]] = set()
         self._answers: list[list[Any]] = []
-        self._told: dict[str, Any] = {}
-        self._told_at = 0.0
-        self._told_event = 0.0  # when the newest election event that was told had happened
+        self._reported: dict[str, Any] = {}
+        self._reported_at = 0.0
+        self._reported_event = 0.0  # the time of the latest election event that was reported
         self._described = 0  # the entries up to here were described
 
     def run(self) -> None:
         asyncio.run(self._main())
 
     async def _main(self) -> None:
-        self._socket = open_socket(self._folder / settings.NODE_ID)
-        asyncio.get_running_loop().add_reader(self._socket, self._hear)
+        self._socket = open_socket(self._socket_directory / settings.NODE_ID)
+        asyncio.get_running_loop().add_reader(self._socket, self._receive)
         while (node := current_node()) is None:
             await asyncio.sleep(INTERVAL)
-        self._begin(introduce())
+        self._begin(open_session())
         while True:
-            self._tell(node)
+            self._report(node)
             await asyncio.sleep(INTERVAL)
 
-    def _hear(self) -> None:
+    def _receive(self) -> None:
         asked = json.loads(self._socket.recv(MAX_BYTES))
         if "pace" in asked:
             Pace.seconds, Pace.by_steps, Pace.step = asked["pace"]
@@ -96,32 +96,32 @@ class Witness(threading.Thread):
             answer = f"{type(error).__name__}: {error}"
         self._answers.append([number, answer])
 
-    def _tell(self, node: Any) -> None:
-        """Send what has changed. If the room does not take it now, the next look sends it."""
+    def _report(self, node: Any) -> None:
+        """Report what has changed. If the send fails, the next call retries it."""
         now = clock.monotonic()
-        seen = look_at(node) | {"step": Pace.step, "proposing": len(self._tasks)}
-        changed = {key: value for key, value in seen.items() if self._told.get(key) != value}
+        seen = summarize(node) | {"step": Pace.step, "proposing": len(self._tasks)}
+        changed = {key: value for key, value in seen.items() if self._reported.get(key) != value}
         if self._answers:
             changed["answers"] = self._answers[:200]
-        events = [event for event in node.history.newest_events({"count": 30}) if event["at"] > self._told_event]
+        events = [event for event in node.history.newest_events({"count": 30}) if event["at"] > self._reported_event]
         if events:
             changed["events"] = events[::-1]
         if seen["role"] != "leader":
             self._described = 0  # another leader may overwrite what this one has added
         elif entries := self._new_entries(node):
             changed["entries"] = entries
-        if not changed and now < self._told_at + SIGN_OF_LIFE:
+        if not changed and now < self._reported_at + SIGN_OF_LIFE:
             return
         try:
             self._socket.sendto(
                 json.dumps({"node": settings.NODE_ID, "pid": os.getpid(), **changed}).encode(),
-                str(self._folder / ROOM),
+                str(self._socket_directory / ROOM),
             )
         except OSError:
             return
-        self._told, self._told_at = seen, now
+        self._reported, self._reported_at = seen, now
         self._answers = self._answers[200:]
-        self._told_event = max([self._told_event, *(event["at"] for event in events)])
+        self._reported_event = max([self._reported_event, *(event["at"] for event in events)])
         self._described = max([self._described, *(entry[0] for entry in changed.get("entries", ()))])
 
     def _new_entries(self, node: Any) -> list[list[Any]]:
@@ -136,13 +136,13 @@ class Witness(threading.Thread):
 
 
 def newest_entries(log: RaftLog, after: int) -> EntryBatch | None:
-    """The newest entries above index `after` that are in memory. After a start, those are the ones that came since."""
+    """Return the latest entries after index `after` that are in memory, that is, appended since the node started."""
     first = max(after + 1, log.last_index - TAIL + 1, log.window_first)
     return log.slice(first, log.last_index, MAX_BYTES) if first <= log.last_index else None
 
 
-async def introduce() -> None:
-    """Open this process's session now: a payment at a node that is cut off then gets into its log at once."""
+async def open_session() -> None:
+    """Open this process's session early, so that a payment at a partitioned node goes straight into its log."""
     while True:
         try:
             await asyncio.to_thread(current_session().open, 60.0)
@@ -151,8 +151,8 @@ async def introduce() -> None:
             await asyncio.sleep(INTERVAL)  # there is no leader yet
 
 
-def look_at(node: Any) -> dict[str, Any]:
-    """The node's status in short, the terms of its newest entries, and the messages that it holds."""
+def summarize(node: Any) -> dict[str, Any]:
+    """Return a summary of the node's status, the terms of its latest entries, and its held messages."""
     state = node.service.state
     with state.monitor:
         raft = state.raft
@@ -170,7 +170,7 @@ def look_at(node: Any) -> dict[str, Any]:
             ],
         }
     now = clock.monotonic()
-    # The clock has seconds since the machine's start, and so is alike in all processes.
+    # The clock counts from boot, so it is the same in all processes.
     seen["held"] = [
         [
             each.number,

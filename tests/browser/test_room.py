@@ -68,7 +68,7 @@ def test_entries_that_a_leader_has_alone_are_overwritten_when_it_comes_back(room
         )
         terms = {box[2] for box in alone}
         assert terms == {str(min(map(int, terms)))}
-    assert f"{node_id} throws" in room.story()
+    assert f"{node_id} discards" in room.story()
     assert demo.status(node_id)["leader_id"] == room.lanes("leader")[0]
 
 
@@ -87,16 +87,16 @@ def test_in_a_split_network_only_the_majority_writes(room, demo):
     with room.film("split", FILMS), room.scene("split"):
         room.wait("document.querySelectorAll('.lane.cut').length === 3")
         few = room.lanes("cut")
-        told = "All 7 run, 4 are in touch: still a majority."
+        told = "All 7 are up, 4 can reach each other: still a majority."
         room.wait("document.getElementById('health').textContent === arg", told)
         room.wait("document.getElementById('lines').textContent.includes('It refuses')")
         assert all(demo.status(node_id)["role"] != "leader" for node_id in few)
         before = {node_id: demo.status(node_id)["commit_index"] for node_id in few}
-        room.wait("document.getElementById('lines').textContent.includes('four are more than half')")
+        room.wait("document.getElementById('lines').textContent.includes('four are a majority')")
         [leader] = room.lanes("leader")
         assert leader not in few
         assert demo.status(leader)["commit_index"] > max(before.values())
-    assert "three of seven are no majority" in room.story()
+    assert "three of seven are not a majority" in room.story()
 
 
 def test_a_server_that_was_away_gets_all_that_it_has_missed(room, demo):
@@ -203,7 +203,7 @@ def test_a_visitor_pays_in_and_sees_the_money_on_each_server(room):
     only_its_own_page_may_act(room.address)
     room.page.fill("#name", "Zoe")
     room.page.click("#pay button")
-    room.wait("document.getElementById('lines').textContent.includes('Zoe is told: your 10 are safe.')")
+    room.wait("document.getElementById('lines').textContent.includes('Zoe is told: your deposit is safe.')")
     row = "[...document.querySelectorAll('#rows tbody tr')].find((row) => row.cells[0].textContent === 'Zoe')"
     room.wait(f"((row) => row && [...row.cells].slice(1).every((cell) => cell.textContent === '10'))({row})")
     assert room.page.query_selector_all("td.wrong") == []
@@ -218,7 +218,7 @@ def only_its_own_page_may_act(address):
     request = urllib.request.Request(f"{address}act", b'{"action": "sell", "on": "a"}', method="POST")
     with pytest.raises(urllib.error.HTTPError, match="400") as refused:
         urllib.request.urlopen(request, timeout=10)
-    assert "'sell' is none of kill, cut, back, scene, pace" in refused.value.read().decode()
+    assert "'sell' is not one of kill, cut, back, scene, pace" in refused.value.read().decode()
     refused.value.close()
 
 
@@ -235,7 +235,7 @@ def test_the_page_is_for_everybody(room):
         found += [(scheme, each["id"], each["nodes"][0]["html"]) for each in results["violations"]]
     assert found == []
     page.focus("#lead .word")
-    assert "have a server in common" in page.inner_text("#tip")
+    assert "have a node in common" in page.inner_text("#tip")
     page.keyboard.press("Escape")
     assert page.is_hidden("#tip")
     page.keyboard.press("Tab")

@@ -25,8 +25,8 @@ def test_an_election_has_a_line_for_the_question_and_one_for_the_answer(view):
     story.event("a", election("candidate", 3), 3)
     story.event("a", election("leader", 3), 3)
     assert lines(view) == [
-        "a hears no leader. It becomes a candidate, and asks the others for their votes.",
-        "Several asked at once, so nobody got enough votes. a asks again.",
+        "a has not heard from a leader, so it becomes a candidate and requests votes.",
+        "The vote was split, so no candidate won. a tries again.",
         "A majority of the 3 voted for a. It is the leader now, in term 3.",
     ]
 
@@ -41,12 +41,12 @@ def test_an_election_has_a_line_for_the_question_and_one_for_the_answer(view):
 )
 def test_entries_that_a_node_throws_away_are_counted(view, after, told):
     Story(view).replaced("a", {"last": 8, "terms": [1, 1, 1]}, after)
-    assert [line.removeprefix("a throws ").partition(" away")[0] for line in lines(view)] == told
+    assert [line.removeprefix("a discards ").partition(" that")[0] for line in lines(view)] == told
 
 
 def test_an_entry_has_a_name_for_a_box_and_a_sentence(view):
     story = Story(view)
     transfer = {"source": "Ada", "target": "Ben", "amount": 450, "reference": "x"}
     assert story.entry("bank.transfer", transfer, "a") == ("4.5", "Ada pays Ben 4.5")
-    assert story.entry("bank.pay_in", {"name": "Zoe", "amount": 1000}, "a") == ("+10", "Zoe pays in 10")
-    assert story.entry("no-op", {}, "a") == ("★", "a begins to lead")
+    assert story.entry("bank.pay_in", {"name": "Zoe", "amount": 1000}, "a") == ("+10", "Zoe deposits 10")
+    assert story.entry("no-op", {}, "a") == ("★", "a becomes the leader")

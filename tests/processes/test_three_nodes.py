@@ -73,7 +73,7 @@ def test_the_site_is_served_by_every_node_and_its_forms_propose(cluster):
     browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor(CookieJar()))
     with closing(browser.open(follower.http_address + "/", timeout=20)) as page:
         text = page.read().decode()
-    assert f"as node {follower.node_id} has it" in text
+    assert f"The bank on node {follower.node_id}" in text
     token = text.partition('name="csrfmiddlewaretoken" value="')[2].partition('"')[0]
     form = {"csrfmiddlewaretoken": token, "action": "open", "name": "grace", "balance": "7"}
     with closing(browser.open(follower.http_address + "/", urllib.parse.urlencode(form).encode(), timeout=20)) as page:

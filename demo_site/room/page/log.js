@@ -1,5 +1,5 @@
-/* The logs of all servers, one below the other: a column is a place in the log, a box an entry. What flies is a message
-   that a node holds back just now. */
+/* Draws every node's log in its own lane. A column is a log index and a box is an entry. A moving element is a message
+   that a node is currently delaying. */
 "use strict";
 const still = matchMedia("(prefers-reduced-motion: reduce)");
 const html = (name, attributes = {}, ...children) => {
@@ -8,7 +8,7 @@ const html = (name, attributes = {}, ...children) => {
     element.append(...children);
     return element;
 };
-// Only what has changed: a page that writes nothing new costs nothing.
+// Touch the DOM only when something has changed, so that an idle page costs nothing.
 const write = (element, text) => { if (element.firstChild?.data !== text) element.textContent = text; };
 const style = (element, name) => { if (element.className !== name) element.className = name; };
 const move = (element, x, y = 0) => { element.style.transform = `translate(${x}px, ${y}px)`; };
@@ -18,14 +18,14 @@ const KEPT = 100; // names of entries
 const FAR = 500, NEAR = 5; // entries behind. A lane that was FAR behind shows its progress, until it is NEAR
 const ACTIONS = [["kill", "Kill"], ["cut", "Cut off"], ["back", "Bring back"]];
 const ROLES = {leader: "leader", follower: "follower", candidate: "candidate", pre_candidate: "candidate"};
-const STATES = {killed: "switched off", starting: "starting"};
+const STATES = {killed: "killed", starting: "starting"};
 
 const LOOKS = {
-    coming: "It is on its way.",
+    coming: "It is in transit.",
     stored: "It is on this disk.",
-    committed: "More than half of the disks have it, and this server is about to hear that.",
-    applied: "It is in this server’s database.",
-    lonely: "Too few disks have it. It will give way to the leader’s entry.",
+    committed: "A majority has stored it, and this node is about to find out.",
+    applied: "It is in this node’s database.",
+    lonely: "Too few disks have it. It will be replaced by the leader’s entry.",
 };
 
 class Logs {
@@ -59,7 +59,7 @@ class Logs {
         lane.left = html("span");
         lane.progress = html("div", {class: "progress", hidden: ""}, lane.left, html("div", {}, lane.bar));
         lane.badge = html("span", {class: "badge", "aria-hidden": "true"}, name);
-        lane.element = html("article", {class: "lane", "aria-label": `Server ${name}`, "data-node": name},
+        lane.element = html("article", {class: "lane", "aria-label": `Node ${name}`, "data-node": name},
             lane.badge, html("header", {}, lane.role, lane.about, buttons), lane.track, lane.progress);
         return lane;
     }
@@ -81,7 +81,7 @@ class Logs {
         }
     }
 
-    /** What an entry does, as a box can say it. */
+    /** The short label for an entry's box. */
     name(index, term) { return this.entries.get(index)?.[term]?.[0] || ""; }
 
     /** The sentence for a box under the pointer. */
@@ -90,7 +90,7 @@ class Logs {
         return `Entry ${box.dataset.index}, of term ${box.dataset.term}${names ? `: ${names[1]}` : ""}. ${LOOKS[box.classList[1]]}`;
     }
 
-    /** A node tells of a new entry: [for a box, as a sentence]. */
+    /** Record a new entry's names: [short label, sentence]. */
     learn(index, term, names) {
         this.entries.set(index, {...this.entries.get(index), [term]: names});
         this.entries.delete(index - KEPT);
@@ -102,7 +102,7 @@ class Logs {
     draw(view, now) {
         const nodes = Object.keys(this.lanes).map((name) => ({name, ...view[`node:${name}`]}));
         if (nodes.every((node) => node.last === null)) return;
-        // The log that counts: what a majority has. `truth` gives the term of an entry there.
+        // The authoritative log is the committed one. `truth` gives the term of an entry there.
         const best = nodes.reduce((a, b) => (b.committed > a.committed ? b : a));
         const truth = (index) => (index <= best.committed ? termAt(best, index) : 0);
         const newest = Math.max(...nodes.map((node) => node.last || 0));
@@ -119,7 +119,7 @@ class Logs {
         const first = Math.max(1, newest - this.columns + 1);
         if (first === this.first && this.placed) return;
         const jumps = Math.abs(first - this.first) > SPARE || !this.placed;
-        if (jumps && Math.abs(first - this.base) > 1000) this.base = first; // the boxes' places stay small numbers
+        if (jumps && Math.abs(first - this.base) > 1000) this.base = first; // keep the coordinates small
         this.first = first;
         this.placed = true;
         for (const strip of [...Object.values(this.lanes).map((lane) => lane.strip), this.over]) {
@@ -173,7 +173,7 @@ class Logs {
         write(slot.text, text);
     }
 
-    /** The node has thrown this entry away. */
+    /** Animate an entry that the node has discarded. */
     fall(lane, slot) {
         if (still.matches) return;
         const box = slot.box.cloneNode(true);
@@ -185,7 +185,7 @@ class Logs {
     /** One element for each message that is held. It arrives when the message does. */
     fly(held, lead, now) {
         const seen = new Set();
-        if (still.matches) held = []; // the boxes say it, too
+        if (still.matches) held = []; // the boxes show the same information
         for (const [number, kind, from, to, first, last, due] of held) {
             seen.add(number);
             let flight = this.flights.get(number);

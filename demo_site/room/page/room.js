@@ -1,18 +1,18 @@
-/* The page: shows what the room tells, and sends what is clicked. */
+/* The page: displays the state that the server pushes, and sends the visitor's actions. */
 "use strict";
 (() => {
     const $ = (id) => document.getElementById(id);
     const WORDS = {
-        leader: "The one server that takes all payments, and sends them to the others. A term has at most one.",
-        follower: "A server that writes down what the leader sends.",
-        candidate: "A server that hears no leader, and asks the others to vote for it.",
-        term: "The number of a leadership. Each election begins a new one, in another color.",
-        majority: "More than half of all servers. Any two majorities have a server in common. So two sides can never decide two different things.",
-        entry: "One line of the log, such as a payment.",
-        log: "All payments in their order. Each server has a copy on its disk.",
-        committed: "More than half of the disks have it. From now on it counts, and cannot get lost.",
-        killed: "Its process was ended at once, as in a power cut. What is on its disk stays there.",
-        starting: "The process is starting, and reads what is on its disk.",
+        leader: "The node that accepts all payments and replicates them to the others. A term has at most one leader.",
+        follower: "A node that stores what the leader sends.",
+        candidate: "A node that has not heard from a leader and is asking the others to vote for it.",
+        term: "A numbered period of leadership. Each election starts a new term, shown in a different color.",
+        majority: "More than half of all nodes. Any two majorities have a node in common, so two groups can never make conflicting decisions.",
+        entry: "One record in the log, such as a payment.",
+        log: "All payments in order. Each node keeps a copy on its disk.",
+        committed: "Stored on a majority of the nodes. A committed entry can never be lost.",
+        killed: "The process was stopped abruptly, as in a power failure. The data on its disk is intact.",
+        starting: "The process is starting and reading its data from disk.",
     };
     const NUMBERS = ["no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
     const word = (number) => NUMBERS[number] || `${number}`;
@@ -47,13 +47,13 @@
     document.addEventListener("focusout", hush);
     document.addEventListener("keydown", (event) => { if (event.key === "Escape") hush(); });
 
-    /** Text in which the first of each known word can be asked for. */
+    /** Turn the first occurrence of each glossary word into a button that explains it. */
     const explained = (text) => {
         const parts = text.split(/\b(leader|candidate|term|majority|log|committed)\b/);
         return parts.map((part, i) => (i % 2 && parts.indexOf(part) === i ? html("button", {type: "button", class: "word", "data-word": part}, part) : part));
     };
 
-    // What is clicked
+    // Actions
 
     document.querySelectorAll("#pace input").forEach((input) => { input.onchange = () => act("pace", input.value); });
     $("step").onclick = () => act("step");
@@ -62,20 +62,20 @@
         act("pay", $("name").value);
     };
 
-    // What is shown
+    // Rendering
 
     const begin = () => {
         names = Object.keys(view).filter((part) => part.startsWith("node:")).map((part) => part.slice(5));
         const majority = Math.floor(names.length / 2) + 1;
         $("lead").replaceChildren(
-            `${capital(word(names.length))} servers keep one book of payments, each on its own disk. A payment counts once more than half of them have it, a `,
-            ...explained("majority"), `. So any ${word(names.length - majority)} may die, and no confirmed payment is lost.`);
+            `${capital(word(names.length))} nodes share one ledger of payments, each with a copy on its own disk. A payment is committed once it is stored by a `,
+            ...explained("majority"), `. So any ${word(names.length - majority)} can fail without losing a confirmed payment.`);
         $("disks").replaceChildren(...names.map((_, i) => html("i", i + 1 === majority ? {class: "last"} : {})));
         $("scenes").replaceChildren(...view.scenes.map(([name, title, point]) => {
             const button = html("button", {type: "button", "data-scene": name}, html("b", {}, title), html("span", {}, point), html("em"));
             button.onclick = () => {
                 if (view.scene === name) return act("leave");
-                // Where the logs are further down, the scene would play out of sight.
+                // On a narrow screen, the scene would otherwise play out of view.
                 if (matchMedia("(max-width: 1000px)").matches) $("story").parentElement.scrollIntoView({behavior: still.matches ? "auto" : "smooth"});
                 return act("scene", name);
             };
@@ -100,9 +100,9 @@
         const disks = `On ${has} of ${names.length} disks`;
         let how = `${disks}. That is not enough yet.`;
         if (isLive) how = "The messages are too fast to see. Slow motion holds them back.";
-        else if (up.length && up.every((node) => node.applied >= index)) how = `${disks}. It counts, and every server that is up has changed its rows.`;
-        else if (leader?.committed >= index) how = `${disks}. It counts: ${view.leader} has said “done”, and tells the others.`;
-        else if (isMost) how = `${disks}: more than half. Whatever happens now, it stays.`;
+        else if (up.length && up.every((node) => node.applied >= index)) how = `${disks}. It is committed, and every running node has applied it.`;
+        else if (leader?.committed >= index) how = `${disks}. It is committed: ${view.leader} has confirmed it and is notifying the others.`;
+        else if (isMost) how = `${disks}: a majority. It can no longer be lost.`;
         if (view.pace === "steps" && how !== $("newest-how").textContent) unspoken.push(how);
         write($("newest-how"), how);
     };
@@ -116,7 +116,7 @@
             table.dataset.people = people.join();
             const row = (title, isHead = false) => html("tr", {}, html("th", {scope: "row"}, title), ...names.map((name) => (isHead
                 ? html("th", {scope: "col"}, html("a", {href: view.sites[name], target: "_blank", rel: "noopener", title: `${name}’s own site`}, name)) : html("td"))));
-            table.replaceChildren(html("thead", {}, row("", true)), html("tbody", {}, ...people.map((name) => row(name))), html("tfoot", {}, row("paid in"), row("all money")));
+            table.replaceChildren(html("thead", {}, row("", true)), html("tbody", {}, ...people.map((name) => row(name))), html("tfoot", {}, row("deposits"), row("total")));
             table.tHead.rows[0].cells[0].replaceWith(html("td"));
         }
         banks.forEach((bank, column) => {
@@ -131,14 +131,14 @@
             write(cell(table.tFoot.rows[1]), money(all));
             style(cell(table.tFoot.rows[1]), all === (bank?.paid_in || 0) ? "right" : "wrong");
         });
-        write($("payments"), `${view.payments[0].toLocaleString("en")} payments so far were acknowledged. Where a number differs, that server has not heard of the newest yet.`);
+        write($("payments"), `${view.payments[0].toLocaleString("en")} payments have been acknowledged. A node whose numbers differ has not applied the latest ones yet.`);
     };
 
     const tell = ([text, kind]) => {
         $("lines").prepend(html("li", {class: kind}, ...explained(text)));
         if ($("lines").children.length > 30) $("lines").lastChild.remove();
     };
-    // One announcement at a time, of all that was told meanwhile.
+    // Batch the announcements for screen readers.
     setInterval(() => { if (unspoken.length) $("spoken").textContent = unspoken.splice(0).join(" "); }, 1500);
 
     const draw = () => {
@@ -175,12 +175,12 @@
             isDrawing = true;
         };
         socket.onclose = () => {
-            $("health").textContent = "The demo has ended: what is below is how it was.";
+            $("health").textContent = "The demo has ended. This is its final state.";
             $("health").className = "ill";
             document.querySelectorAll("button:not(.word), input").forEach((each) => { each.disabled = true; });
             setTimeout(connect, 2000);
         };
-        // Whatever answers may be another demo: all is drawn anew.
+        // This may be a different demo, so redraw everything.
         socket.onopen = () => {
             view = {};
             logs = null;

@@ -1,4 +1,4 @@
-"""`manage.py demo`: a cluster on this machine that loses its leader in the middle of writing, and nothing else."""
+"""`manage.py demo`: runs a local cluster and kills its leader under load, to show that no write is lost."""
 
 import shutil
 import signal
@@ -24,12 +24,12 @@ from raftlog.management.output import Output, table
 from raftlog.testing.processes import NodeProcess, ProcessCluster
 
 MAX_NODES = 25
-USER = "demo"  # name and password for the admin, where --serve leaves the cluster running
+USER = "demo"  # the admin username and password with --serve
 MANAGE = (sys.executable, str(Path(demo_site.__file__).parents[1] / "manage.py"))
 
 
 class Command(BaseCommand):
-    help = "Start a cluster, kill its leader in the middle of writing, and show that nothing was lost or doubled."
+    help = "Start a cluster, kill its leader during writes, and show that nothing was lost or duplicated."
     requires_system_checks: list[str] = []
 
     def create_parser(self, prog_name: str, subcommand: str, **kwargs: Any) -> CommandParser:
@@ -39,20 +39,22 @@ class Command(BaseCommand):
             "  manage.py demo --nodes 7 --kill 3  three of seven at once\n"
             "  manage.py demo --serve             a page that shows how Raft works, on seven nodes\n"
             "  manage.py demo --serve --nodes 3   the same on a small machine\n\n"
-            "exit code 0 only if no acknowledged write is missing, none was applied twice and all databases are equal"
+            "The exit code is 0 only if no acknowledged write was lost or duplicated and all databases are equal."
         )
         return super().create_parser(prog_name, subcommand, epilog=epilog, formatter_class=HelpFormatter, **kwargs)
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("--nodes", type=int, help="how many nodes (default: 3; 7 with --serve)")
-        parser.add_argument("--kill", type=int, default=None, help="how many at once, the leader first (default: 1)")
-        parser.add_argument("--commands", type=int, default=2000, help="how many writes to make (default: 2000)")
-        parser.add_argument("--dir", type=Path, help="folder for logs and databases, kept (default: a temporary one)")
-        parser.add_argument("--keep", action="store_true", help="keep the temporary folder")
-        parser.add_argument("--serve", action="store_true", help="open a page that shows how it works, until Ctrl-C")
-        parser.add_argument("--port", type=int, default=8000, help="of that page, on 127.0.0.1 (default: 8000; 0: any)")
+        parser.add_argument("--nodes", type=int, help="number of nodes (default: 3; 7 with --serve)")
+        parser.add_argument("--kill", type=int, default=None, help="nodes to kill, leader first (default: 1)")
+        parser.add_argument("--commands", type=int, default=2000, help="number of writes (default: 2000)")
+        parser.add_argument(
+            "--dir", type=Path, help="where to keep logs and databases (default: a temporary directory)"
+        )
+        parser.add_argument("--keep", action="store_true", help="keep the temporary directory")
+        parser.add_argument("--serve", action="store_true", help="serve a page that shows how Raft works")
+        parser.add_argument("--port", type=int, default=8000, help="the page's port (default: 8000; 0 for any)")
         parser.add_argument("--no-browser", action="store_true", help="do not open a browser")
-        parser.add_argument("--json", action="store_true", help="end with one JSON object; the story goes to stderr")
+        parser.add_argument("--json", action="store_true", help="print the result as JSON, and progress to stderr")
 
     def handle(self, *args: Any, **options: Any) -> None:
         nodes, kill = options["nodes"], options["kill"]
@@ -68,11 +70,11 @@ class Command(BaseCommand):
                 sys.exit(serve(nodes, directory, output, options["port"], browse=not options["no_browser"]))
             result = self._play(directory, nodes, kill, options)
         except KeyboardInterrupt:
-            self.stderr.write("interrupted; the nodes were ended")
+            self.stderr.write("interrupted; the nodes were stopped")
             sys.exit(130)
         except RaftlogError as error:
             kept = True
-            raise CommandError(f"{error}\nThe folders are kept in {directory}") from error
+            raise CommandError(f"{error}\nThe data directories were kept in {directory}") from error
         finally:
             signal.signal(signal.SIGTERM, previous)
             if not kept:
@@ -92,7 +94,7 @@ class Command(BaseCommand):
         )
         with cluster:
             with Story(story_stream, list(cluster.nodes), options["commands"]) as story:
-                story.say(f"the nodes' folders are in {directory}")
+                story.say(f"the nodes' data directories are in {directory}")
                 result = Scenario(cluster, story, commands=options["commands"], kill=kill).run()
             tell(result, output)
             output.result(result.as_dict())
@@ -100,7 +102,7 @@ class Command(BaseCommand):
 
 
 def refuse_impossible(nodes: int, kill: int, commands: int, least: int = 1) -> None:
-    """Raises CommandError with the reason why this cannot be shown."""
+    """Raise CommandError if the demo cannot run with these options."""
     if not least <= nodes <= MAX_NODES:
         raise CommandError(f"--nodes {nodes}: choose from {least} to {MAX_NODES}.")
     most, majority = (nodes - 1) // 2, nodes // 2 + 1
@@ -122,7 +124,7 @@ def make_directory(directory: Path | None) -> Path:
     directory.mkdir(parents=True, exist_ok=True)
     if any(directory.iterdir()):
         raise CommandError(
-            f"--dir {directory}: it is not empty; each demo is a new cluster and needs a folder of its own."
+            f"--dir {directory}: the directory is not empty. Each demo creates a new cluster and needs its own."
         )
     return directory
 
@@ -132,27 +134,23 @@ def make_user(node: NodeProcess) -> None:
 
 
 def tell(result: Result, output: Output) -> None:
-    """The summary for people."""
+    """Print the human-readable summary."""
     rows = [
-        ["acknowledged", result.acknowledged, "writes whose writer was told that they are done"],
-        ["by transactions", result.transactions, "of them plain ORM code in atomic(); the others are commands"],
-        ["lost", result.lost, "acknowledged, but missing in some node's database"],
-        ["doubled", result.doubled, "applied more than once"],
+        ["acknowledged", result.acknowledged, "writes that were confirmed to the client"],
+        ["by transactions", result.transactions, "of those were plain ORM code in atomic(); the rest were commands"],
+        ["lost", result.lost, "acknowledged, but missing from a node's database"],
+        ["duplicated", result.doubled, "applied more than once"],
         ["databases equal", result.databases_equal, "all rows of all replicated tables, on all nodes"],
-        ["failover", in_ms(result.failover_ms), "from kill -9 until another node leads"],
+        ["failover", in_ms(result.failover_ms), "from kill -9 until a new leader was elected"],
         ["write gap", in_ms(result.write_gap_ms), "longest time without an acknowledged write around the kill"],
-        [
-            "catch-up",
-            in_ms(result.catch_up_ms),
-            "from starting the killed again until they had applied what they missed",
-        ],
+        ["catch-up", in_ms(result.catch_up_ms), "from restarting the killed nodes until they had caught up"],
     ]
     output.line()
     output.show(table(["", "", ""], rows))
     for problem in result.problems:
         output.line(f"PROBLEM: {problem}", "bold red")
-    verdict = "OK: nothing lost, nothing doubled, all databases equal." if result.ok else "FAILED."
-    output.line(verdict, "bold green" if result.ok else "bold red")
+    summary = "OK: nothing lost, nothing duplicated, all databases equal." if result.ok else "FAILED."
+    output.line(summary, "bold green" if result.ok else "bold red")
 
 
 def in_ms(value: float | None) -> str | None:
@@ -160,19 +158,19 @@ def in_ms(value: float | None) -> str | None:
 
 
 def serve(nodes: int, directory: Path, output: Output, port: int, *, browse: bool) -> int:
-    """The page, until Ctrl-C or SIGTERM; then everything is brought back and compared. Returns the exit code."""
+    """Serve the page until Ctrl-C or SIGTERM, then restore all nodes and compare them. Returns the exit code."""
     room = Room(nodes, directory, MANAGE, {"DJANGO_SUPERUSER_PASSWORD": USER})
     try:
-        output.line(f"starting {nodes} nodes, each a process with a database of its own (in {directory})")
+        output.line(f"starting {nodes} nodes, each a process with its own database (in {directory})")
         room.start()
         make_user(next(iter(room.cluster)))
         visitors = Visitors(room)
-        serve_page(room, visitors, port, lambda address: told(room, output, address, browse=browse))
+        serve_page(room, visitors, port, lambda address: announce(room, output, address, browse=browse))
         output.line("bringing all nodes back, to compare their databases")
         index = room.heal()
         found = compare({node.node_id: node.database for node in room.cluster}, visitors.acknowledged)
         found.broken_rules += [
-            f"{node.node_id}: people have paid in {visitors.paid_in} cents, and it has {bank}"
+            f"{node.node_id}: {visitors.paid_in} cents were deposited, but it has {bank}"
             for node in room.cluster
             if (bank := (bank_of(node.database) or {}).get("paid_in", 0)) < visitors.paid_in
         ]
@@ -188,11 +186,11 @@ def serve(nodes: int, directory: Path, output: Output, port: int, *, browse: boo
         room.close()
 
 
-def told(room: Room, output: Output, address: str, *, browse: bool) -> None:
-    output.line(f"\nOpen {address}   (Ctrl-C ends it)", "bold")
+def announce(room: Room, output: Output, address: str, *, browse: bool) -> None:
+    output.line(f"\nOpen {address}   (press Ctrl-C to stop)", "bold")
     for node_id, port in room.site_ports.items():
-        output.line(f"  {node_id}: its site at http://127.0.0.1:{port}/")
-    output.line(f"each has an admin at /admin/ (user {USER}, password {USER}), with the cluster in it")
+        output.line(f"  {node_id}: serving the site at http://127.0.0.1:{port}/")
+    output.line(f"each has an admin at /admin/ (user {USER}, password {USER}), which includes the cluster pages")
     if browse:
         webbrowser.open(address)
 

@@ -1,6 +1,6 @@
-"""`manage.py teller`: an application process of one host, which moves money for `manage.py demo`.
+"""`manage.py teller`: the application process of one host, which moves money for `manage.py demo`.
 
-Each line of standard input is a write as JSON. Each line of standard output is its answer: "paid", "refused" or an
+It reads one write per line from standard input, as JSON, and replies on standard output with "paid", "refused" or an
 error.
 """
 
@@ -16,12 +16,12 @@ from demo_site.bank.payments import pay
 from raftlog import ProposalError
 from raftlog.runtime import clock
 
-PATIENCE = 60.0  # seconds until a write is given up, while the node is down or the cluster has no majority
+RETRY_TIMEOUT = 60.0  # seconds to keep retrying a write while the node is down or the cluster has no quorum
 PAUSE = 0.05
 
 
 class Command(BaseCommand):
-    help = "Make the transfers and payments that standard input names (used by `manage.py demo`)."
+    help = "Make the transfers and payments read from standard input (used by `manage.py demo`)."
 
     def handle(self, *args: Any, **options: Any) -> None:
         for line in sys.stdin:
@@ -30,11 +30,11 @@ class Command(BaseCommand):
 
 
 def answer(kind: str, reference: str, **write: Any) -> str:
-    """Repeat the write until its outcome is known. Its reference makes that safe.
+    """Retry the write until its outcome is known. The reference makes retrying safe.
 
     A "payment" is a transaction of plain ORM code. A "transfer" is a command, which runs on every node.
     """
-    deadline = clock.monotonic() + PATIENCE
+    deadline = clock.monotonic() + RETRY_TIMEOUT
     while True:
         try:
             if kind == "payment":
