@@ -1,9 +1,9 @@
-"""Measure, and show each figure beside its floor or peer.
+"""Run the benchmarks, and compare each result with a baseline or another product.
 
     python -m benchmarks [--only NAME,…] [--quick] [--json] [--list]
 
-A case that fails runs once more. If it fails again, its figures so far are shown, and the exit code is 1. Progress goes
-to stderr. With --json the last line of stdout is one JSON object, and the tables go to stderr too.
+A case that fails is retried once. If it fails again, its partial results are shown and the exit code is 1. Progress
+goes to stderr. With --json the last line of stdout is a JSON object, and the tables also go to stderr.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def main() -> int:
     if options.list:
         for case in cases.values():
             extra = (
-                "" if case.runs(quick=True) else "  (not with --quick)" if case.by_default else "  (with --only alone)"
+                "" if case.runs(quick=True) else "  (not with --quick)" if case.by_default else "  (only with --only)"
             )
             print(f"{case.name:16} {case.seconds:5.0f} s, quick {case.quick_seconds:4.0f} s  {case.text}{extra}")
         return 0
@@ -59,18 +59,18 @@ def parsed(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--only", default="", help="these cases alone, with commas between them")
+    parser.add_argument("--only", default="", help="comma-separated cases to run")
     parser.add_argument(
-        "--quick", action="store_true", help="fewer circumstances, one repeat, under four minutes in all"
+        "--quick", action="store_true", help="fewer variants and one repeat; under four minutes in total"
     )
-    parser.add_argument("--json", action="store_true", help="end in one JSON object on the last line of stdout")
-    parser.add_argument("--list", action="store_true", help="name the cases, and what they are thought to take")
+    parser.add_argument("--json", action="store_true", help="print a JSON object on the last line of stdout")
+    parser.add_argument("--list", action="store_true", help="list the cases and their estimated durations")
     parser.add_argument(
-        "--seconds", type=float, help=f"of one measurement (default: 3; {QUICK_SECONDS:g} with --quick)"
+        "--seconds", type=float, help=f"duration of one measurement (default: 3; {QUICK_SECONDS:g} with --quick)"
     )
-    parser.add_argument("--repeats", type=int, help="of each figure (default: 3; 1 with --quick)")
-    parser.add_argument("--minutes", type=float, default=30.0, help="of a case that lasts as long as it is told to")
-    parser.add_argument("--dir", type=Path, help="folder on the disk to measure (default: the temporary folder)")
+    parser.add_argument("--repeats", type=int, help="repeats of each measurement (default: 3; 1 with --quick)")
+    parser.add_argument("--minutes", type=float, default=30.0, help="duration of open-ended cases, such as soak")
+    parser.add_argument("--dir", type=Path, help="directory on the disk to measure (default: a temporary one)")
     options = parser.parse_args(arguments)
     options.seconds = options.seconds or (QUICK_SECONDS if options.quick else 3.0)
     options.repeats = options.repeats or (1 if options.quick else 3)
@@ -99,7 +99,7 @@ def measure(cases: dict[str, Case], options: argparse.Namespace) -> Report:
     with tempfile.TemporaryDirectory(prefix="raftlog-bench-", dir=options.dir) as folder:
         machine = describe(Path(folder))
         expected = sum(case.quick_seconds if options.quick else case.seconds for case in cases.values())
-        tell(f"{len(cases)} cases, thought to take {expected:.0f} s")
+        tell(f"{len(cases)} cases, estimated to take {expected:.0f} s")
         for name, case in cases.items():
             tell(f"{name}: {case.text}")
             began = time.monotonic()

@@ -201,7 +201,7 @@ def children_cpu() -> dict[int, float]:
 
 @case(
     "beside",
-    "the same puts of 100 bytes on ours and on its peers, three processes each, in turns",
+    "the same puts of 100 bytes on raftlog and similar systems, three processes each, interleaved",
     seconds=480,
     quick_seconds=32,
 )
@@ -215,7 +215,7 @@ def beside(run: Run) -> Iterator[Row]:
 
 @case(
     "beside databases",
-    "a row put by a transaction of its own: ours through the ORM, Django's own SQLite backend, rqlite",
+    "one row per transaction: raftlog through the ORM, Django's stock SQLite backend, rqlite",
     seconds=140,
     quick_seconds=16,
 )
@@ -227,7 +227,7 @@ def beside_databases(run: Run) -> Iterator[Row]:
 
 @case(
     "etcd check perf",
-    "etcd as its own tool loads it (etcdctl check perf, in Go): what our clients in Python may have kept from it",
+    "etcd under its own load generator (etcdctl check perf, in Go), to show whether our Python clients limit it",
     seconds=75,
     quick_seconds=75,
     by_default=False,
@@ -272,5 +272,5 @@ def throughput(said: str) -> float:
     """The writes a second of "PASS: Throughput is 150 writes/s" and its like. Raises ValueError with what it said."""
     found = re.search(r"[Tt]hroughput[^\d]*(\d+) writes/s", said)
     if found is None:
-        raise ValueError(f"etcdctl check perf named no throughput: {said[-300:]}")
+        raise ValueError(f"etcdctl check perf reported no throughput: {said[-300:]}")
     return float(found[1])

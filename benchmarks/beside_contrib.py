@@ -1,4 +1,4 @@
-"""Each battery of raftlog.contrib, beside the product that projects use for the same purpose today."""
+"""Compares each app in raftlog.contrib with the product that projects typically use for the same purpose."""
 
 from __future__ import annotations
 
@@ -8,26 +8,26 @@ from benchmarks.cases import Gathered, Row, Run, case, last_line, not_measured
 from benchmarks.contrib import locks, sequences
 from benchmarks.nodes import started
 
-CASE = "batteries"
-BATTERIES = {"locks": locks, "sequences": sequences}
+CASE = "contrib"
+APPS = {"locks": locks, "sequences": sequences}
 
 
 @case(
     CASE,
-    "locks and sequences, beside Redis and PostgreSQL as far as they are installed",
+    "locks and sequences, compared with Redis and PostgreSQL if they are installed",
     seconds=120,
     quick_seconds=60,
     by_default=False,
 )
-def batteries(run: Run) -> Iterator[Row]:
+def contrib(run: Run) -> Iterator[Row]:
     gathered = Gathered(CASE)
     failed: list[Row] = []
     with started(run.folder, 3, "database", settings_module="benchmarks.contrib.settings") as cluster:
-        for battery, module in BATTERIES.items():
-            run.note(battery)
+        for app, module in APPS.items():
+            run.note(app)
             try:
                 for figure in module.measure(cluster, run.seconds):
-                    name, unit = f"{battery}: {figure.name}", f"{figure.unit} per second"
+                    name, unit = f"{app}: {figure.name}", f"{figure.unit} per second"
                     beside = figure.others[0].name if figure.others else ""
                     gathered.add(name, "raftlog", {}, unit, figure.ours, beside=beside)
                     for other in figure.others:
@@ -35,8 +35,8 @@ def batteries(run: Run) -> Iterator[Row]:
                             failed.append(not_measured(CASE, name, other.name, unit, other.why))
                         else:
                             gathered.add(name, other.name, {}, unit, other.rate)
-            except Exception as error:  # noqa: BLE001 - the other batteries are measured all the same
-                failed.append(not_measured(CASE, battery, "raftlog", "per second", last_line(error)))
+            except Exception as error:  # noqa: BLE001 - the other apps are still measured
+                failed.append(not_measured(CASE, app, "raftlog", "per second", last_line(error)))
             cluster.wait_all_applied(120)
     yield from gathered.rows()
     yield from failed

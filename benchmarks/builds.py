@@ -1,4 +1,4 @@
-"""An earlier build of raftlog and this one, in turns, on three nodes. The ratios are medians of the pairs.
+"""Compare an earlier build of raftlog with this one, alternately, on three nodes. Ratios are medians of the pairs.
 
     python -m benchmarks.builds HEAD~5 create:16 put:1
     python -m benchmarks.builds HEAD~5 create:16 --pairs 2200    # an hour, to compare memory

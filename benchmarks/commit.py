@@ -66,7 +66,7 @@ def clients(run: Run) -> Iterator[Row]:
 
 @case(
     "open",
-    "puts that fall due at a fixed rate, whether the earlier ones were answered or not; latency counts from when due",
+    "puts at a fixed rate (open loop); latency is measured from each put's scheduled time",
     seconds=55,
     quick_seconds=9,
 )
@@ -88,7 +88,7 @@ def open_rates(run: Run) -> Iterator[Row]:
     yield from gathered.rows()
 
 
-@case("pipelined", "many puts under way at once, from one process and from two", seconds=25, quick_seconds=6)
+@case("pipelined", "many puts in flight, from one process and from two", seconds=25, quick_seconds=6)
 def many_at_once(run: Run) -> Iterator[Row]:
     gathered = Gathered("pipelined")
     with LOG.start(run.folder / "nodes", 3) as target:

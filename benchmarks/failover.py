@@ -89,7 +89,7 @@ def settle(cluster: ProcessCluster) -> str:
 def outages(
     cluster: ProcessCluster, rounds: int, strike: Callable[[NodeProcess], None], heal: Callable[[NodeProcess], None]
 ) -> tuple[list[float], list[float]]:
-    """(seconds without writes of each round, seconds of each write while nothing ails)."""
+    """(seconds without writes of each round, seconds of each write while no failure)."""
     found: list[float] = []
     calm: list[float] = []
     for number in range(rounds):
@@ -135,7 +135,7 @@ def failover(run: Run) -> Iterator[Row]:
         killed, calm = outages(cluster, rounds, lambda leader: leader.kill(), lambda leader: None)
         yield Row(
             "failover",
-            "one write through a follower's host, nothing ails",
+            "one write through a follower's host, no failure",
             FLOOR,
             {},
             "ms",

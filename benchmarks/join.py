@@ -165,6 +165,6 @@ def snapshot(run: Run) -> Iterator[Row]:
     yield row("rows, from the command to a voter", "rows per second", found["rows_per_second"], whole)
     for when, per_second in found["writes_per_second"].items():
         yield row("writes", "per second", per_second, when=when)
-    yield row("resident, the giver before", "MiB", found["giver_mib"]["before"])
-    yield row("resident, the giver at most", "MiB", found["giver_mib"]["peak"])
+    yield row("resident, the sender before", "MiB", found["giver_mib"]["before"])
+    yield row("resident, the sender at most", "MiB", found["giver_mib"]["peak"])
     yield row("resident, the new node at most", "MiB", found["joiner_peak_mib"])

@@ -15,9 +15,9 @@ import time
 import traceback
 from collections.abc import Callable, Sequence
 from multiprocessing.connection import Connection
-from typing import Any, Literal
+from typing import Any, Literal, Protocol, runtime_checkable
 
-from benchmarks.systems import Client, Pipelines, Reports, Target
+from benchmarks.systems import Client, Pipelines, Target
 
 CLIENTS_IN_A_PROCESS = 16
 MAX_PROCESSES = 8
@@ -138,6 +138,14 @@ class Measured:
             self.durations.setdefault(name, Histogram()).merge(histogram)
 
 
+@runtime_checkable
+class Reports(Protocol):
+    """A client that measures more than the load generator does."""
+
+    def report(self) -> Measured:
+        """Return further results, which are merged into those of the load generator."""
+
+
 def closed_loop(
     target: Target,
     clients: int,
@@ -224,7 +232,7 @@ def _receive(pipe: Connection, timeout: float) -> Any:
     """Receive an object from a worker. Raises LoadFailed if the worker has sent a traceback, or nothing."""
     try:
         if not pipe.poll(timeout):
-            raise LoadFailed(f"a worker said nothing within {timeout:g} s")
+            raise LoadFailed(f"a worker did not respond within {timeout:g} s")
         found = pipe.recv()
     except EOFError as error:
         raise LoadFailed("a worker ended without a result") from error

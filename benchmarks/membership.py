@@ -17,7 +17,7 @@ from raftlog.testing.processes import ProcessCluster, leader_of
 from tests.torture.writer import Writer
 
 TIMEOUT = 300.0  # seconds
-CALM = 5.0  # seconds of writes with each number of nodes
+STABILIZATION_PERIOD = 5.0  # seconds of writes with each number of nodes
 
 
 class Steps:
@@ -33,7 +33,7 @@ class Steps:
         self.a.manage("migrate", "--run-syncdb", "--verbosity=0")
         self.writer = Writer(self.a.client())
         self.writer.start()
-        self.calm("1 node")
+        self.stabilize("1 node")
 
     def start(self, *names: str) -> None:
         """Start new nodes, one after the other, since each start takes a whole core. They wait for `raft add`."""
@@ -52,16 +52,16 @@ class Steps:
         do()
         took = clock.monotonic() - began
         seen = len(self.writer.acknowledged)
-        self.cluster.wait_for(lambda found: len(self.writer.acknowledged) > seen, TIMEOUT, "writes go on")
+        self.cluster.wait_for(lambda found: len(self.writer.acknowledged) > seen, TIMEOUT, "writes continue")
         gap = round(1000 * self.writer.gaps[name], 1)
         self.rows.append(Row("membership", name, "raftlog", {}, "ms", [gap], note=f"longest gap; it took {took:.1f} s"))
         self.tell(f"{name}: {took:.1f} s, longest gap {gap:.0f} ms")
 
-    def calm(self, name: str) -> None:
+    def stabilize(self, name: str) -> None:
         """Measure the writes without a change, for comparison."""
         before = len(self.writer.acknowledged)
-        self.measure(f"{name}, nothing changes", lambda: clock.sleep(CALM))
-        rate = (len(self.writer.acknowledged) - before) / CALM
+        self.measure(f"{name}, nothing changes", lambda: clock.sleep(STABILIZATION_PERIOD))
+        rate = (len(self.writer.acknowledged) - before) / STABILIZATION_PERIOD
         self.rows.append(Row("membership", f"writes with {name}", "raftlog", {}, "per second", [rate]))
 
     def let_go(self, *names: str) -> None:
@@ -98,12 +98,12 @@ def membership(run: Run) -> Iterator[Row]:
             steps.start(*names)
             addresses = [word for name in names for word in (name, cluster[name].address)]
             steps.raft("add", *addresses)
-            steps.calm(f"{len(cluster)} nodes")
+            steps.stabilize(f"{len(cluster)} nodes")
         steps.let_go("f", "g")
-        steps.calm("5 nodes")
+        steps.stabilize("5 nodes")
         steps.raft("transfer", "b")
         steps.let_go("b", "e")
-        steps.calm("3 nodes")
+        steps.stabilize("3 nodes")
         steps.raft("transfer", "c")
         steps.end()
     yield from steps.rows

@@ -47,10 +47,10 @@ class Shown(NamedTuple):
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=3.0, help="of one measurement (default: 3)")
-    parser.add_argument("--clients", default="1,16,64", help="how many, with commas between them (default: 1,16,64)")
+    parser.add_argument("--seconds", type=float, default=3.0, help="duration of one measurement (default: 3)")
+    parser.add_argument("--clients", default="1,16,64", help="comma-separated client counts (default: 1,16,64)")
     parser.add_argument("--orm", action="store_true", help="follow create() too")
-    parser.add_argument("--flame", type=Path, metavar="DIR", help="write flame graphs into this folder")
+    parser.add_argument("--flame", type=Path, metavar="DIR", help="write flame graphs into this directory")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     options = parser.parse_args()
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", SETTINGS)
@@ -117,7 +117,7 @@ def measure(cluster: ProcessCluster, leader: NodeProcess, clients: int, seconds:
             if each.cpu >= SHOWN_SHARE * in_all
         ]
     rows.append(used_row("application", Used(sum(measured.cpu)), count))
-    columns = ["thread", "CPU, µs a put", "waited for a core, µs", "switches of context"]
+    columns = ["thread", "CPU, µs a put", "waited for a core, µs", "context switches"]
     yield Shown(f"CPU time of a put, clients: {clients}", columns, rows)
 
 

@@ -28,7 +28,12 @@ FILL: Final = 2.0  # seconds of writes before the first pair, so that there is s
 TIMEOUT: Final = 60.0  # seconds
 
 
-@case(CASE, "puts while the scrubbers of all nodes read, over those without, in turns", seconds=60, quick_seconds=12)
+@case(
+    CASE,
+    "puts while the scrubbers of all nodes read, relative to those without, interleaved",
+    seconds=60,
+    quick_seconds=12,
+)
 def scrubber(run: Run) -> Iterator[Row]:
     gathered = Gathered(CASE)
     command = (sys.executable, "-m", "benchmarks.scrubbing")

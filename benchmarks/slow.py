@@ -77,7 +77,7 @@ def over(pairs: list[dict[bool, float]]) -> list[float]:
 
 @case(
     CASE,
-    "puts through the leader beside one slow follower of two, over those beside healthy ones, in turns",
+    "puts through the leader with one slow follower of two, relative to two healthy ones, interleaved",
     seconds=190,
     quick_seconds=20,
 )
@@ -114,7 +114,7 @@ def compare(run: Run, cluster: ProcessCluster, leader: str, way: str, slowed: Sl
                         measured = closed_loop(target, clients, run.seconds)
                 else:
                     measured = closed_loop(target, clients, run.seconds)
-                beside = way if is_slow else f"healthy, in turns with {way}"
+                beside = way if is_slow else f"healthy, interleaved with {way}"
                 rates[-1][is_slow], medians[-1][is_slow] = measured.per_second, measured.ms(0.5)
                 gathered.add(f"{words}, {beside}", OURS, {}, "per second", measured.per_second, note=limit(measured))
                 gathered.add(f"{words}, {beside}: median", OURS, {}, "ms", measured.ms(0.5))

@@ -111,7 +111,7 @@ def main() -> None:
         worker.start()
     while not ending.wait(1.0):
         if dead := [worker.name for worker in workers if not worker.is_alive()]:
-            sys.exit(f"{', '.join(dead)} ended by an error of its own, which stands above")
+            sys.exit(f"{', '.join(dead)} failed with the error shown above")
     for worker in workers:
         worker.join(30)
     done, failed = collections.Counter[str](), collections.Counter[str]()

@@ -102,7 +102,7 @@ def lead(cluster: ProcessCluster, leader: str) -> None:
 def moved(cluster: ProcessCluster, leader: str) -> str:
     """For the note of a figure whose floor is of this leader."""
     now = cluster.wait_for_leader(TIMEOUT)
-    return "" if now == leader else f"leadership moved meanwhile, to {now}: the floor is not of this"
+    return "" if now == leader else f"leadership moved meanwhile, to {now}: the floor no longer applies"
 
 
 def compared(measured: Measured, params: dict[str, object], floor: float, note: str) -> Iterator[Row]:

@@ -1,1 +1,1 @@
-"""An app with the commands and tasks of the case `batteries`, and a module with the measurements of each battery."""
+"""A Django app with the commands of the `contrib` case, and a module of measurements for each contrib app."""

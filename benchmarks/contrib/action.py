@@ -1,4 +1,4 @@
-"""Runs one action of a battery, or of another product, again and again in an application process beside a node."""
+"""Repeats one action of a contrib app, or of another product, in an application process on a node's host."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Other(NamedTuple):
 
 
 class Figure(NamedTuple):
-    """How many things a second our battery does, beside the others."""
+    """The throughput of a contrib app, compared with the other products."""
 
     name: str
     unit: str

@@ -1,4 +1,4 @@
-"""The Django app of this folder."""
+"""The Django app in this directory."""
 
 from django.apps import AppConfig
 

@@ -1,4 +1,4 @@
-"""Redis, for the products beside our batteries. They use a database and a prefix of their own."""
+"""Redis, for the products that the contrib apps are compared with. They use their own database and key prefix."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def problem(needs: str = "redis") -> str:
         with redis.Redis.from_url(URL, socket_connect_timeout=1) as client:
             client.ping()
     except redis.RedisError as error:
-        return f"{URL} does not answer ({error})"
+        return f"{URL} is not responding ({error})"
     return ""
 
 

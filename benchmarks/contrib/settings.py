@@ -1,4 +1,4 @@
-"""Settings of the case `batteries`: those of the other benchmarks, and every app of raftlog.contrib."""
+"""Settings of the case `contrib`: those of the other benchmarks, and every app of raftlog.contrib."""
 
 import pkgutil
 

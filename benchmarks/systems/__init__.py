@@ -6,10 +6,7 @@ import importlib
 import pkgutil
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol, runtime_checkable
-
-if TYPE_CHECKING:
-    from benchmarks.loops import Measured
+from typing import Protocol, runtime_checkable
 
 
 class Client(Protocol):
@@ -22,14 +19,6 @@ class Client(Protocol):
         """Read a value linearizably. None if there is no such key."""
 
     def close(self) -> None: ...
-
-
-@runtime_checkable
-class Reports(Protocol):
-    """A client that measures more than the load generator does."""
-
-    def report(self) -> Measured:
-        """Further results, which are merged into those of the load generator."""
 
 
 class Target(Protocol):

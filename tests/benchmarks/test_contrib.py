@@ -1,4 +1,4 @@
-"""The case `batteries`: both products of a comparison run in the same kind of process."""
+"""The case `contrib`: both products of a comparison run in the same kind of process."""
 
 import pytest
 
@@ -11,7 +11,7 @@ def test_a_product_that_does_not_answer_is_named_and_not_measured(monkeypatch):
     monkeypatch.setattr(redis_side, "URL", "redis://127.0.0.1:1/9")
     found = redis_side.measured("Redis GET", lambda: pytest.fail("Redis was asked all the same"))
     assert (found.name, found.rate) == ("Redis GET", None)
-    assert "does not answer" in found.why or "is not installed" in found.why
+    assert "is not responding" in found.why or "is not installed" in found.why
 
 
 def test_an_action_says_how_much_it_does():
@@ -21,6 +21,6 @@ def test_an_action_says_how_much_it_does():
 
 
 @pytest.mark.processes
-def test_a_battery_is_used_by_applications_on_several_hosts(tmp_path):
+def test_a_contrib_app_is_used_by_applications_on_several_hosts(tmp_path):
     with started(tmp_path, 2, "database", settings_module="benchmarks.contrib.settings") as cluster:
         assert rate(cluster, "benchmarks.contrib.sequences:in_command", 0.3, threads=2, hosts=2) > 0
