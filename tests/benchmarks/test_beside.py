@@ -177,7 +177,12 @@ def timed_out(target, load):
 
 CHECKS = [
     ("etcdctl does not end", [], timed_out, "timed out after 180 seconds"),
-    ("etcdctl names no throughput", [], lambda target, load: "Error: context deadline exceeded", "named no throughput"),
+    (
+        "etcdctl names no throughput",
+        [],
+        lambda target, load: "Error: context deadline exceeded",
+        "reported no throughput",
+    ),
     ("etcd does not start", [True], timed_out, "no room"),
 ]
 

@@ -180,7 +180,9 @@ def describe(sql: str) -> StatementInfo:
         sets=tuple(_sequences_set(words)),
         restarts=word == "TRUNCATE" and words.has(("RESTART",), ("IDENTITY",)),
         words=frozenset(names.values()),
-        calls=frozenset(names[position] for position in names if words[position + 1] == "(" and words[position] not in _NO_CODE),
+        calls=frozenset(
+            names[position] for position in names if words[position + 1] == "(" and words[position] not in _NO_CODE
+        ),
     )
 
 
@@ -228,12 +230,16 @@ def _writes_to_own(word: str, words: Words) -> bool:
     names = {words.text(position) for position, token in enumerate(words.tokens) if token.kind != TokenKind.STRING}
     if word in ("CREATE", "ALTER", "DROP", "TRUNCATE", "UPDATE", "DELETE", "INSERT") and names & _OWN_TABLES:
         return True
-    in_own_schema = any(words.text(position) == "raftlog" and words[position + 1] == "." for position in range(len(words)))
+    in_own_schema = any(
+        words.text(position) == "raftlog" and words[position + 1] == "." for position in range(len(words))
+    )
     return word != "SELECT" and in_own_schema
 
 
 def _set_configs(words: Words) -> list[int]:
-    return [position for position in range(len(words)) if words[position] == "SET_CONFIG" and words[position + 1] == "("]
+    return [
+        position for position in range(len(words)) if words[position] == "SET_CONFIG" and words[position + 1] == "("
+    ]
 
 
 def _switches_triggers_off(words: Words) -> bool:

@@ -90,7 +90,11 @@ def judge(
     failure = database.failure
     if failure is not None:  # it counts even if the command caught it
         # On stock backends each host runs its own migrations, so apply waits for the migration.
-        if isinstance(failure, IntegrityError) or not is_refusal(failure) or (lacks_schema(failure) and not database.port.captures):
+        if (
+            isinstance(failure, IntegrityError)
+            or not is_refusal(failure)
+            or (lacks_schema(failure) and not database.port.captures)
+        ):
             raise failure  # with its own cause, which tells what kind of failure it is
         error, database.failure = failure, None  # the next entry of the transaction must not be blamed for it
     elif getattr(error.__cause__ or error, "sqlite_errorname", "") == "SQLITE_AUTH":  # see ApplyConnection.open()
@@ -107,7 +111,7 @@ def judge(
         raise error
     if at_fault is Blame.NODE:
         raise ApplyStopped(f"entry {entry.index}, {text}. Fix this on this host and restart the node") from error
-    if failure is not None and lacks_schema(failure):  # apply cannot wait for the migration, which is a later entry of the log
+    if failure is not None and lacks_schema(failure):  # the migration is a later entry, so apply cannot wait for it
         error = NotMigrated(
             f"the command {command.name!r} uses a table or column that is missing from the replicated database: "
             f"{failure}; run `manage.py migrate`"
