@@ -149,7 +149,7 @@ class LinkedPages:
         except (RaftlogError, OSError) as error:
             reason = f"{made_by} is not responding: {error}"
             logger.warning(
-                "rejected a dashboard link: %s. Create a new one with `manage.py raft dashboard-url` where a node is up",
+                "rejected a dashboard link: %s. Create another with `manage.py raft dashboard-url` where a node is up",
                 reason,
                 extra=log_fields("link_refused", reason=reason),
             )

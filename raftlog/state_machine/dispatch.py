@@ -70,7 +70,7 @@ class Dispatcher:
     _rejection: Rejection | None
 
     def run_entries(self, batch: EntryBatch) -> None:
-        """Run all entries, or those before the first that cannot be batch of this transaction.
+        """Run all entries, or those before the first that cannot be part of this transaction.
 
         Raises RetryBatch, Held, NeedsSnapshot, ApplyStopped, database errors.
         """
