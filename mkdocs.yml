@@ -1,6 +1,6 @@
-# The documentation as a site: `mkdocs serve`, `mkdocs build --strict` (which CI does).
+# Preview the documentation with `mkdocs serve`. CI runs `mkdocs build --strict`.
 site_name: raftlog
-site_description: Raft, inside Django
+site_description: Raft-based database replication for Django
 docs_dir: docs
 strict: true
 theme:
@@ -9,28 +9,29 @@ theme:
   user_color_mode_toggle: true
 nav:
   - Home: index.md
-  - Learn:
+  - Getting started:
       - Raft in a minute: raft.md
       - A site on three nodes: tutorial.md
-      - A small shop with batteries: tutorial-shop.md
-  - How to:
+      - A small shop: tutorial-shop.md
+      - Compatibility and limits: compatibility.md
+  - How-to guides:
       - Transactions: howto/transactions.md
       - Commands: howto/commands.md
-      - Exactly once: howto/exactly-once.md
+      - Idempotency: howto/exactly-once.md
       - Reads: howto/reads.md
-      - Follow what changes: howto/changes.md
-      - Only some models: howto/routing.md
-      - Far apart: howto/wide-area.md
+      - Change feed: howto/changes.md
+      - Replicating some models: howto/routing.md
+      - Multiple regions: howto/wide-area.md
       - Uploaded files: howto/files.md
-      - Wagtail, and search in SQLite: howto/wagtail.md
-      - Test your project: howto/testing.md
-      - Watch and steer: howto/watching.md
-      - Behind a load balancer: howto/load-balancer.md
+      - Wagtail: howto/wagtail.md
+      - Testing: howto/testing.md
+      - Monitoring: howto/watching.md
+      - Load balancers: howto/load-balancer.md
       - Operations: operations.md
-  - Batteries:
-      - All of them: howto/contrib.md
+  - Contrib apps:
+      - Overview and recipes: howto/contrib.md
       - Locks: howto/locks.md
-      - Leader: howto/leader.md
+      - Leader election: howto/leader.md
       - Sequences: howto/sequences.md
   - Reference:
       - Settings: reference/settings.md
@@ -40,18 +41,19 @@ nav:
       - Logs: reference/logs.md
       - Checks: reference/checks.md
       - Isolation: reference/isolation.md
-      - Packages that are tried: reference/packages.md
+      - Tested packages: reference/packages.md
       - Glossary: glossary.md
   - Explanation:
       - Safety: safety.md
       - Performance: performance.md
       - Architecture: internals/architecture.md
       - Rules: internals/rules.md
+      - Life of a transaction: internals/life-of-a-transaction.md
       - Life of a command: internals/life-of-a-command.md
       - Threads: internals/threads.md
       - Snapshots: internals/snapshots.md
       - Fingerprints: internals/fingerprints.md
-      - Decisions: decisions.md
+      - Design decisions: decisions.md
 validation:
   omitted_files: warn
   absolute_links: warn
