@@ -35,7 +35,7 @@ from raftlog.state_machine.commands.call import find_command
 from raftlog.state_machine.commands.call import run as run_command
 from raftlog.state_machine.commands.context import CommandContext, applying, is_applying
 from raftlog.state_machine.commands.registry import CommandFunction, registry
-from raftlog.state_machine.connection import NOT_WHOLE
+from raftlog.state_machine.connection import INCOMPLETE_CHANGES
 from raftlog.state_machine.failures import Blame, blame, decode_failure, encode_failure
 from raftlog.state_machine.metadata.applied import Applied
 from raftlog.state_machine.port import port_of
@@ -268,7 +268,7 @@ def check_whole(alias: str) -> None:
     """Check the command's changes as ApplyConnection.check_command() does on a node. Raises IntegrityError."""
     connection = connections[alias]
     if connection.needs_rollback:
-        raise transaction.TransactionManagementError(NOT_WHOLE)
+        raise transaction.TransactionManagementError(INCOMPLETE_CHANGES)
     connection.check_constraints()
 
 

@@ -29,8 +29,8 @@ BLOCK = re.compile(r"<!-- (\w+)(?:: ([\w/.]+))? -->\n```\w+\n(.*?)```", re.DOTAL
 NODES = "abc"
 # Sections of docs/tutorial.md that belong to one door alone.
 DOORS = {
-    "new": ["First door: a new project"],
-    "data": ["Data, for the second door", "Second door: a project with data"],
+    "new": ["Start the cluster with an empty database"],
+    "data": ["Create some existing data (optional)", "Start the cluster with existing data"],
 }
 
 

@@ -42,7 +42,7 @@ def fault(node, **what):
 # The log
 
 
-@provokes("A host has lost its log folder")
+@provokes("A host has lost its data directory")
 def log_is_lost(operator):
     node = operator.cluster["c"]
     node.kill()
@@ -51,7 +51,7 @@ def log_is_lost(operator):
     yield "c"
 
 
-@provokes("An older copy of the log folder was put back")
+@provokes("An older copy of the data directory was restored")
 def log_is_older(operator):
     node = operator.cluster["c"]
     node.stop()
@@ -77,7 +77,7 @@ def disk_is_lost(operator):
     yield "a"
 
 
-@provokes("A disk has changed bytes of the log")
+@provokes("The log is corrupted")
 def log_is_damaged(operator):
     node = operator.cluster["c"]
     node.kill()
@@ -87,7 +87,7 @@ def log_is_damaged(operator):
     yield "c"
 
 
-@provokes("A disk has changed the file that says whose folder it is")
+@provokes("The data directory's identity file is corrupted")
 def metadata_is_damaged(operator):
     node = operator.cluster["c"]
     node.kill()
@@ -99,7 +99,7 @@ def metadata_is_damaged(operator):
 # The database
 
 
-@provokes("A disk has changed bytes of the database")
+@provokes("The database file is corrupted")
 def database_is_damaged(operator):
     node = operator.cluster["c"]
     node.stop()
@@ -109,7 +109,7 @@ def database_is_damaged(operator):
     yield "c"
 
 
-@provokes("A disk has changed bytes of a table")
+@provokes("A table is corrupted")
 def table_is_damaged(operator):
     """The node starts with it, and cannot apply what comes."""
     node = operator.cluster["c"]
@@ -125,7 +125,7 @@ def table_is_damaged(operator):
     yield "c"
 
 
-@provokes("The database of another cluster was put in place")
+@provokes("The database was replaced by another cluster's")
 def database_is_exchanged(operator):
     node = operator.cluster["c"]
     node.stop()
@@ -134,13 +134,13 @@ def database_is_exchanged(operator):
     yield "c"
 
 
-@provokes("Somebody has edited the database by another program")
+@provokes("Another program has modified the database")
 def database_is_edited(operator):
     edit(operator.cluster["c"], "UPDATE bench_row SET value = 'by hand' WHERE value = 'row 0'")
     yield "a"
 
 
-@provokes("A command does something else on one host")
+@provokes("A command behaves differently on one host")
 def command_differs(operator):
     operator.cluster["c"].database.with_name(LOADED).touch()
     propose = "from tests.processes.frail.commands import throw_dice; throw_dice.propose()"
@@ -160,7 +160,7 @@ def disk_is_full(operator):
     fault(node)
 
 
-@provokes("A disk has refused to write")
+@provokes("A disk write has failed")
 def sync_fails(operator):
     node = operator.cluster["c"]
     fault(node, sync={"errno": "EIO", "match": ".segment"})

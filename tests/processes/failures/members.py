@@ -7,7 +7,7 @@ from tests.processes.failures.operator import TIMEOUT
 from tests.processes.failures.provoked import provokes
 
 
-@provokes("A host was removed, and is wanted again")
+@provokes("A removed host needs to rejoin")
 def host_was_removed(operator):
     node = operator.cluster["c"]
     operator.cluster["a"].manage("raft", "remove", "c", "--noinput", timeout=TIMEOUT)
@@ -16,7 +16,7 @@ def host_was_removed(operator):
     yield "c"
 
 
-@provokes("A machine was copied, and the copy runs, too")
+@provokes("A clone of a host is running")
 def host_runs_twice(operator):
     node = operator.cluster["c"]
     folder = node.directory.with_name("copy-of-c")
@@ -31,14 +31,14 @@ def host_runs_twice(operator):
     operator.cluster.nodes.pop("the copy of c").close()
 
 
-@provokes("A majority of the hosts is gone for good")
+@provokes("A majority of the hosts is permanently lost")
 def majority_is_gone(operator):
     operator.cluster.kill("bc")
     yield "a"
     operator.members = "a"
 
 
-@provokes("A host comes back that was taken for gone")
+@provokes("A host returns after `raft recover`")
 def host_comes_back(operator):
     assert operator.members == "a"  # it follows the one before
     node = operator.cluster["b"]
@@ -48,7 +48,7 @@ def host_comes_back(operator):
     operator.members = "ab"
 
 
-@provokes("A new host waits to be taken in")
+@provokes("A new host is waiting to be added")
 def new_host_waits(operator):
     assert operator.members == "ab"  # it follows the one before
     node = operator.cluster["c"]

@@ -52,12 +52,12 @@ def address_is_taken(operator):
         yield "c"
 
 
-@provokes("`NODE_ID` is that of another host")
+@provokes("`NODE_ID` belongs to another host")
 def settings_were_copied(operator):
     yield from start_with(operator, NODE_ID="b")
 
 
-@provokes("`CLUSTER` is another than before")
+@provokes("`CLUSTER` has changed")
 def cluster_was_renamed(operator):
     yield from start_with(operator, CLUSTER="another")
 
@@ -72,7 +72,7 @@ def start_with(operator, **changed):
     change_settings(node, **before)
 
 
-@provokes("The secrets of a host are others")
+@provokes("A host has different secrets")
 def secrets_differ(operator):
     node = operator.cluster["c"]
     right = node.options["SECRET_KEYS"]
@@ -93,7 +93,7 @@ def older_code(operator):
     node.environment[NEWER_CODE] = "1"
 
 
-@provokes("A host was taken back to code that lacks a command of the log")
+@provokes("A host was downgraded to code that lacks a command in the log")
 def code_taken_back(operator):
     node = operator.cluster["c"]
     node.kill()

@@ -1,6 +1,6 @@
 """The table of failures in docs/operations.md, as the test reads it.
 
-    | what happened | `raft status` says | what mends it |
+    | Failure | `raft status` reports | Fix |
     | --- | --- | --- |
     | A node's process has ended | cannot be reached … refused | `c$ python manage.py raft run` |
 
