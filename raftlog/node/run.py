@@ -28,7 +28,10 @@ from raftlog.storage.access import share_socket
 from raftlog.storage.data_directory import LastEnd, forget_last_end, write_last_end
 from raftlog.transport.certificates import HOW_TO_MAKE, TlsFiles
 from raftlog.transport.client_write_locks import ClientWriteLocks
-from raftlog.transport.consumers import Inbound, raft_application
+from raftlog.transport.consumers import raft_application
+from raftlog.transport.local import LocalServer
+from raftlog.transport.project_loop import ProjectLoop
+from raftlog.transport.service import Inbound
 
 logger = logging.getLogger("raftlog.node")
 
@@ -78,14 +81,15 @@ def run_node(
         deferred_requests={"read_index": answers.read_index} | write_locks.deferred(),
         client_gone=write_locks.gone,
     )
+    local = LocalServer(inbound, str(settings.socket_path))
+    project = ProjectLoop(asgi_application)
     daphne = DaphneServer(
-        raft_application(inbound, asgi_application),
+        raft_application(inbound, project),
         host,
         port,
-        unix_socket=str(settings.socket_path),
         tls=server_tls(settings) if settings.uses_tls else None,
-        on_listening=lambda addresses: _is_serving(settings, on_ready),
-        background=live.run,
+        on_listening=lambda addresses: _start_serving(settings, local, on_ready),
+        background=lambda: project.run(live.run()),  # an in-memory channel layer only works within one loop
     )
     if signals.rows_changed.has_listeners():
         follow_changes()
@@ -97,10 +101,12 @@ def run_node(
     )
     stopper.start()
     try:
+        local.listen()
         daphne.run()
     finally:
         stopping.set()
         stopper.join(STOP_TIMEOUT + 1)
+        local.close()
         inbound.close()
         set_current_node(None)
     if node.failed.is_set():
@@ -135,7 +141,8 @@ def server_tls(settings: Settings) -> TlsFiles:
     return TlsFiles(str(settings.tls_certificate), str(settings.tls_key), str(settings.tls_ca or ""))
 
 
-def _is_serving(settings: Settings, on_ready: Callable[[], None]) -> None:
+def _start_serving(settings: Settings, local: LocalServer, on_ready: Callable[[], None]) -> None:
+    local.start()
     name = str(connections[settings.database].settings_dict["NAME"]) if vendor_of(settings) == "sqlite" else ""
     share_socket(settings.socket_path, "" if name.startswith("file:") else name)
     forget_last_end(settings.data_dir)

@@ -49,7 +49,6 @@ logger = logging.getLogger("raftlog.consensus")
 T = TypeVar("T")
 
 NO_LEADER_ELECTION_TIMEOUTS: Final = 8  # waiting proposals fail after this many election timeouts without a leader
-UNREAD_PAUSE: Final = 0.005  # seconds that look_ahead() waits if the socket has nothing unread
 
 
 class ConsensusState(LogWriter):
@@ -78,9 +77,6 @@ class ConsensusState(LogWriter):
         # The same, for messages that only a leader sends. A deposed leader still requests votes and answers reads,
         # which must not prevent its former followers from starting an election.
         self.leader_arrivals: dict[str, float] = {}
-        # Peer -> a function that reads pending messages while the connection's thread is busy.
-        # Changes: RaftServer.watch_unread(), without the monitor.
-        self.unread: dict[str, Callable[[], Sequence[PeerMessage]]] = {}
         # Every other member. Changes: RaftServer, inside the monitor.
         self.peers: Mapping[str, ports.Sender] = {}
         # Peer -> a function that replies over its newest inbound connection. Changes: handle_requests().
@@ -105,17 +101,11 @@ class ConsensusState(LogWriter):
 
     def arrived(self, message: PeerMessage, at: float) -> None:
         """Record when a message arrived (rule: one disk writer). Monitor: not needed."""
-        self.arrivals[message.sender] = at
-        if isinstance(message, Heartbeat):
+        # The event loop may have reported newer messages than those that a service thread is handling.
+        if at > self.arrivals.get(message.sender, -inf):
+            self.arrivals[message.sender] = at
+        if isinstance(message, Heartbeat) and at > self.leader_arrivals.get(message.sender, -inf):
             self.leader_arrivals[message.sender] = at
-
-    def look_ahead(self, peer: str) -> None:
-        """Record the arrival of unread messages in `peer`'s socket (rule: one disk writer). Monitor: not needed."""
-        messages = self.unread[peer]()
-        for message in messages:
-            self.arrived(message, self.monitor.monotonic())
-        if not messages:
-            clock.sleep(UNREAD_PAUSE)  # the connection's thread may have just read them and be about to record them
 
     # Messages from peers
 

@@ -256,13 +256,6 @@ class RaftServer:
             self.state.handle_requests(peer_id, messages, reply)
         return True
 
-    def watch_unread(self, peer_id: str, read_ahead: Callable[[], Sequence[PeerMessage]]) -> None:
-        """Register `read_ahead`, which returns the peer's unread messages without blocking while its thread is busy.
-
-        A newer connection of the same peer replaces it.
-        """
-        self.state.unread[peer_id] = read_ahead
-
     def start_thread(self, name: str, main: Callable[[SetStatus], None], wake: Callable[[], None]) -> None:
         """Run `main` in a new thread. When the node stops, it calls `wake`, which must make `main` return."""
         self.add_thread(name, main, wake).start()

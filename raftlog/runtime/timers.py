@@ -10,9 +10,8 @@ from math import inf
 from typing import Final
 
 from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.runtime.deferred import DeferredCalls, run
+from raftlog.runtime.deferred import run
 
-FRESH: Final = 0.05  # seconds for which a check of the leader's unread messages remains valid
 SHORTEST_WAIT: Final = 0.001  # seconds for which the thread yields the monitor, even if more is due
 # The thread wakes at least this often, so it needs no notification for deadlines that are further away.
 LONGEST_WAIT: Final = 0.05
@@ -21,14 +20,10 @@ LONGEST_WAIT: Final = 0.05
 def election_timer_main(state: ConsensusState, set_status: Callable[[str], None]) -> None:
     """Start a (pre-)election whenever the election deadline passes. Monitor: takes it.
 
-    This thread syncs the new term and vote before any message of that term is sent (rule: one disk writer). Messages
-    from the leader may be unread because the thread that reads them is waiting for the disk, so this thread first
-    checks for them, outside the monitor.
+    This thread syncs the new term and vote before any message of that term is sent (rule: one disk writer).
     """
-    looked_at = ticked_at = -inf
+    ticked_at = -inf
     while True:
-        look_at = ""
-        deferred: DeferredCalls = []
         with state.monitor:
             if state.stopping:
                 return
@@ -39,16 +34,9 @@ def election_timer_main(state: ConsensusState, set_status: Callable[[str], None]
                 set_status("waiting for the election deadline")
                 state.election_timer_work.wait_until(due_at)
                 continue
-            # Entering the monitor may have taken as long as a sync, so an earlier check may be stale.
-            if state.raft.leader_id in state.unread and now - looked_at > FRESH:
-                look_at = state.raft.leader_id
-            else:
-                set_status("starting an election")
-                deferred = state.tick(now)
-                ticked_at = now
-        if look_at:
-            state.look_ahead(look_at)
-            looked_at = state.monitor.monotonic()
+            set_status("starting an election")
+            deferred = state.tick(now)
+            ticked_at = now
         run(deferred)
 
 
@@ -61,7 +49,7 @@ def step_down_timer_main(state: ConsensusState, set_status: Callable[[str], None
                 return
             now = state.monitor.monotonic()
             due_at = max(state.next_deadline(), ticked_at + SHORTEST_WAIT)
-            if now >= state.raft.election_deadline:  # the election timer must check for messages before a tick
+            if now >= state.raft.election_deadline:  # the election timer must count arrivals before a tick
                 due_at = max(due_at, now + SHORTEST_WAIT)
             if now < due_at:
                 set_status("waiting for the next deadline")

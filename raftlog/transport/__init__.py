@@ -1,6 +1,6 @@
-"""The wire: WebSocket connections between nodes, and between an application and its node.
+"""Connections between nodes (WebSockets), and between an application process and its node (a Unix socket).
 
-- The protocol, without I/O: close_codes, frames, handshake.
-- Inbound: daphne accepts a connection, consumers authenticates it, and accepted serves it.
-- Outbound: connection opens a framed_socket. peer_channel uses it for a peer, and client for an application process.
+- The protocol, without I/O: close_codes, frames, handshake and framing.
+- Inbound: daphne and consumers accept WebSockets, local accepts Unix sockets, and service handles their messages.
+- Outbound: connection opens a message_socket, for peer_channel (to a peer) or client (from an application process).
 """

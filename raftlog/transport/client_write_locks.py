@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from raftlog.consensus.entries import KEY
 from raftlog.runtime.server import RaftServer
-from raftlog.transport.consumers import DeferredRequest
+from raftlog.transport.service import DeferredRequest
 
 MAX_TIMEOUT: Final = 600.0  # seconds that a process may wait for a write lock
 KEYS_KEPT: Final = 256  # newest write locks of each client that end with its connection

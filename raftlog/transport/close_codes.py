@@ -20,8 +20,9 @@ FRAME_TOO_LARGE: Final = 4413
 OVERLOADED: Final = 4429
 
 NORMAL: Final = 1000  # RFC 6455: the connection is not needed any more
-GOING_AWAY: Final = 1001  # RFC 6455: the server is stopping
-INTERNAL_ERROR: Final = 1011  # RFC 6455: a bug on the side that sends it
+# Daphne does not let an application send RFC 6455's own codes for these two, 1011 and 1001.
+INTERNAL_ERROR: Final = 4500
+GOING_AWAY: Final = 4503
 
 REASONS: Final = {
     BAD_FRAME: "bad frame",

@@ -1,81 +1,81 @@
-"""One outgoing, authenticated connection: how a FramedSocket is opened."""
+"""An outgoing connection: a WebSocket to another host, or the Unix socket of this host's node."""
 
 from __future__ import annotations
 
-import logging
 import socket
 import ssl
 from collections.abc import Callable
-from contextlib import suppress
 from typing import TypeAlias, TypeVar
 
-from websockets.client import ClientProtocol
-from websockets.protocol import State
-from websockets.uri import parse_uri
-
-from raftlog.exceptions import HandshakeRefused, TransportError
+from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
 from raftlog.runtime import clock
-from raftlog.transport.close_codes import TIMEOUT
-from raftlog.transport.framed_socket import SEND_TIMEOUT, FramedSocket
-from raftlog.transport.frames import MAX_FRAME_BYTES
+from raftlog.transport.framing import WebSocketClient
 from raftlog.transport.handshake import ClientHandshake, RemoteHello
-from raftlog.transport.streams import RECEIVE_BYTES, SLICE_ENDED, Target, TlsWire, block_by_slices, connect_socket
-
-# The protocol would log each header at debug level. Its failures come out as exceptions.
-protocol_logger = logging.getLogger("raftlog.transport.websockets")
-protocol_logger.setLevel(logging.CRITICAL)
+from raftlog.transport.message_socket import SEND_TIMEOUT, MessageSocket
+from raftlog.transport.streams import Target, TlsWire, block_by_slices, connect_socket
 
 T = TypeVar("T")
 ClientTls: TypeAlias = Callable[[], ssl.SSLContext]
 
 
-class Connection(FramedSocket[T]):
-    """One thread calls open(), once. After that: send() and receive(). Any thread may call close(), at any time."""
+class Connection(MessageSocket[T]):
+    """Call open() once, then send() and receive(). Any thread may call close() at any time."""
 
     def __init__(
         self, address: str, handshake: ClientHandshake[T], client_tls: ClientTls, send_timeout: float = SEND_TIMEOUT
     ) -> None:
-        """`client_tls` is called for a wss address only. Raises ValueError if `address` cannot be parsed."""
-        super().__init__(None, None, send_timeout, is_client=True)
+        """`client_tls` is only called for a wss:// address. Raises ValueError if `address` cannot be parsed."""
+        super().__init__(None, send_timeout)
         self._target = Target.parse(address)
         self._url = self._target.url(handshake.path)
         self._handshake = handshake
         self._client_tls = client_tls
 
     def open(self, timeout: float) -> RemoteHello:
-        """Connect, upgrade to a WebSocket and authenticate.
-
-        Raises TransportError or OSError. Then the connection is closed.
-        """
+        """Connect and authenticate. On failure, close the connection and raise TransportError or OSError."""
         deadline = clock.monotonic() + timeout
+        timeout_message = (
+            f"no answer within the time limit of {timeout:g} s from {self._url}. "
+            "Check whether that node hangs, or its host is overloaded"
+        )
         try:
             self._socket = self._connect(deadline)
+            tls = None
             if self._target.scheme == "wss":
-                wire = TlsWire(self._client_tls(), self._target.host)
-                wire.handshake(self._socket, deadline)
-                self._tls = wire
+                tls = TlsWire(self._client_tls(), self._target.host)
+                tls.handshake(self._socket, deadline)
             block_by_slices(self._socket)
-            self._upgrade(self._socket, deadline, timeout)
-            self._send_binary(self._handshake.hello())
-            while self._session is None:
-                self._check(deadline, timeout)
-                with self._receive_lock:
-                    self._read()
-                if self._session is None and self._failure is not None:
-                    raise self._failure
-            return self._session.remote
+            if self._target.scheme != "unix":
+                self._upgrade(tls, deadline, timeout_message)
+            self._is_connected = True
+            self._send_frames(self._handshake.hello())
+            return self.authenticate(self._handshake, deadline, timeout_message)
         except BaseException as error:
-            if isinstance(error, HandshakeRefused):
-                self._say_why(error.code, error.reason)
+            if isinstance(error, HandshakeRefused | FrameRefused):
+                self.close(error.code, str(error))
             self.release()
             raise
 
+    def _upgrade(self, tls: TlsWire | None, deadline: float, timeout_message: str) -> None:
+        self._framing = websocket = WebSocketClient(self._url, tls)
+        self._send_frames()  # the HTTP request
+        try:
+            while websocket.is_connecting:
+                self._read_before(deadline, timeout_message)
+        except HandshakeRefused:
+            raise
+        except TransportError as error:
+            raise TransportError(
+                f"{self._url} did not accept a WebSocket and may not be a raftlog node: {error}. "
+                "Check the port and the scheme (ws:// or wss://) of the address"
+            ) from error
+
     def _connect(self, deadline: float) -> socket.socket:
-        """Each address gets its share of the time that is left, so that a silent one does not hide the others."""
+        """Give each address a share of the remaining time, so that an unresponsive one cannot use it all up."""
         error: OSError | None = None
         addresses = self._target.sockets()
         for tried, (family, address) in enumerate(addresses):
-            sock = self._socket = socket.socket(family, socket.SOCK_STREAM)  # close() and release() find it there
+            sock = self._socket = socket.socket(family, socket.SOCK_STREAM)  # where close() can find it
             if self._closed:
                 raise TransportError("closed while connecting")
             now = clock.monotonic()
@@ -85,37 +85,4 @@ class Connection(FramedSocket[T]):
             except OSError as failure:
                 sock.close()
                 error = failure
-        raise error or TransportError(f"{self._url} has no address. Check the name of the host, and its entry in DNS")
-
-    def _upgrade(self, sock: socket.socket, deadline: float, timeout: float) -> None:
-        """The package websockets does the HTTP. No frame follows the response, because a node waits for the hello."""
-        protocol = ClientProtocol(parse_uri(self._url), max_size=MAX_FRAME_BYTES, logger=protocol_logger)
-        protocol.send_request(protocol.connect())
-        request = b"".join(protocol.data_to_send())
-        sock.sendall(request if self._tls is None else self._tls.wrap(request))
-        while protocol.state is State.CONNECTING and protocol.handshake_exc is None:
-            self._check(deadline, timeout)
-            with suppress(*SLICE_ENDED):
-                if data := sock.recv(RECEIVE_BYTES):
-                    protocol.receive_data(data if self._tls is None else self._tls.unwrap(data))
-                else:
-                    protocol.receive_eof()
-        if protocol.handshake_exc is not None:
-            raise TransportError(
-                f"{self._url} took no WebSocket, so it may be no node of raftlog: {protocol.handshake_exc}. "
-                "Check the port, and ws:// or wss://, in the address"
-            )
-        with self._send_lock:
-            self._may_send = True
-
-    def _on_handshake(self, data: bytes) -> None:
-        for answer in self._handshake.receive(data):
-            self._send_binary(answer)
-        self._session = self._handshake.session
-
-    def _check(self, deadline: float, timeout: float) -> None:
-        if clock.monotonic() >= deadline:
-            remedy = "Check whether that node hangs, or its host is overloaded"
-            raise HandshakeRefused(
-                TIMEOUT, f"no answer within the time limit of {timeout:g} s from {self._url}. {remedy}"
-            )
+        raise error or TransportError(f"{self._url} has no address. Check the host name and its DNS record")

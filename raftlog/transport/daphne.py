@@ -1,7 +1,7 @@
-"""Daphne inside this process: it serves an ASGI application until stop().
+"""Run Daphne inside this process.
 
-Import this module late, and only where a process serves. Importing Daphne installs Twisted's asyncio reactor for the
-whole process, and a reactor runs only once.
+Import this module late, and only in a process that serves: importing Daphne installs Twisted's asyncio reactor for the
+whole process, and a reactor can only run once.
 """
 
 from __future__ import annotations
@@ -10,56 +10,42 @@ import asyncio
 import logging
 import os
 import resource
-import socket
-import stat
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from functools import partial
+from typing import Any, Final
 
 from daphne.server import Server
-from daphne.ws_protocol import WebSocketProtocol
 from OpenSSL import SSL
-from twisted.internet import defer, error, interfaces, reactor, ssl, tcp
-from twisted.internet.protocol import Factory
-from twisted.protocols.portforward import Proxy
+from twisted.internet import defer, error, interfaces, reactor, ssl
 from twisted.protocols.tls import TLSMemoryBIOFactory
 from zope.interface import implementer
 
-from raftlog.exceptions import AddressInUse, FrameRefused, TransportError
+from raftlog.exceptions import AddressInUse, TransportError
 from raftlog.log_fields import log_fields
-from raftlog.transport.accepted import SOCKET_EXTENSION, Lent
 from raftlog.transport.certificates import HOW_TO_MAKE, TlsFiles
-from raftlog.transport.close_codes import BAD_FRAME
-from raftlog.transport.unauthenticated import DROP_EXTENSION
-
-if TYPE_CHECKING:
-    from raftlog.transport.consumers import ASGIApplication
+from raftlog.transport.consumers import DROP_EXTENSION, ASGIApplication
 
 logger = logging.getLogger("raftlog.transport")
 
-# More than MAX_FRAME_BYTES: a consumer refuses a frame that is somewhat too large, and says why in raftlog's words.
+# Larger than MAX_FRAME_BYTES, so that a slightly oversized frame reaches the consumer, which reports raftlog's limit.
 MAX_WEBSOCKET_BYTES: Final = 1024 * 1024
-PING_INTERVAL: Final = 20  # seconds
-PING_TIMEOUT: Final = 30  # seconds
-CLOSE_TIMEOUT: Final = 10  # seconds in which a slow reader may read why its connection is closed
-RESERVED_DESCRIPTORS: Final = 128  # for the log, the database, and processes of this host
+CLOSE_TIMEOUT: Final = 10  # seconds for a slow reader to learn why its connection was closed
+RESERVED_DESCRIPTORS: Final = 128  # for the log, the database and local clients
 
-the_reactor: Any = reactor  # Twisted's own type is wider than the reactor that runs
+the_reactor: Any = reactor  # Twisted's annotations do not describe the installed reactor
 
 
 class DaphneServer(Server):  # type: ignore[misc]
-    """Daphne's server, with its own way to listen, backpressure, reasons for a close, and sockets to lend.
+    """Daphne's server, extended with client certificates, backpressure and close reasons.
 
-    Call run() once, in the main thread.
+    Call run() once, in the main thread. It raises AddressInUse, TransportError or OSError if it cannot listen.
 
     Args:
-        application: what to serve.
-        host, port: where to listen. Port 0 takes a free one.
-        unix_socket: path of a Unix socket to serve too, for this user only. A file that a dead process has left there
-            is replaced. "": no Unix socket.
-        tls: serve wss and https instead of ws and http on host and port.
-        on_listening: called in the main thread with [(host, port)] once everything is served.
-        background: a coroutine function that runs on the event loop from then on. It must not raise.
+        application: The ASGI application to serve.
+        host, port: Where to listen. Port 0 picks a free port.
+        tls: Serve wss and https instead of ws and http.
+        on_listening: Called in the main thread with [(host, port)] once connections are accepted.
+        background: A coroutine function to run on the event loop from then on. It must not raise.
     """
 
     def __init__(
@@ -68,7 +54,6 @@ class DaphneServer(Server):  # type: ignore[misc]
         host: str,
         port: int,
         *,
-        unix_socket: str = "",
         tls: TlsFiles | None = None,
         on_listening: Callable[[list[tuple[str, int]]], None] = lambda addresses: None,
         background: Callable[[], Coroutine[Any, Any, None]] | None = None,
@@ -77,23 +62,20 @@ class DaphneServer(Server):  # type: ignore[misc]
             application,
             endpoints=["this class listens by itself"],
             signal_handlers=False,
-            websocket_timeout=-1,
+            websocket_timeout=-1,  # by default, Daphne closes even a busy WebSocket after a day
             ready_callable=self._listen,
-            ping_interval=PING_INTERVAL,
-            ping_timeout=PING_TIMEOUT,
             server_name="raftlog",
         )
         self.endpoints: list[str] = []
         self._address = host, port
-        self._unix_socket = unix_socket
         self._tls = tls
         self._on_listening = on_listening
         self._background = background
-        self._task: asyncio.Task[None] | None = None  # runs `background`, and is kept so that it is not collected
+        self._task: asyncio.Task[None] | None = None  # keeps `background` from being garbage collected
         self._is_stopping = False  # only the event loop's thread uses it
 
     def stop(self) -> None:
-        """End run(), or keep it from serving if it has not begun. Any thread, any number of times."""
+        """Make run() return, even if it has not started yet. Idempotent and thread-safe."""
         self.abort_start = True
         the_reactor.callFromThread(self._stop_reactor)
 
@@ -103,44 +85,29 @@ class DaphneServer(Server):  # type: ignore[misc]
             super().stop()
 
     def _listen(self) -> None:
-        """Daphne calls this once its factories exist, before the reactor runs.
-
-        Raises AddressInUse, TransportError or OSError, and so does run().
-        """
-        self.ws_factory.protocol = LendingProtocol
+        """Called by Daphne once its factories exist, before the reactor runs."""
         self.ws_factory.setProtocolOptions(
-            # A frame beyond Daphne's limit gets a close code (1009) and a reason, instead of a dropped connection.
+            # Answer an oversized frame with close code 1009 and a reason instead of dropping the connection.
             failByDrop=False,
             closeHandshakeTimeout=CLOSE_TIMEOUT,
-            # Daphne takes these two as arguments only since 4.2.
+            # Daphne only accepts these two as arguments from version 4.2.
             maxMessagePayloadSize=MAX_WEBSOCKET_BYTES,
             maxFramePayloadSize=MAX_WEBSOCKET_BYTES,
         )
-        factory = public = self.http_factory
+        factory = self.http_factory
         if self._tls is not None:
-            public = TLSMemoryBIOFactory(_tls_options(self._tls), False, factory)
+            factory = TLSMemoryBIOFactory(_tls_options(self._tls), False, factory)
         host, port = self._address
         try:
-            listening = the_reactor.listenTCP(port, _leaving_descriptors(public), interface=host).getHost()
-            if self._unix_socket:
-                self._listen_on_unix_socket()
+            listening = the_reactor.listenTCP(port, _reserve_descriptors(factory), interface=host).getHost()
         except error.CannotListenError as failure:
             raise AddressInUse(
                 f"cannot listen on {host}:{port}: {failure.socketError}. Stop the program that uses it, or set BIND"
             ) from failure
-        the_reactor.callWhenRunning(self._has_begun, listening.host, listening.port)
+        the_reactor.callWhenRunning(self._started, listening.host, listening.port)
 
-    def _listen_on_unix_socket(self) -> None:
-        remove_stale_socket(self._unix_socket)
-        # Only this user may connect, from the moment that the socket exists.
-        previous = os.umask(0o177)
-        try:
-            the_reactor.listenUNIX(self._unix_socket, self.http_factory, mode=0o600)
-        finally:
-            os.umask(previous)
-
-    def _has_begun(self, host: str, port: int) -> None:
-        where = f"{host}:{port}, {self._unix_socket}".removesuffix(", ")
+    def _started(self, host: str, port: int) -> None:
+        where = f"{host}:{port}"
         logger.info("listening on %s", where, extra=log_fields("listening", about=where))
         self._on_listening([(host, port)])
         if self._background is not None:
@@ -154,7 +121,7 @@ class DaphneServer(Server):  # type: ignore[misc]
 
     def create_application(self, protocol: Any, scope: dict[str, Any]) -> Any:
         if scope["type"] == "websocket":
-            scope["extensions"] = {SOCKET_EXTENSION: protocol.lend, DROP_EXTENSION: protocol.drop}
+            scope["extensions"] = {DROP_EXTENSION: partial(protocol.dropConnection, abort=True)}
         return super().create_application(protocol, scope)
 
     async def handle_reply(self, protocol: Any, message: dict[str, Any]) -> None:
@@ -162,18 +129,20 @@ class DaphneServer(Server):  # type: ignore[misc]
         if kind == "websocket.close" and message.get("reason") and protocol.state == protocol.STATE_OPEN:
             protocol.sendClose(code=message["code"], reason=message["reason"])
             return
+        if kind == "websocket.send" and protocol.state in (protocol.STATE_CLOSING, protocol.STATE_CLOSED):
+            return  # Daphne would raise, although the application has not been told of the disconnect yet
         await super().handle_reply(protocol, message)
-        if kind == "websocket.accept":
+        if kind == "websocket.accept" and protocol.state == protocol.STATE_OPEN:
             protocol.raftlog_gate = Gate()
             protocol.raftlog_gate.set()
             # The HTTP channel was the producer until the upgrade.
             protocol.transport.unregisterProducer()
             protocol.transport.registerProducer(protocol.raftlog_gate, True)
-        elif kind == "websocket.send":
+        elif kind == "websocket.send" and protocol.state == protocol.STATE_OPEN:
             await protocol.raftlog_gate.wait()
 
     def kill_all_applications(self) -> Any:
-        """Cancel the running applications. Daphne's own method fails where one ended before its connection."""
+        """Cancel the running applications. Daphne's own method fails if one has ended before its connection."""
         running = [
             application
             for details in self.connections.values()
@@ -186,10 +155,10 @@ class DaphneServer(Server):  # type: ignore[misc]
         return ended
 
 
-def _leaving_descriptors(factory: Any) -> Any:
-    """Have `factory` refuse a connection that would need one of the last RESERVED_DESCRIPTORS of this process.
+def _reserve_descriptors(factory: Any) -> Any:
+    """Make `factory` refuse connections that would use one of the last RESERVED_DESCRIPTORS file descriptors.
 
-    Without those the log could open no file, and the node would end. Strangers could bring that about.
+    Otherwise, anyone who can reach the port could keep the log from opening a file, which stops the node.
     """
     build = factory.buildProtocol
 
@@ -203,28 +172,8 @@ def _leaving_descriptors(factory: Any) -> Any:
     return factory
 
 
-def remove_stale_socket(path: str) -> None:
-    """Remove the socket file of a process that is gone.
-
-    Raises TransportError if another process listens on it, or the file is no socket.
-    """
-    try:
-        mode = os.stat(path).st_mode
-    except FileNotFoundError:
-        return
-    if not stat.S_ISSOCK(mode):
-        raise TransportError(f"{path} exists and is no socket; remove it or name another path")
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
-        try:
-            probe.connect(path)
-        except ConnectionRefusedError:
-            os.unlink(path)
-            return
-    raise TransportError(f"another process listens on {path}: stop it first")
-
-
 def _tls_options(files: TlsFiles) -> Any:
-    """Twisted's context factory. Its `ssl:` endpoint strings cannot ask clients for certificates."""
+    """Build a context factory, because Twisted's `ssl:` endpoint strings cannot require client certificates."""
     options = ssl.CertificateOptions()
     context = options.getContext()
     try:
@@ -241,81 +190,8 @@ def _tls_options(files: TlsFiles) -> Any:
 
 @implementer(interfaces.IPushProducer)
 class Gate(asyncio.Event):
-    """Set while the socket of a connection takes more bytes. A consumer's send() waits for it."""
+    """Set while a connection's socket accepts more data. A consumer's send() waits for it."""
 
     pauseProducing = asyncio.Event.clear
     resumeProducing = asyncio.Event.set
     stopProducing = asyncio.Event.set  # the connection is gone
-
-
-class LendingProtocol(WebSocketProtocol):  # type: ignore[misc]
-    """One inbound connection, which can lend its socket to a thread. Only the event loop's thread calls it."""
-
-    # True once the socket was lent: the thread that has it looks after timeouts and the close.
-    is_lent = False
-    # Under TLS: the event loop's end of the socket that was lent. None: no TLS, or nothing is lent yet.
-    relay: Any = None
-
-    def lend(self) -> Lent:
-        """Give the socket away for good (accepted.Lend)."""
-        if self.data or self.current_frame is not None or not self.application_queue.empty():
-            raise FrameRefused("bytes came in before the handshake was over", BAD_FRAME)
-        loop = asyncio.get_running_loop()
-        transport: Any = self.transport
-
-        def release() -> None:
-            with suppress(RuntimeError):  # the loop was closed: the process is ending
-                loop.call_soon_threadsafe(transport.loseConnection)
-
-        self.is_lent = True
-        if not is_plain(transport):
-            return Lent(self._relayed(), release)
-        transport.stopReading()
-        return Lent(transport.socket.dup(), release)
-
-    def _relayed(self) -> socket.socket:
-        """A socket that carries what TLS decrypts, and takes what it is to encrypt."""
-        ours, theirs = socket.socketpair()
-        with ours:
-            ours.setblocking(False)
-            relay: Any = Proxy()  # passes on what the connection's thread sends, until one of the two sides ends
-            relay.setPeer(self)
-            the_reactor.adoptStreamConnection(ours.fileno(), socket.AF_UNIX, Factory.forProtocol(lambda: relay))
-        self.relay = relay
-        # Each side stops reading while the other one takes nothing. The gate was the producer until now.
-        transport: Any = self.transport
-        transport.unregisterProducer()
-        transport.registerProducer(relay.transport, True)
-        relay.transport.registerProducer(transport, True)
-        return theirs
-
-    def drop(self) -> None:
-        """End the connection without a close frame, and without waiting for one."""
-        self.dropConnection(abort=True)
-
-    def check_timeouts(self) -> None:
-        if not self.is_lent:
-            super().check_timeouts()
-
-    def dataReceived(self, data: bytes) -> None:
-        if self.relay is not None:
-            self.relay.transport.write(data)
-        else:
-            super().dataReceived(data)
-
-    def connectionLost(self, reason: Any) -> None:
-        if self.relay is not None:
-            self.relay.transport.loseConnection()
-        super().connectionLost(reason)
-
-    def sendData(self, data: bytes, sync: bool = False, chopsize: int | None = None) -> None:
-        if not self.is_lent:  # else it may be a close frame, when the process ends
-            super().sendData(data, sync, chopsize)
-
-
-def is_plain(transport: Any) -> bool:
-    """Whether the other side reads the same bytes that are written to the transport's socket: there is no TLS.
-
-    TLS wraps the socket's transport and passes on every attribute that it lacks itself, so this asks for the class.
-    """
-    return isinstance(transport, tcp.Connection) and not transport.TLS

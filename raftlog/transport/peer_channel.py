@@ -13,9 +13,9 @@ from typing import Final
 from raftlog.exceptions import FrameRefused, TransportError
 from raftlog.runtime.ports import PeerMessage
 from raftlog.transport.connection import ClientTls, Connection
-from raftlog.transport.framed_socket import SEND_TIMEOUT
 from raftlog.transport.frames import MAX_MESSAGE_BYTES, PEER_CODEC, check_ends
 from raftlog.transport.handshake import PEER, ClientHandshake, Identity, RemoteHello
+from raftlog.transport.message_socket import SEND_TIMEOUT
 
 CONNECT_TIMEOUT: Final = 2.0  # seconds, for connecting and the handshake together
 

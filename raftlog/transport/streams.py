@@ -47,7 +47,7 @@ class Target:
 
     def url(self, path: str) -> str:
         if self.scheme == "unix":
-            return f"ws://localhost{path}"
+            return f"unix:{self.path}"
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{self.scheme}://{host}:{self.port}{path}"
 

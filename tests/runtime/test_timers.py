@@ -29,22 +29,14 @@ class Core:
 
 
 class State(SimpleNamespace):
-    """The part of ConsensusState that the timer uses. Nobody has read `messages` yet."""
+    """The part of ConsensusState that the timer uses."""
 
     def __init__(self):
         super().__init__(monitor=ScriptedMonitor(), raft=Core(), stopping=False, leader_arrivals={})
         self.deadline = float("inf")
         self.commit_notice_at = float("-inf")
-        self.messages = []
-        self.looked = 0
-        self.unread = {"a": lambda: self.messages}
         self.election_timer_work = self.monitor.condition()
         self.step_down_timer_work = self.monitor.condition()
-
-    def look_ahead(self, peer):
-        self.looked += 1
-        if self.unread[peer]():
-            self.leader_arrivals[peer] = self.monitor.now
 
     def next_deadline(self):
         return self.deadline
@@ -72,27 +64,12 @@ def test_an_election_starts_at_the_deadline_and_not_before(state):
     assert state.monitor.waited_for == [1.0, 1.0, 2.0]
 
 
-def test_a_leader_whose_heartbeats_lie_unread_is_not_lost(state):
-    """The thread that reads them has waited for the disk: a slow sync starts no election."""
-    state.messages = ["a heartbeat"]
-    state.monitor.steps = [state.at(1.5), state.stop]
+def test_a_leader_whose_heartbeats_are_not_handled_yet_is_not_lost(state):
+    """The service thread is waiting for the disk. A slow sync must not start an election."""
+    state.monitor.steps = [lambda: (state.at(1.5)(), state.leader_arrivals.update(a=1.5)), state.stop]
     election_timer_main(state, lambda doing: None)
     assert state.raft.elections == []
     assert state.monitor.waited_for == [1.0, 2.5]
-
-
-def test_the_timer_reads_the_leaders_unread_messages_once_before_each_election(state):
-    state.monitor.steps = [state.at(1.0), state.at(2.0), state.stop]
-    election_timer_main(state, lambda doing: None)
-    assert state.raft.elections == [1.0, 2.0]
-    assert state.looked == 2
-
-
-def test_the_timer_starts_an_election_at_once_if_the_leader_has_no_connection(state):
-    state.unread = {}
-    state.monitor.steps = [state.at(1.0), state.stop]
-    election_timer_main(state, lambda doing: None)
-    assert (state.raft.elections, state.looked) == ([1.0], 0)
 
 
 @pytest.mark.parametrize("main", [election_timer_main, step_down_timer_main])

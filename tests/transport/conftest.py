@@ -66,11 +66,9 @@ class EchoNode:
         return rest
 
 
-@pytest.fixture(scope="session", params=[False, True], ids=["lent", "relayed"])
-def echo_node(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[EchoNode]:
-    """An echo node. The threads of its connections have the sockets, or the event loop relays, as under TLS."""
-    path = str(tmp_path_factory.mktemp("echo") / "node.sock")
-    node = EchoNode(unix_socket=path, is_relayed=request.param)
+@pytest.fixture(scope="session")
+def echo_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EchoNode]:
+    node = EchoNode(unix_socket=str(tmp_path_factory.mktemp("echo") / "node.sock"))
     yield node
     assert node.stop() == "ended\n"
 

@@ -20,11 +20,12 @@ from raftlog.consensus.messages import AppendEntries, AppendEntriesResponse, Req
 from raftlog.exceptions import NoLeader
 from raftlog.runtime.deferred import run
 from raftlog.runtime.ports import APPLIED, Outcome, PeerMessage, Proposal, not_proposed
-from raftlog.transport import daphne
 from raftlog.transport.certificates import TlsFiles
-from raftlog.transport.consumers import Inbound, raft_application
-from raftlog.transport.daphne import DaphneServer
+from raftlog.transport.consumers import raft_application
 from raftlog.transport.handshake import Identity
+from raftlog.transport.local import LocalServer
+from raftlog.transport.project_loop import ProjectLoop
+from raftlog.transport.service import Inbound
 
 
 class EchoService:
@@ -33,6 +34,9 @@ class EchoService:
     def __init__(self, refuses: bool = False) -> None:
         # Whether the node refuses every proposal, like a node without a leader.
         self.refuses = refuses
+        self.state = self
+        # The messages that were counted on arrival, possibly before they were handled.
+        self.counted: list[PeerMessage] = []
         self.connected: list[str] = []
         self.disconnected: list[str] = []
         self.arrivals: list[str] = []
@@ -72,8 +76,8 @@ class EchoService:
         run([(lambda message: taken.append(self.submit(message, arrived_at, reply)), message) for message in messages])
         return all(taken)
 
-    def watch_unread(self, peer: str, read_ahead: Any) -> None:
-        pass
+    def arrived(self, message: PeerMessage, at: float) -> None:
+        self.counted.append(message)
 
     def start_thread(self, name: str, main: Any, wake: Any) -> None:
         self.started.append(name)
@@ -140,6 +144,8 @@ async def not_found(scope: dict[str, Any], receive: Any, send: Any) -> None:
 
 
 def main() -> None:
+    from raftlog.transport.daphne import DaphneServer  # installs the reactor
+
     given = json.loads(sys.argv[1])
     service = EchoService(given.get("refuses", False))
     identity = Identity(
@@ -168,16 +174,16 @@ def main() -> None:
         handshake_timeout=given.get("handshake_timeout", 5.0),
         max_waiting_proposals=given.get("max_waiting_proposals", 1000),
     )
-    application = raft_application(inbound, not_found)
-
-    if given.get("is_relayed"):  # as under TLS
-        vars(daphne)["is_plain"] = lambda transport: False
+    application = raft_application(inbound, ProjectLoop(not_found))
+    local = LocalServer(inbound, given.get("unix_socket", ""))
+    if "unix_socket" in given:
+        local.listen()
+        local.start()
 
     server = DaphneServer(
         application,
         "127.0.0.1",
         given.get("port", 0),
-        unix_socket=given.get("unix_socket", ""),
         tls=TlsFiles(*given["tls"]) if "tls" in given else None,
         on_listening=lambda addresses: print(json.dumps({"port": addresses[0][1]}), flush=True),
     )
@@ -188,6 +194,7 @@ def main() -> None:
 
     threading.Thread(target=stop_with_stdin, daemon=True).start()
     server.run()
+    local.close()
     inbound.close()
     print("ended", flush=True)
 

@@ -66,9 +66,10 @@ def test_many_threads_share_one_connection(echo_node: EchoNode, scheme: str) -> 
     client.close()
 
 
-def test_a_batch_gets_an_outcome_for_each(echo_node: EchoNode) -> None:
+@pytest.mark.parametrize("scheme", ["ws", "unix"])
+def test_a_batch_gets_an_outcome_for_each(echo_node: EchoNode, scheme: str) -> None:
     """A call may have many payloads, and a payload may have several MiB."""
-    client = client_of(echo_node)
+    client = client_of(echo_node, scheme)
     outcomes = Outcomes()
     payloads = [proposal(sequence) for sequence in range(1, 1001)]
     client.propose(payloads, 5.0, outcomes)
@@ -103,10 +104,11 @@ def test_a_call_without_a_node_raises_at_once(tmp_path: object) -> None:
         client.status()
 
 
-def test_the_error_says_that_the_secret_is_wrong(echo_node: EchoNode) -> None:
+@pytest.mark.parametrize("scheme", ["ws", "unix"])
+def test_the_error_says_that_the_secret_is_wrong(echo_node: EchoNode, scheme: str) -> None:
     """The reason of the refusal is in the error."""
-    client = NodeClient(echo_node.address(), [b"not the right secret"], "c")
-    with pytest.raises(NodeUnavailable, match="wrong secret"):
+    client = NodeClient(echo_node.address(scheme), [b"not the right secret"], "c")
+    with pytest.raises(NodeUnavailable, match=r"wrong secret.*\(close code 4401\)$"):
         client.status()
 
 
@@ -241,7 +243,7 @@ def test_close_ends_all_waiting_proposals(echo_node: EchoNode) -> None:
 
 def test_a_child_has_a_connection_of_its_own(echo_node: EchoNode) -> None:
     """After a fork both processes can propose, and neither disturbs the other."""
-    client = client_of(echo_node)
+    client = client_of(echo_node, "unix")
     client.status()
     child = os.fork()
     if child == 0:

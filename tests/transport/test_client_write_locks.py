@@ -7,7 +7,7 @@ import pytest
 from raftlog.exceptions import FrameRefused
 from raftlog.transport.client_messages import Request
 from raftlog.transport.client_write_locks import ClientWriteLocks
-from raftlog.transport.consumers import MAX_REQUESTS, ClientConsumer, Inbound
+from raftlog.transport.service import MAX_REQUESTS, Inbound
 from tests.transport.conftest import identity
 
 KEY_OF_MINE, SECOND_KEY = b"k" * 24, b"l" * 24
@@ -53,13 +53,13 @@ def test_a_client_at_its_limit_of_requests_can_renew_and_release_a_write_lock():
     """A client does not repeat these two. So the lock would end too early, or hold the whole cluster up."""
     server, answers = FakeServer(), []
     deferred = ClientWriteLocks(server).deferred() | {"never": lambda client, arguments, done: None}
-    consumer = ClientConsumer(Inbound(Mock(), identity("b"), deferred_requests=deferred))
-    consumer.put = answers.append
+    service = ClientService(Inbound(Mock(), identity("b"), deferred_requests=deferred), "client", Mock(), Mock())
+    service.put = answers.append
     names = ["never"] * MAX_REQUESTS + ["take_write_lock", "renew_write_lock", "release_write_lock"]
     arguments = {"key": KEY_OF_MINE, "schema_lock": False, "timeout": 1.0}
     requests = [Request(number, name, arguments) for number, name in enumerate(names)]
-    consumer.serve_messages(requests, 0.0)
+    service.serve(requests)
     assert server.calls == [("renew", KEY_OF_MINE, False), ("release", KEY_OF_MINE)]
     assert [answer.error for answer in answers] == ["Overloaded", "", ""]
     with pytest.raises(FrameRefused, match="requests wait"):  # their unread answers are limited all the same
-        consumer.serve_messages(requests[-1:] * MAX_REQUESTS, 0.0)
+        service.serve(requests[-1:] * MAX_REQUESTS)

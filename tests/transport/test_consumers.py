@@ -32,6 +32,7 @@ from raftlog.transport.close_codes import (
     WRONG_NODE,
     WRONG_SECRET,
 )
+from raftlog.transport.consumers import MAX_UNAUTHENTICATED
 from raftlog.transport.frames import MAX_FRAME_BYTES, PEER_CODEC
 from raftlog.transport.handshake import CLIENT, CLIENT_PATH, PEER, PEER_PATH, ClientHandshake, Proof, Session
 from tests.transport.conftest import SECRET, WAIT, Answers, EchoNode, channel_to, identity, proposal, vote
@@ -170,7 +171,7 @@ def unwelcome(session: Session[Any]) -> bytes:
         (skipped, BAD_TAG, "sequence is 2 where 1 follows"),
         (of_another, WRONG_NODE, "a message from 'c' to 'b' on the connection from 'm' to 'b'"),
         (to_another, WRONG_NODE, "a message from 'm' to 'c'"),
-        (unwelcome, UNKNOWN_NODE, "of 'm'"),
+        (unwelcome, UNKNOWN_NODE, "from 'm'"),
     ],
 )
 def test_a_bad_frame_ends_its_connection_and_no_other(
@@ -210,11 +211,13 @@ def test_the_unix_socket_is_for_this_user_only(echo_node: EchoNode) -> None:
 
 
 def test_each_connection_has_a_thread(echo_node: EchoNode) -> None:
-    channel = channel_to(echo_node.address(), Answers(), identity("lender"))
+    channel = channel_to(echo_node.address(), Answers(), identity("d"))
     channel.connect()
+    channel.send([vote(1, sender="d")])
+    channel.answers.wait(lambda: bool(channel.answers.messages))
     started = ask(echo_node, "status")["started"]
     channel.close()
-    assert "service-lender" in started
+    assert "service-d" in started
 
 
 def test_an_error_of_the_nodes_disk_ends_the_node_and_not_just_the_connection(
@@ -313,3 +316,49 @@ def raw_socket(node: EchoNode, role: str = CLIENT) -> Iterator[tuple[socket.sock
                 else:
                     outgoing.append(handshake.hello())
         yield sock, protocol, handshake.session
+
+
+def test_a_member_connects_despite_many_unauthenticated_connections(
+    start_echo_node: Callable[..., EchoNode],
+) -> None:
+    """Idle WebSockets would stay until the handshake times out. The oldest are dropped, but no authenticated one."""
+    node = start_echo_node(handshake_timeout=600.0)
+    host, port = node.address("ws").removeprefix("ws://").split(":")
+    upgrade = (
+        f"GET /raft/peer/ HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+        "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
+    ).encode()
+    early_answers = Answers()
+    early = channel_to(node.address(), early_answers, identity("early"))
+    early.connect()
+    idle = [socket.create_connection((host, int(port))) for _ in range(MAX_UNAUTHENTICATED + 20)]
+    try:
+        for sock in idle:
+            sock.sendall(upgrade)
+            sock.settimeout(WAIT)
+            assert sock.recv(1000).startswith(b"HTTP/1.1 101")
+        answers = Answers()
+        channel = channel_to(node.address("ws"), answers)
+        channel.connect()
+        channel.send([vote(1)])
+        answers.wait(lambda: len(answers.messages) == 1)
+        assert sum(is_open(sock) for sock in idle) <= MAX_UNAUTHENTICATED
+        assert not is_open(idle[0])
+        assert is_open(idle[-1])
+        early.send([vote(1, sender="early")])
+        early_answers.wait(lambda: len(early_answers.messages) == 1)
+        early.close()
+        channel.close()
+    finally:
+        for sock in idle:
+            sock.close()
+
+
+def is_open(sock: socket.socket) -> bool:
+    sock.settimeout(0.01)
+    try:
+        return bool(sock.recv(1000))
+    except TimeoutError:
+        return True
+    except ConnectionError:
+        return False

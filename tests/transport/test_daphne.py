@@ -1,4 +1,4 @@
-"""Daphne in this process: where it listens, what it refuses, how it ends, and how it writes frames."""
+"""Where a node listens, which addresses it refuses, and how it stops."""
 
 from __future__ import annotations
 
@@ -13,8 +13,9 @@ from typing import Any
 import pytest
 
 from raftlog.exceptions import TransportError
-from raftlog.transport.daphne import remove_stale_socket
-from tests.transport.conftest import WAIT, Answers, EchoNode, channel_to
+from raftlog.transport.client import NodeClient
+from raftlog.transport.local import remove_stale_socket
+from tests.transport.conftest import SECRET, WAIT, EchoNode
 
 
 def failing(**options: Any) -> str:
@@ -45,7 +46,7 @@ def test_a_file_in_the_way_of_the_socket_is_an_error(tmp_path: Path) -> None:
     """raftlog removes an old socket, but never another file."""
     path = tmp_path / "node.sock"
     path.write_text("precious")
-    assert "exists and is no socket" in failing(unix_socket=str(path))
+    assert "exists and is not a socket" in failing(unix_socket=str(path))
     assert path.read_text() == "precious"
 
 
@@ -57,10 +58,10 @@ def test_the_socket_of_a_killed_node_is_replaced(start_echo_node: Callable[..., 
     node.stop()
     assert path.exists()
     node = start_echo_node(unix_socket=str(path))
-    channel = channel_to(node.address("unix"), Answers())
-    channel.connect()
+    client = NodeClient(node.address("unix"), [SECRET], "c")
+    client.status()
     assert node.stop() == "ended\n"
-    channel.close()
+    client.close()
     assert not path.exists()
 
 

@@ -24,12 +24,10 @@ def append(size: int) -> AppendEntries:
     return AppendEntries(1, "a", "b", 0, 0, batch, 0, 0, "")
 
 
-@pytest.mark.parametrize("scheme", ["ws", "unix"])
-def test_requests_are_answered_in_order(echo_node: EchoNode, scheme: str) -> None:
-    """The channel works over TCP and over a Unix socket."""
+def test_requests_are_answered_in_order(echo_node: EchoNode) -> None:
     answers = Answers()
     remotes: list[RemoteHello] = []
-    channel = channel_to(echo_node.address(scheme), answers, on_hello=remotes.append)
+    channel = channel_to(echo_node.address(), answers, on_hello=remotes.append)
     channel.connect()
     assert [remote.incarnation for remote in remotes] == ["incarnation-b"]
     assert remotes[0].commands == {"buy": [1, 2]}
@@ -171,6 +169,12 @@ def test_connecting_to_a_silent_server_times_out() -> None:
     with server.socket, pytest.raises(HandshakeRefused, match="no answer") as caught:
         channel_to(server.address, Answers(), connect_timeout=0.1).connect()
     assert caught.value.code == TIMEOUT
+
+
+def test_the_wrong_scheme_is_explained(start_echo_node: Callable[..., EchoNode], certificates: dict[str, str]) -> None:
+    node = start_echo_node(tls=[certificates["server_certificate"], certificates["server_key"]])
+    with pytest.raises(TransportError, match="Check the port and the scheme"):
+        channel_to(node.address("ws"), Answers()).connect()
 
 
 def test_close_wakes_a_blocked_connect() -> None:

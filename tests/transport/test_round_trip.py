@@ -12,15 +12,12 @@ from tests.transport.conftest import WAIT, Answers, EchoNode, channel_to, vote
 ROUNDS = 500
 
 
-@pytest.mark.parametrize("scheme", ["ws", "unix"])
-def test_a_small_message_is_answered_within_5_ms(
-    echo_node: EchoNode, scheme: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_small_message_is_answered_within_5_ms(echo_node: EchoNode, capsys: pytest.CaptureFixture[str]) -> None:
     """The test prints the time from PeerChannel to PeerConsumer and back. Its limit finds only gross errors."""
     arrived = threading.Semaphore(0)
     answers = Answers()
     answers.on_message = lambda messages: arrived.release()  # type: ignore[method-assign]
-    channel = channel_to(echo_node.address(scheme), answers)
+    channel = channel_to(echo_node.address(), answers)
     channel.connect()
     times = []
     for _ in range(ROUNDS):
@@ -31,7 +28,5 @@ def test_a_small_message_is_answered_within_5_ms(
     channel.close()
     times.sort()
     with capsys.disabled():
-        print(
-            f"\nround trip over {scheme}: p50 {times[ROUNDS // 2] * 1e3:.3f} ms, p10 {times[ROUNDS // 10] * 1e3:.3f} ms"
-        )
+        print(f"\nround trip over ws: p50 {times[ROUNDS // 2] * 1e3:.3f} ms, p10 {times[ROUNDS // 10] * 1e3:.3f} ms")
     assert times[ROUNDS // 10] < 0.005

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import socket
 from typing import Any
+from urllib.parse import urlsplit
 
 from django.core.management.base import CommandError, CommandParser
 
@@ -42,9 +43,9 @@ def run(options: dict[str, Any], output: Output) -> None:
     output.line(url, style="bold")
     output.line(f"The link works once and expires in {KEY_LIFE / 60:.0f} minutes.")
     if node_id == settings.node_id:
-        tunnel = f"ssh -L 8000:{settings.socket_path} {socket.gethostname()}"
+        tunnel = f"ssh -L 8000:{urlsplit(address).netloc} {socket.gethostname()}"
         output.line(f"If your browser cannot reach {address}, run: {tunnel}")
-        output.line(f"and then open http://127.0.0.1:8000{path}")
+        output.line(f"and then open {urlsplit(url).scheme}://127.0.0.1:8000{path}")
 
 
 def make_key(settings: Settings, wanted: str) -> tuple[str, str, str]:

@@ -1,0 +1,59 @@
+"""Run the project's ASGI application on an event loop of its own.
+
+Heartbeats arrive on Daphne's event loop. If the project shared that loop, an async view or consumer that blocks, for
+example by calling a synchronous library, would delay them and could cause an election.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Awaitable
+from contextlib import suppress
+from typing import Any
+
+from raftlog.transport.consumers import ASGIApplication, Receive, Send
+
+
+class ProjectLoop:
+    """An ASGI application that forwards to `application` in the thread "raftlog-project", which runs until exit."""
+
+    def __init__(self, application: ASGIApplication) -> None:
+        self._application = application
+        self._loop = asyncio.new_event_loop()
+        threading.Thread(target=self._run_loop, name="raftlog-project", daemon=True).start()
+
+    def _run_loop(self) -> None:
+        while True:
+            with suppress(SystemExit, KeyboardInterrupt):  # these stop the loop before run() can propagate them
+                self._loop.run_forever()
+
+    async def run(self, work: Awaitable[None]) -> None:
+        """Await `work` on the project's loop. Exceptions and cancellation propagate."""
+        await _run_on(self._loop, work)
+
+    async def __call__(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
+        server_loop = asyncio.get_running_loop()
+        # With a queue on the project's side, cancelling receive() cannot lose an event that is between the loops.
+        events: asyncio.Queue[Any] = asyncio.Queue()
+
+        async def forward_events() -> None:
+            while True:
+                self._loop.call_soon_threadsafe(events.put_nowait, await receive())
+
+        async def send_on_server_loop(event: Any) -> None:
+            if not forwarding.done():  # otherwise the server's loop may have stopped
+                await _run_on(server_loop, send(event))
+
+        async def call_application() -> None:
+            await self._application(scope, events.get, send_on_server_loop)
+
+        forwarding = asyncio.create_task(forward_events())
+        try:
+            await self.run(call_application())
+        finally:
+            forwarding.cancel()
+
+
+def _run_on(loop: asyncio.AbstractEventLoop, coroutine: Any) -> Awaitable[None]:
+    return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(coroutine, loop))
