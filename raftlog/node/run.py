@@ -1,4 +1,4 @@
-"""The process that `raft run` makes: the node and Daphne, from the settings to the exit code."""
+"""The `raft run` process: it starts the node and its servers, stops them, and determines the exit code."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from raftlog.transport.service import Inbound
 
 logger = logging.getLogger("raftlog.node")
 
-TAKE_OVER_TIMEOUT = 15.0  # seconds that `raft run` waits for a process that is the node for a moment
+TAKE_OVER_TIMEOUT = 15.0  # seconds that `raft run` waits for a process that is temporarily acting as the node
 REMOVED = 3  # exit code of a node that was removed from its cluster
 
 
@@ -49,14 +49,14 @@ def run_node(
 ) -> int:
     """Run the node and Daphne until SIGTERM or SIGINT, or until a thread dies. Call it in the main thread.
 
-    `requests` are answered beside those of every node. If another process must first let go of the folder, `on_waiting`
-    gets a text that says so. Returns the exit code: 0 stopped as asked, 2 stopped by itself, 3 removed from the
-    cluster. Raises StorageError, TransportError or OSError if the node cannot start.
+    `requests` are handled in addition to the standard ones. `on_waiting` receives a message if another process must
+    first release the data directory. Returns the exit code: 0 if asked to stop, 2 after a failure, 3 if removed from
+    the cluster. Raises StorageError, TransportError or OSError if the node cannot start.
     """
     from raftlog.client.follow import follow_changes
 
     use_few_heaps()
-    # This import is slow. It comes before the start, so that the node listens soon after its peers hear from it.
+    # Do this slow import before starting the node, so that it listens soon after its peers first hear from it.
     from raftlog.transport.daphne import DaphneServer
 
     node = Node(settings, keeps_backups=settings.state_machine == "database")
@@ -112,7 +112,7 @@ def run_node(
     if node.failed.is_set():
         keep_last_end(settings, "ended", node.failure)
         logger.critical(
-            "the node has stopped: %s. `manage.py raft status` on this host says what to do",
+            "the node has stopped: %s. Run `manage.py raft status` on this host for the next steps",
             node.failure,
             extra=log_fields("node_stopped", node=settings.node_id, reason=node.failure),
         )
@@ -121,7 +121,7 @@ def run_node(
         keep_last_end(settings, "removed", "it was removed from the cluster")
         logger.warning(
             "%s has stopped: it was removed from the cluster. "
-            "`manage.py raft status` on this host says how to add it again",
+            "Run `manage.py raft status` on this host to see how to add it again",
             settings.node_id,
             extra=log_fields("node_stopped", node=settings.node_id, reason="removed"),
         )
@@ -130,9 +130,9 @@ def run_node(
 
 
 def server_tls(settings: Settings) -> TlsFiles:
-    """The files for wss:// and https. Raises TransportError if there is no certificate.
+    """Return the files for wss:// and https. Raises TransportError if there is no certificate.
 
-    Clients need a certificate only if TLS_CA is set. Members prove their identity by the handshake.
+    Clients need a certificate only if TLS_CA is set. Members are authenticated by the handshake.
     """
     if made := made_certificates(settings):
         return TlsFiles(str(made.certificate), str(made.key))
@@ -150,30 +150,30 @@ def _start_serving(settings: Settings, local: LocalServer, on_ready: Callable[[]
 
 
 def keep_last_end(settings: Settings, condition: str, reason: str) -> None:
-    """For `raft status` on this host: why its node does not run (see storage/data_directory.py)."""
-    with contextlib.suppress(OSError):  # the disk may be the reason. Then the log file has it.
+    """Record why the node is not running, for `raft status` on this host (see storage/data_directory.py)."""
+    with contextlib.suppress(OSError):  # the disk itself may have failed; the reason is also logged
         write_last_end(settings.data_dir, LastEnd(condition, reason, clock.wall_microseconds()))
 
 
 def start_when_free(node: Node, on_waiting: Callable[[str], None]) -> None:
-    """Start the node once a process that is the node for a moment (one_voter.py) has let go. Raises as Node.start().
+    """Start the node, waiting for a process that is temporarily acting as the node (one_voter.py) to finish.
 
-    Raises DirectoryInUse at once if the process is another `raft run`, which does not let go.
+    Raises the same errors as Node.start(), and DirectoryInUse immediately if that process is another `raft run`.
     """
     deadline = clock.monotonic() + TAKE_OVER_TIMEOUT
 
-    def goes_on(in_use: DirectoryInUse, attempt: int) -> bool:
+    def should_retry(in_use: DirectoryInUse, attempt: int) -> bool:
         if is_listening(node.settings) or clock.monotonic() >= deadline:
             raise in_use
         if attempt == 1:
-            on_waiting(f"{in_use}; waiting until it lets go")
+            on_waiting(f"{in_use}; waiting for it to release the lock")
         return True
 
-    node.start_or_wait(goes_on)
+    node.start_or_wait(should_retry)
 
 
 def is_listening(settings: Settings) -> bool:
-    """Whether a node of `raft run` serves this host's socket."""
+    """Return whether `raft run` is listening on this host's Unix socket."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         try:
             probe.connect(str(settings.socket_path))
@@ -183,11 +183,11 @@ def is_listening(settings: Settings) -> bool:
 
 
 def _stop_when_asked(node: Node, then: Callable[[], None], stopping: threading.Event) -> None:
-    """Body of the thread raftlog-stop: wait for a signal, a failure or the removal, and stop everything."""
+    """Wait for a signal, a failure or removal from the cluster, then stop everything. Runs in its own thread."""
     while not stopping.wait(0.2):
         if node.failed.is_set() or node.removed.is_set():
             break
     try:
-        node.stop()  # a service that waits for a proposal is answered
+        node.stop()  # first, so that callers waiting for a proposal get an answer
     finally:
         then()

@@ -1,13 +1,11 @@
-"""Certificates for wss:// between the members. Nobody has to run an authority for them.
+"""Certificates for wss:// between members, without a certificate authority to operate.
 
-The authority's key follows from the cluster's secret. So each host makes the same authority and signs its own
-certificate, and no key is copied from host to host. A process with the secret is a member in any case. While a secret
-is being changed, the hosts trust the authorities of both.
+The authority's key is derived from the cluster's secret, so every host computes the same authority and signs its own
+certificate, and no key is copied between hosts. This grants nothing new: any process with the secret is already a
+member. While the secret is being rotated, hosts trust the authorities of both secrets.
 
-The certificates never expire: a cluster must not stop on a certain day, nor because a clock is wrong. A new secret
-makes new certificates.
-
-Functions run on the caller's thread, and take no lock.
+The certificates never expire, because a cluster must not stop on a certain date or when a clock is wrong. To replace
+them, change the secret.
 """
 
 from __future__ import annotations
@@ -34,7 +32,7 @@ _ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC6325
 
 
 class TlsFiles(NamedTuple):
-    """PEM files of a server. With `ca`, each client must show a certificate that this authority has signed."""
+    """A server's PEM files. If `ca` is set, every client must present a certificate signed by that authority."""
 
     certificate: str
     key: str
@@ -42,28 +40,28 @@ class TlsFiles(NamedTuple):
 
 
 class Certificates(NamedTuple):
-    """The PEM files of one host, in `folder`."""
+    """The PEM files of one host, in `directory`."""
 
-    folder: Path
+    directory: Path
 
     @property
     def authority(self) -> Path:
-        return self.folder / "authority.pem"
+        return self.directory / "authority.pem"
 
     @property
     def certificate(self) -> Path:
-        return self.folder / "certificate.pem"
+        return self.directory / "certificate.pem"
 
     @property
     def key(self) -> Path:
-        return self.folder / "key.pem"
+        return self.directory / "key.pem"
 
     def exist(self) -> bool:
         return self.authority.exists() and self.certificate.exists() and self.key.exists()
 
 
 def make_certificates(files: Certificates, cluster: str, secret_keys: Sequence[bytes], names: Sequence[str]) -> None:
-    """Write this host's files, in place of older ones. `names`: its host names and IP addresses. Raises OSError."""
+    """Write or replace this host's files. `names` are its host names and IP addresses. Raises OSError."""
     from cryptography import x509
     from cryptography.hazmat.primitives import serialization
     from cryptography.hazmat.primitives.asymmetric import ec
@@ -93,7 +91,7 @@ def make_certificates(files: Certificates, cluster: str, secret_keys: Sequence[b
 def _authority_key(secret: bytes, cluster: str) -> EllipticCurvePrivateKey:
     from cryptography.hazmat.primitives.asymmetric import ec
 
-    # The remainder of a 512-bit number is spread evenly enough.
+    # With 512 bits, the modulo bias is negligible.
     number = int.from_bytes(hmac.digest(secret, b"raftlog.certificates\0" + cluster.encode(), "sha512"), "big")
     return ec.derive_private_key(number % (_ORDER - 1) + 1, ec.SECP256R1())
 
@@ -105,7 +103,7 @@ def _sign(
     key: EllipticCurvePrivateKey,
     extensions: Sequence[tuple[x509.ExtensionType, bool]] = (),
 ) -> x509.Certificate:
-    """A certificate for `key`. Without a `name`, it is the authority's own."""
+    """Return a certificate for `key`. An empty `name` produces the authority's own certificate."""
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes
 
@@ -150,7 +148,7 @@ def _general_name(name: str) -> x509.GeneralName:
 
 
 def _write(path: Path, data: bytes, mode: int = 0o644) -> None:
-    """Replace the file at once, because a node may start meanwhile."""
+    """Replace the file atomically, because a node may be starting."""
     path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
     new = path.with_name(f"{path.name}.new")
     new.unlink(missing_ok=True)

@@ -1,14 +1,14 @@
-"""The client of a node, for application processes and for tools (runtime.ports.Proposer).
+"""The client through which application processes and tools talk to a node (runtime.ports.Proposer).
 
-All threads of the process share one WebSocket. A thread whose proposal is alone sends it itself, because waking another
-thread is slow. While several proposals are under way, a sender thread puts all that wait into one frame. A reader
-thread hands the outcomes to the callers.
+All threads of a process share one connection. If only one proposal is pending, its thread sends it directly, because
+waking another thread is slow. Otherwise a sender thread batches the queued proposals into one frame. A reader thread
+delivers the outcomes to the callers.
 
-When the connection is lost, the reader connects again, and sends once more every proposal without an outcome. Repeats
-are safe, because each entry carries its session and sequence (rule: applied once). A client with nothing outstanding
-stays disconnected until the next call.
+When the connection is lost, the reader reconnects and resends every proposal that has no outcome. This is safe because
+each entry carries its session and sequence number (rule: applied once). A client with nothing outstanding stays
+disconnected until the next call.
 
-After a fork, the child starts with nothing outstanding, and makes a connection and threads of its own.
+After a fork, the child starts with nothing outstanding, and creates its own connection and threads.
 """
 
 from __future__ import annotations
@@ -50,33 +50,33 @@ from raftlog.transport.handshake import CLIENT, ClientHandshake, Identity
 logger = logging.getLogger("raftlog.transport")
 
 CONNECT_TIMEOUT: Final = 2.0  # seconds
-FIRST_BACKOFF: Final = 0.02  # seconds between two attempts to reach the node again
+FIRST_BACKOFF: Final = 0.02  # seconds between attempts to reconnect
 MAX_BACKOFF: Final = 0.5
-LOOK_INTERVAL: Final = 0.25  # seconds between two looks for proposals and questions whose time is over
-# The node answers in time. Where it does not (it is stopped, for example), the client gives up this many seconds later.
+EXPIRY_INTERVAL: Final = 0.25  # seconds between checks for expired proposals and requests
+# The node enforces timeouts. If it does not, for example because it hangs, the client gives up this many seconds later.
 GRACE: Final = 1.0
 
-# The answer to a question that the node did not answer itself.
+# Substitutes for an answer that the node did not send.
 LOST: Final = Answer(0, b"", "NodeUnavailable", "the connection to the node was lost, or it gave no answer. Try again")
-CLOSED: Final = "this client was closed: make a new one"
+CLOSED: Final = "this client is closed: create a new one"
 
 
 class Proposal(msgspec.Struct):
-    """A Propose that lacks some of its outcomes. The client's lock protects it."""
+    """A Propose that is still missing outcomes. Protected by the client's lock."""
 
     payloads: dict[bytes, bytes]  # those without an outcome, by payload[KEY]
     deadline: float
     done: Done
     sent: bool = False  # whether the node may have it
-    # An earlier copy was sent over a connection that was lost, and may be in the log. So "not proposed" and "refused"
-    # are about the newer copy only, and the outcome of the proposal is unknown.
+    # An earlier copy was sent over a lost connection and may be in the log. "Not proposed" and "refused" then only
+    # describe the newer copy, and the proposal's outcome is unknown.
     in_doubt: bool = False
 
 
-class Question(NamedTuple):
-    """A Request without its answer. It is not repeated over the next connection.
+class PendingRequest(NamedTuple):
+    """An unanswered Request. It is not resent after a reconnect.
 
-    `done` is called once, from any thread: with the answer, or with LOST at the end of the connection or at `deadline`.
+    `done` is called once, from any thread, with the answer, or with LOST if the connection ends or `deadline` passes.
     """
 
     done: Callable[[Answer], None]
@@ -88,8 +88,8 @@ class NodeClient:
 
     Args:
         target: "unix:/path", a path, "ws://host:port" or "wss://host:port" of the node.
-        secret_keys, cluster: as the node has them.
-        max_waiting: the most proposals of this process without an outcome. One more raises Overloaded.
+        secret_keys, cluster: The same values as the node's.
+        max_waiting: The maximum number of proposals without an outcome. Exceeding it raises Overloaded.
     """
 
     def __init__(
@@ -103,7 +103,7 @@ class NodeClient:
         max_message_bytes: int = MAX_MESSAGE_BYTES,
         max_waiting: int = 65_536,
     ) -> None:
-        forks.notice()  # or a later call would reset this client, too
+        forks.notice()  # otherwise a later call would reset this client too
         self.target = target
         self._secret_keys = list(secret_keys)
         self._cluster = cluster
@@ -111,57 +111,57 @@ class NodeClient:
         self._connect_timeout = connect_timeout
         self._max_message_bytes = max_message_bytes
         self._max_waiting = max_waiting
-        self._closed = False  # close() sets it for good, under `_lock`
-        self._start_over()
+        self._closed = False  # close() sets it permanently, under `_lock`
+        self._reset()
         _clients.add(self)
 
-    def _start_over(self) -> None:
+    def _reset(self) -> None:
         """Called at the start, and in a forked child."""
         self._identity = Identity(f"client-{os.getpid()}", self._cluster, self._secret_keys)
         self._ids = itertools.count(1)  # next() is atomic
-        # Held for each change of the fields below. No thread holds it during I/O or a callback.
+        # Protects the fields below. Never held during I/O or a callback.
         self._lock = threading.Lock()
-        # A caller's thread holds it while it connects, and takes it before `_lock`. The reader needs none.
+        # Held by a caller while it connects, and acquired before `_lock`. The reader does not need it.
         self._connecting = threading.Lock()
-        # None: there is no connection. If there is a reader then, it is connecting again. A connection has a reader.
+        # Every connection has a reader. A reader without a connection is reconnecting.
         self._connection: Connection[ClientMessage] | None = None
         self._reader: threading.Thread | None = None
         self._sender: threading.Thread | None = None  # of the newest connection
         self._outgoing: list[ClientMessage] = []  # not sent yet, in order
         self._something_to_send = threading.Condition(self._lock)
-        # True while a thread sends; no other one does then.
+        # True while a thread is sending. Only one thread sends at a time.
         self._sending = False
-        # Request id -> the proposal or question that waits for the node.
+        # Request id -> the proposal or request that is waiting for the node.
         self._proposals: dict[int, Proposal] = {}
-        self._questions: dict[int, Question] = {}
+        self._requests: dict[int, PendingRequest] = {}
         self._waiting = 0  # payloads without an outcome
 
     # Public
 
     def propose(self, payloads: list[bytes], timeout: float, done: Done) -> None:
-        """See ports.Proposer. Raises NodeUnavailable, Overloaded, PayloadTooLarge: nothing was sent."""
+        """See ports.Proposer. Raises NodeUnavailable, Overloaded or PayloadTooLarge before anything is sent."""
         size = sum(map(len, payloads)) + 8 * len(payloads) + 64
         if size > self._max_message_bytes:
             raise PayloadTooLarge(
-                f"{size} bytes proposed at once, the limit is {self._max_message_bytes}: propose less at once"
+                f"{size} bytes proposed at once, the limit is {self._max_message_bytes}: propose smaller batches"
             )
         proposal = Proposal({payload[KEY]: payload for payload in payloads}, clock.monotonic() + timeout, done)
         self._submit(Propose(next(self._ids), timeout, payloads), proposal)
 
     def may_block(self) -> bool:
-        """Whether a call would first connect, or wait for a thread that does: for up to `connect_timeout`."""
+        """Return whether a call would first wait for a connection, for up to `connect_timeout`."""
         return self._connection is None
 
     def request(self, name: str, arguments: dict[str, Any] | None = None, timeout: float = 5.0) -> Any:
-        """Ask the node something by name. Raises NodeUnavailable, RequestFailed."""
+        """Send the request `name` and return its result. Raises NodeUnavailable or RequestFailed."""
         answered: Future[Answer] = Future()
         request_id = next(self._ids)
-        self._submit(Request(request_id, name, arguments or {}), Question(answered.set_result))
+        self._submit(Request(request_id, name, arguments or {}), PendingRequest(answered.set_result))
         try:
             answer = answered.result(timeout)
         except TimeoutError:
             with self._lock:
-                self._questions.pop(request_id, None)
+                self._requests.pop(request_id, None)
             raise NodeUnavailable(
                 f"{self.target} gave no answer to {name!r} within {timeout:g} s. See that node's log, and try again"
             ) from None
@@ -193,8 +193,8 @@ class NodeClient:
             found = msgspec.msgpack.decode(answer.result)
             done(found["index"], found["reason"])
 
-        question = Question(answered, clock.monotonic() + timeout + GRACE)
-        self._submit(Request(next(self._ids), "read_index", {"timeout": timeout}), question)
+        request = PendingRequest(answered, clock.monotonic() + timeout + GRACE)
+        self._submit(Request(next(self._ids), "read_index", {"timeout": timeout}), request)
 
     def tell(self, name: str, arguments: dict[str, Any]) -> None:
         """Send a request without waiting for its answer. Without a connection it is dropped."""
@@ -223,7 +223,7 @@ class NodeClient:
     def close(self) -> None:
         """End the connection. Later calls raise NodeUnavailable.
 
-        Outstanding proposals and questions end as if the node had gone away.
+        Outstanding proposals and requests end as if the node had gone away.
         """
         with self._lock:
             self._closed = True
@@ -237,18 +237,18 @@ class NodeClient:
 
     # Sending
 
-    def _submit(self, message: ClientMessage, caller: Proposal | Question) -> None:
-        """Send `message`, now or over the connection that the reader is making. Raises NodeUnavailable, Overloaded."""
+    def _submit(self, message: ClientMessage, caller: Proposal | PendingRequest) -> None:
+        """Send `message` now, or once the reader has reconnected. Raises NodeUnavailable or Overloaded."""
         while True:
             if self._connection is None or self._closed:
                 self._connect()
             with self._lock:
                 if self._reader is None:
                     continue  # the connection was lost meanwhile, with nothing outstanding
-                if isinstance(caller, Question):
-                    self._questions[message.request_id] = caller
+                if isinstance(caller, PendingRequest):
+                    self._requests[message.request_id] = caller
                 elif self._waiting + len(caller.payloads) > self._max_waiting:
-                    text = f"{self._waiting} proposals of this process wait, the limit is {self._max_waiting}"
+                    text = f"{self._waiting} proposals from this process are pending, the limit is {self._max_waiting}"
                     raise Overloaded(f"{text}: try again later")
                 else:
                     self._proposals[message.request_id] = caller
@@ -259,18 +259,18 @@ class NodeClient:
             return
 
     def _enqueue(self, message: ClientMessage) -> bool:
-        """Lock: held. True: the caller must call _send_waiting()."""
+        """Queue `message`, and return whether the caller must call _send_waiting(). Lock: held."""
         self._outgoing.append(message)
         if self._connection is None or self._sending:
-            return False  # the thread that connects or sends takes the message along
-        if len(self._proposals) + len(self._questions) > 1 or threading.current_thread() is self._reader:
+            return False  # the thread that is connecting or sending picks the message up
+        if len(self._proposals) + len(self._requests) > 1 or threading.current_thread() is self._reader:
             self._something_to_send.notify()
             return False
         self._sending = True
         return True
 
     def _send_waiting(self) -> None:
-        """Send until nothing waits. Only the thread that set `_sending` calls this."""
+        """Send until the queue is empty. Only the thread that set `_sending` calls this."""
         while True:
             with self._lock:
                 connection = self._connection
@@ -283,8 +283,8 @@ class NodeClient:
                         proposal.sent = True
             try:
                 connection.send(messages)
-            except BaseException as error:  # a signal's handler may raise too, after a part of a frame has left
-                connection.close()  # the reader notices, and connects again
+            except BaseException as error:  # a signal handler may also raise, after part of a frame was sent
+                connection.close()  # the reader notices, and reconnects
                 with self._lock:
                     self._sending = False
                 if isinstance(error, OSError | TransportError):
@@ -310,13 +310,13 @@ class NodeClient:
             with self._lock:
                 if self._closed:
                     raise NodeUnavailable(CLOSED)
-                # A reader without a connection is connecting again, and sends what is proposed now.
+                # A reader without a connection is reconnecting, and will send what is proposed now.
                 if self._reader is not None:
                     return
             try:
                 connection = self._open()
             except (OSError, TransportError) as error:
-                # cluster/diagnosis.py reads the end of this text, and adds the remedy for `raft status`.
+                # cluster/diagnosis.py parses the end of this message, and adds the remedy for `raft status`.
                 raise NodeUnavailable(f"the node at {self.target} cannot be reached: {error}") from error
             with self._lock:
                 if self._closed:
@@ -343,7 +343,7 @@ class NodeClient:
     # Receiving
 
     def _reader_main(self) -> None:
-        """Body of the reader thread: from the first connection until one is lost with no proposal outstanding."""
+        """Run the reader thread, until a connection is lost with no proposal outstanding."""
         backoff = Backoff(FIRST_BACKOFF, MAX_BACKOFF, random.Random().random)
         pid = os.getpid()
         while True:
@@ -365,16 +365,16 @@ class NodeClient:
             self._resend(connection)
 
     def _receive(self, connection: Connection[ClientMessage]) -> None:
-        """Hand on what comes in, until the connection ends."""
-        next_look = 0.0
+        """Dispatch incoming messages until the connection ends."""
+        next_expiry = 0.0
         try:
             while not self._closed:
                 for message in connection.receive():
                     self._dispatch(message)
                 now = clock.monotonic()
-                if now >= next_look:
+                if now >= next_expiry:
                     self._expire()
-                    next_look = now + LOOK_INTERVAL
+                    next_expiry = now + EXPIRY_INTERVAL
         except (OSError, TransportError) as error:
             logger.debug("the connection to %s has ended: %s", self.target, error)
         finally:
@@ -397,19 +397,19 @@ class NodeClient:
                 _call(proposal.done, outcomes)
         elif type(message) is Answer:
             with self._lock:
-                question = self._questions.pop(message.request_id, None)
-            if question is not None:
-                _call(question.done, message)
+                request = self._requests.pop(message.request_id, None)
+            if request is not None:
+                _call(request.done, message)
         else:
-            raise FrameRefused(f"{type(message).__name__} is not for a node to send", BAD_FRAME)
+            raise FrameRefused(f"{type(message).__name__} must not be sent by a node", BAD_FRAME)
 
     def _lose_connection(self) -> None:
-        """The questions end here. The proposals go over the next connection."""
+        """Fail the pending requests. Proposals are resent over the next connection."""
         with self._lock:
             self._connection = None
             self._something_to_send.notify_all()
-            questions, self._questions = self._questions, {}
-        self._end((), questions.values())
+            requests, self._requests = self._requests, {}
+        self._end((), requests.values())
 
     def _resend(self, connection: Connection[ClientMessage]) -> None:
         """Send every proposal without an outcome, in the order in which they were made."""
@@ -417,20 +417,20 @@ class NodeClient:
         with self._lock:
             for proposal in self._proposals.values():
                 proposal.in_doubt |= proposal.sent
-            requests = [message for message in self._outgoing if type(message) is Request]
+            unsent = [message for message in self._outgoing if type(message) is Request]
             self._outgoing = [
                 Propose(request_id, max(proposal.deadline - now, 0.0), list(proposal.payloads.values()))
                 for request_id, proposal in self._proposals.items()
             ]
-            self._outgoing += requests
+            self._outgoing += unsent
             self._sending = False
             self._use(connection)
             self._something_to_send.notify()
 
-    # Ends
+    # Timeouts and shutdown
 
     def _expire(self) -> None:
-        """End the proposals and questions whose time is over, and which the node has not answered."""
+        """Fail the unanswered proposals and requests whose deadline has passed."""
         now = clock.monotonic()
         with self._lock:
             limit = now - (GRACE if self._connection is not None else 0.0)
@@ -438,27 +438,27 @@ class NodeClient:
             proposals = [self._proposals.pop(request_id) for request_id in late]
             self._waiting -= sum(len(proposal.payloads) for proposal in proposals)
             self._outgoing = [message for message in self._outgoing if message.request_id not in late]
-            overdue = [request_id for request_id, question in self._questions.items() if question.deadline <= now]
-            questions = [self._questions.pop(request_id) for request_id in overdue]
-        self._end(proposals, questions)
+            overdue = [request_id for request_id, request in self._requests.items() if request.deadline <= now]
+            requests = [self._requests.pop(request_id) for request_id in overdue]
+        self._end(proposals, requests)
 
     def _has_ended(self) -> bool:
-        """Whether the reader ends, because no proposal is outstanding. A later call makes a new reader."""
+        """Return whether the reader stops because nothing is outstanding. A later call starts a new reader."""
         with self._lock:
             if self._proposals and not self._closed:
                 return False
             self._reader = None
             proposals, self._proposals = self._proposals, {}
-            questions, self._questions = self._questions, {}
+            requests, self._requests = self._requests, {}
             self._outgoing = []
             self._waiting = 0
-        self._end(proposals.values(), questions.values())
+        self._end(proposals.values(), requests.values())
         return True
 
-    def _end(self, proposals: Iterable[Proposal], questions: Iterable[Question]) -> None:
-        """Answer their callers in the node's place. Lock: must not be held."""
-        for question in questions:
-            _call(question.done, LOST)
+    def _end(self, proposals: Iterable[Proposal], requests: Iterable[PendingRequest]) -> None:
+        """Answer the callers on the node's behalf. Lock: must not be held."""
+        for request in requests:
+            _call(request.done, LOST)
         for proposal in proposals:
             if proposal.sent:
                 outcomes = [Outcome(key, UNKNOWN, 0, b"") for key in proposal.payloads]
@@ -471,7 +471,7 @@ class NodeClient:
 def _call(done: Callable[[Any], None], argument: Any) -> None:
     try:
         done(argument)
-    except Exception:  # one caller's mistake must not cost the others their answers
+    except Exception:  # one failing callback must not keep other callers from their answers
         logger.exception(
             "a callback failed. This is a bug in raftlog: report it with the traceback",
             extra=log_fields("callback_failed"),
@@ -486,7 +486,7 @@ def _after_fork_in_child() -> None:
     for client in list(_clients):
         if client._connection is not None:
             client._connection.abandon()
-        client._start_over()
+        client._reset()
 
 
 forks.in_child(_after_fork_in_child)

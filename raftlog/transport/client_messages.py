@@ -1,7 +1,7 @@
-"""The messages between an application process and the node of its host, over `raft/client/`.
+"""The messages between a client and a node.
 
-Proposals have messages of their own, because there are many. Everything else is a Request by name, so that a new
-question to the node needs no new message.
+Proposals have their own message types because they are frequent. Everything else is a named Request, so adding a
+request does not require a new type.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class Propose(msgspec.Struct, array_like=True, frozen=True, tag="p"):
 
 
 class Request(msgspec.Struct, array_like=True, frozen=True, tag="r"):
-    """Ask the node something by name ("status", …). Answered by one Answer."""
+    """A named request, such as "status". Answered by one Answer."""
 
     request_id: int
     name: str
@@ -32,14 +32,14 @@ class Request(msgspec.Struct, array_like=True, frozen=True, tag="r"):
 
 
 class Outcomes(msgspec.Struct, array_like=True, frozen=True, tag="o"):
-    """How some of the payloads of a Propose ended."""
+    """The outcomes of some of the payloads of a Propose."""
 
     request_id: int
     outcomes: list[Outcome]
 
 
 class Answer(msgspec.Struct, array_like=True, frozen=True, tag="a"):
-    """`result` is msgpack. A request that failed has an `error`, the class name of an exception, and a `text`."""
+    """`result` is msgpack. If the request failed, `error` is the exception's class name and `text` its message."""
 
     request_id: int
     result: bytes

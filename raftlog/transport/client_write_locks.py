@@ -1,4 +1,4 @@
-"""The write locks that application processes ask for. Each ends with the connection over which it was asked for."""
+"""The write locks of application processes. Each is released when the connection that requested it ends."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from raftlog.runtime.server import RaftServer
 from raftlog.transport.service import DeferredRequest
 
 MAX_TIMEOUT: Final = 600.0  # seconds that a process may wait for a write lock
-KEYS_KEPT: Final = 256  # newest write locks of each client that end with its connection
+KEYS_KEPT: Final = 256  # how many of a client's newest write locks are released with its connection
 
 Done = Callable[[Any], None]
 
 
 class ClientWriteLocks:
-    """Thread-safe: `_lock` protects `_keys`. The methods take, renew and release answer requests of clients."""
+    """Handles the write lock requests of clients. Thread-safe: `_lock` protects `_keys`."""
 
     def __init__(self, server: RaftServer) -> None:
         self._server = server
         self._lock = threading.Lock()
-        # Client -> its newest keys. Older ones have been used, or their lease is over.
+        # Client -> its newest keys. Older ones have been used, or their lease has expired.
         self._keys: dict[object, deque[bytes]] = {}
 
     def deferred(self) -> dict[str, DeferredRequest]:
@@ -37,7 +37,7 @@ class ClientWriteLocks:
         key = _key_of(arguments)
         timeout = float(arguments["timeout"])
         if not 0 <= timeout <= MAX_TIMEOUT:
-            raise ValueError(f"timeout is {timeout}, the limit is {MAX_TIMEOUT:g} s, and the least 0: stay in between")
+            raise ValueError(f"timeout is {timeout}, but the limit is 0 to {MAX_TIMEOUT:g} s")
         with self._lock:
             self._keys.setdefault(client, deque(maxlen=KEYS_KEPT)).append(key)
         self._server.ask_write_lock(key, bool(arguments["schema_lock"]), timeout, done)
@@ -47,12 +47,12 @@ class ClientWriteLocks:
         done(None)
 
     def release(self, client: object, arguments: dict[str, Any], done: Done) -> None:
-        """The client does not need this write lock, and has not used it."""
+        """Release a write lock that the client has not used."""
         self._server.release_write_lock(_key_of(arguments))
         done(None)
 
     def gone(self, client: object) -> None:
-        """The connection of this client has ended: release its write locks."""
+        """Release the write locks of a client whose connection has ended."""
         with self._lock:
             keys = self._keys.pop(client, ())
         for key in keys:

@@ -1,4 +1,4 @@
-"""The WebSocket close codes of raftlog's paths: each says why a connection was ended."""
+"""The close codes that say why a connection ended, on WebSockets and on the Unix socket."""
 
 from __future__ import annotations
 
@@ -45,26 +45,26 @@ REASONS: Final = {
 
 # The refused side adds this advice to the reason, because a close frame has no room for it.
 HINTS: Final = {
-    WRONG_CLUSTER: "if that cluster was recovered or restored without this node, set this one's folder and database "
-    "aside (raft recover --rejoin), start it, and raft add it there",
+    WRONG_CLUSTER: "if that cluster was recovered or restored without this node, move this node's data directory and "
+    "database aside (raft recover --rejoin), start it, and add it to that cluster with raft add",
 }
 
 # Advice for the log of the refusing side (refusals.py).
-_SAME_VERSION: Final = "If that is a host of this cluster, give both the same version of raftlog"
+_SAME_VERSION: Final = "If that host belongs to this cluster, install the same version of raftlog on both"
 REMEDIES: Final = {
     BAD_FRAME: _SAME_VERSION,
-    WRONG_SECRET: "Give all hosts the same SECRET_KEY, or RAFTLOG['SECRET_KEYS']",
-    WRONG_CLUSTER: "Compare RAFTLOG['CLUSTER'] of both hosts, and see `manage.py raft status`",
+    WRONG_SECRET: "Give all hosts the same SECRET_KEY or RAFTLOG['SECRET_KEYS']",
+    WRONG_CLUSTER: "Compare RAFTLOG['CLUSTER'] on both hosts, and see `manage.py raft status`",
     WRONG_VERSION: _SAME_VERSION,
-    UNKNOWN_NODE: "Stop that node, or take it in with `manage.py raft add`",
-    WRONG_NODE: "Check NODE_ID and MEMBERS in RAFTLOG of both hosts",
-    BAD_TAG: "If this repeats, look for a proxy or a network that changes the traffic",
-    BROWSER_ORIGIN: "Keep browsers away from this path",
-    TIMEOUT: "If this repeats, check the network and the load of both hosts",
+    UNKNOWN_NODE: "Stop that node, or add it with `manage.py raft add`",
+    WRONG_NODE: "Check RAFTLOG['NODE_ID'] and RAFTLOG['MEMBERS'] on both hosts",
+    BAD_TAG: "If this recurs, look for a proxy or network device that modifies the traffic",
+    BROWSER_ORIGIN: "Do not connect to this path from a browser",
+    TIMEOUT: "If this recurs, check the network and the load on both hosts",
     WRONG_VENDOR: "Give all hosts the same ENGINE",
     RUNS_TWICE: "Stop the copy: see `manage.py raft status`",
-    FRAME_TOO_LARGE: f"{_SAME_VERSION}, and the same limits in RAFTLOG",
-    OVERLOADED: "If this repeats, let that side send less at once",
+    FRAME_TOO_LARGE: f"{_SAME_VERSION}, and configure the same limits in RAFTLOG",
+    OVERLOADED: "If this recurs, reduce the number of concurrent requests from that side",
 }
 
 MAX_REASON_BYTES: Final = 123  # RFC 6455, 5.5: a control frame holds 125 bytes, two of them for the code
@@ -76,6 +76,6 @@ def with_hint(code: int, reason: str) -> str:
 
 
 def close_reason(code: int, detail: str) -> str:
-    """`detail`, or else the words for `code`, cut to what a close frame can carry."""
+    """Return `detail`, or the default reason for `code`, truncated to fit a close frame."""
     text = detail or REASONS.get(code, "")
     return text.encode()[:MAX_REASON_BYTES].decode(errors="ignore")

@@ -1,21 +1,20 @@
-"""Frames: what travels over an authenticated connection (rule: bounded messages).
+"""The frames that carry messages over an authenticated connection (rule: bounded messages).
 
-A frame is one binary WebSocket message:
+A frame is one binary WebSocket message, or one length-prefixed record on a Unix socket:
 
     sequence (8 bytes, big-endian) | tag (16 bytes) | kind (1 byte) | body
 
-The sequence counts the frames of this direction from 0. The tag is a BLAKE2b over sequence, kind and body, keyed with
-the session's key of this direction. So the receiver notices every frame that was injected, changed, repeated, dropped
-or moved, and ends the connection.
+Each direction numbers its frames from 0. The tag is a BLAKE2b MAC of the sequence, kind and body, under the session key
+for that direction. The receiver therefore detects any injected, modified, replayed, dropped or reordered frame.
 
 There are two kinds:
 
-- MESSAGES: a msgpack list of messages. Everything that waits goes into one frame, if it fits.
-- CHUNK: a part of one message that is too large for a frame. It begins with the total size and the offset (8 bytes
-  each, big-endian), and at most CHUNK_BYTES of the message follow. Frames with other messages may stand between two
-  chunks, but no chunks of another message.
+- MESSAGES: a msgpack list of messages. All pending messages share a frame if they fit.
+- CHUNK: part of a message that is too large for a frame. It starts with the total size and the offset (8 bytes each,
+  big-endian), followed by at most CHUNK_BYTES of the message. Other messages may be sent between two chunks, but the
+  chunks of two messages are never interleaved.
 
-An error ends the connection, and the side that opened it connects again. close_codes.py has the remedies.
+Every error ends the connection, and the side that opened it reconnects. close_codes.py has the remedies.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ MAX_BODY_BYTES: Final = 512 * KIB
 MAX_FRAME_BYTES: Final = BODY_AT + MAX_BODY_BYTES
 # The largest part of a message in one chunk (rule: bounded messages).
 CHUNK_BYTES: Final = 256 * KIB
-# The largest body sent: an AppendEntries with 256 KiB of payloads and its own fields goes whole.
+# The largest body that is sent: it fits an AppendEntries with 256 KiB of payloads.
 WHOLE_BYTES: Final = CHUNK_BYTES + 64 * KIB
 # The default limit of a message that arrives in chunks: a transaction (64 MiB) and its headers.
 MAX_MESSAGE_BYTES: Final = 68 * KIB * KIB
@@ -59,14 +58,14 @@ T = TypeVar("T")
 
 
 class Codec(Generic[T]):
-    """Encodes and decodes lists of messages of one union. Stateless: any thread may use it."""
+    """Encodes and decodes lists of messages of one union type. Stateless and thread-safe."""
 
     def __init__(self, message_type: Any) -> None:
         self.encode: Callable[[Sequence[T]], bytes] = msgspec.msgpack.Encoder().encode
         self._decoder: msgspec.msgpack.Decoder[list[T]] = msgspec.msgpack.Decoder(list[message_type])
 
     def decode(self, data: bytes | memoryview) -> list[T]:
-        """Entries from outside must keep the guarantees of an EntryBatch. Raises FrameRefused."""
+        """Decode messages and validate any EntryBatch in them. Raises FrameRefused."""
         try:
             messages = self._decoder.decode(data)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -85,7 +84,7 @@ PEER_CODEC: Final[Codec[PeerMessage]] = Codec(PeerMessage)
 
 
 def check_ends(messages: Sequence[PeerMessage], peer: str, own: str) -> None:
-    """Raises FrameRefused unless each message is from `peer`, whom the handshake has proved, and for the node `own`."""
+    """Raise FrameRefused unless every message is from the authenticated `peer` and addressed to the node `own`."""
     for message in messages:
         if message.sender != peer or message.recipient != own:
             raise FrameRefused(
@@ -96,7 +95,7 @@ def check_ends(messages: Sequence[PeerMessage], peer: str, own: str) -> None:
 
 
 class FrameWriter(Generic[T]):
-    """The sending half of a session. One thread at a time uses it, and sends the frames in their order."""
+    """The sending half of a session. Not thread-safe; frames must be sent in the order they were produced."""
 
     def __init__(self, key: bytes, codec: Codec[T]) -> None:
         self._tag = blake2b(key=key, digest_size=TAG_BYTES)
@@ -104,9 +103,9 @@ class FrameWriter(Generic[T]):
         self.sequence = 0  # of the next frame
 
     def frames(self, messages: Sequence[T], urgent: Callable[[], Sequence[T]] = tuple) -> Iterator[bytes]:
-        """Frames with `messages` in order. Send each one before you take the next.
+        """Return the frames for `messages`, in order. Send each one before taking the next.
 
-        The messages that `urgent()` returns go between the chunks of a large message.
+        Messages returned by `urgent()` are inserted between the chunks of a large message.
         """
         body = self._codec.encode(messages)
         return iter([self.seal(body, MESSAGES)]) if len(body) <= WHOLE_BYTES else self._several(messages, urgent)
@@ -131,7 +130,7 @@ class FrameWriter(Generic[T]):
             yield self.seal(self._codec.encode(group), MESSAGES)
 
     def seal(self, body: bytes, kind: int) -> bytes:
-        """The next frame."""
+        """Wrap `body` in the next frame."""
         head = _TAGGED.pack(self.sequence, kind)
         self.sequence += 1
         tag = self._tag.copy()
@@ -141,35 +140,35 @@ class FrameWriter(Generic[T]):
 
 
 class FrameReader(Generic[T]):
-    """The receiving half of a session, for one thread at a time. After a FrameRefused the connection must be ended."""
+    """The receiving half of a session. Not thread-safe. After FrameRefused, the connection must be closed."""
 
     def __init__(self, key: bytes, codec: Codec[T], max_message_bytes: int = MAX_MESSAGE_BYTES) -> None:
         self._tag = blake2b(key=key, digest_size=TAG_BYTES)
         self._codec = codec
         self._max_message_bytes = max_message_bytes
-        self.sequence = 0  # that the next frame must have
-        # Of a message that travels in chunks: the part received so far, and the bytes of the whole.
+        self.sequence = 0  # expected of the next frame
+        # The part of a chunked message received so far, and its total size.
         self._part = bytearray()
         self._total = 0
 
     def messages(self, frame: bytes) -> Sequence[T]:
-        """The messages of this frame, or the message whose last chunk it is. Raises FrameRefused."""
+        """Return the messages in `frame`, or the chunked message that it completes. Raises FrameRefused."""
         body = self.open(frame)
         kind = frame[KIND_AT]
         if kind == MESSAGES:
             return self._codec.decode(body)
         if kind == CHUNK:
             return self._chunk(body)
-        raise FrameRefused(f"kind is {kind}, known are {MESSAGES} and {CHUNK}", BAD_FRAME)
+        raise FrameRefused(f"kind is {kind}, but must be one of {MESSAGES} and {CHUNK}", BAD_FRAME)
 
     def open(self, frame: bytes) -> memoryview:
-        """The body of the frame, once its tag and its sequence are checked. Raises FrameRefused."""
+        """Verify the frame's tag and sequence, and return its body. Raises FrameRefused."""
         if len(frame) > MAX_FRAME_BYTES:
             raise FrameRefused(
                 f"frame is {len(frame)} bytes, the limit is MAX_FRAME_BYTES {MAX_FRAME_BYTES}", FRAME_TOO_LARGE
             )
         if len(frame) < BODY_AT:
-            raise FrameRefused(f"frame is {len(frame)} bytes, the least is {BODY_AT}", BAD_FRAME)
+            raise FrameRefused(f"frame is {len(frame)} bytes, the minimum is {BODY_AT}", BAD_FRAME)
         view = memoryview(frame)
         tag = self._tag.copy()
         tag.update(view[:TAG_AT])
@@ -179,14 +178,14 @@ class FrameReader(Generic[T]):
         sequence = int.from_bytes(view[:TAG_AT], "big")
         if sequence != self.sequence:
             raise FrameRefused(
-                f"sequence is {sequence} where {self.sequence} follows: a frame was repeated, lost or moved", BAD_TAG
+                f"sequence is {sequence} instead of {self.sequence}: a frame was replayed, lost or reordered", BAD_TAG
             )
         self.sequence += 1
         return view[BODY_AT:]
 
     def _chunk(self, body: memoryview) -> Sequence[T]:
         if len(body) <= _CHUNK_HEADER.size:
-            raise FrameRefused(f"chunk is {len(body)} bytes, the least is {_CHUNK_HEADER.size + 1}", BAD_FRAME)
+            raise FrameRefused(f"chunk is {len(body)} bytes, the minimum is {_CHUNK_HEADER.size + 1}", BAD_FRAME)
         total, offset = _CHUNK_HEADER.unpack_from(body)
         data = body[_CHUNK_HEADER.size :]
         if total > self._max_message_bytes:
@@ -196,8 +195,8 @@ class FrameReader(Generic[T]):
         if len(data) > CHUNK_BYTES:
             raise FrameRefused(f"chunk is {len(data)} bytes, the limit is CHUNK_BYTES {CHUNK_BYTES}", FRAME_TOO_LARGE)
         if offset != len(self._part) or (offset and total != self._total):
-            follows = f"{len(self._part)} of {self._total} follows"
-            raise FrameRefused(f"chunk at offset {offset} of {total} bytes, where {follows}", BAD_FRAME)
+            expected = f"{len(self._part)} of {self._total}"
+            raise FrameRefused(f"chunk at offset {offset} of {total} bytes, expected {expected}", BAD_FRAME)
         if offset + len(data) > total:
             raise FrameRefused(f"chunk ends at {offset + len(data)}, beyond its message's {total} bytes", BAD_FRAME)
         self._part += data

@@ -112,7 +112,8 @@ class WebSocketClient:
         return self.encode()
 
     def decode(self, data: bytes) -> list[bytes]:
-        protocol, frames = self._protocol, []
+        protocol = self._protocol
+        frames: list[bytes] = []
         with self._lock:
             protocol.receive_data(self._tls.unwrap(data) if self._tls else data)
             for event in protocol.events_received():

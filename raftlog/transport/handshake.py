@@ -1,4 +1,4 @@
-"""The handshake: both sides prove by a shared secret who they are, before they read anything else.
+"""The handshake: both sides authenticate with a shared secret before they read anything else.
 
     client                                   server
     Hello (who, nonce, key ids)      ->
@@ -6,19 +6,18 @@
     Proof, then About in a frame     ->
                                      <-      About in a frame: accepted
 
-A proof is an HMAC-SHA256 over both hellos as they were sent. They hold the nonces, version, role, cluster, cluster id,
-node ids and incarnations of both sides. The keys of the later frames, one for each direction, come from the same secret
-and the same bytes. So there is a session only if both sides hold the secret and agree on all of that.
+A proof is an HMAC-SHA256 of both hellos exactly as they were sent. The hellos contain the nonces, version, role,
+cluster name and ID, node IDs and incarnations. The frame keys, one per direction, are derived from the same secret and
+the same bytes, so a session only exists if both sides have the secret and agree on all of these.
 
-Each side may have several secrets, so that they can be changed node by node. Add the new one at the end everywhere,
-then move it to the front, then drop the old one. The client names its keys by ids that only a holder of the key can
-compute. The server takes the first of its own keys that the client has too.
+Each side may have several secrets, so that you can rotate them one node at a time: append the new one everywhere, then
+move it to the front, then remove the old one. The client identifies its keys by IDs that only a holder of the key can
+compute. The server picks the first of its own keys that the client also has.
 
-There is no I/O here: a side gets the bytes that came in, and returns the bytes to send. MAX_HANDSHAKE_BYTES limits what
-an unproved side can have decoded.
+This module does no I/O: each side is given the received bytes and returns the bytes to send. MAX_HANDSHAKE_BYTES limits
+how much is decoded before authentication.
 
-A handshake and its fields belong to the thread that opens or accepts the connection. A refusal must fit a close frame,
-so close_codes.py has the remedies.
+A handshake is not thread-safe. A refusal must fit in a close frame, so the remedies are in close_codes.py.
 """
 
 from __future__ import annotations
@@ -70,7 +69,7 @@ T = TypeVar("T")
 
 @dataclass
 class Identity:
-    """This side. `cluster_id` is called for each handshake: it returns "" until the cluster is formed."""
+    """The local side. Each handshake calls `cluster_id`, which returns "" until the cluster is formed."""
 
     node_id: str
     cluster: str
@@ -78,7 +77,7 @@ class Identity:
     cluster_id: Callable[[], str] = lambda: ""
     incarnation: str = ""
     address: str = ""
-    # Names this process of the node.
+    # Identifies this process of the node.
     run: str = ""
     # The commands that this node can apply: name -> versions.
     commands: Mapping[str, Sequence[int]] = field(default_factory=dict)
@@ -99,14 +98,14 @@ class Identity:
 
 @dataclass(frozen=True)
 class RemoteHello:
-    """The other side, once it has proved who it is."""
+    """The authenticated remote side."""
 
     node_id: str
     role: str
     version: int
     cluster_id: str
     incarnation: str
-    # From here on: see About.
+    # The remaining fields come from About.
     address: str = ""
     commands: dict[str, list[int]] = field(default_factory=dict)
     vendor: str = ""
@@ -122,7 +121,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True, tag="raftlog-hello"):
     cluster_id: str
     node_id: str
     incarnation: str
-    recipient: str  # the node that the client wants to reach. "": any
+    recipient: str  # the node that the client expects to reach, or "" for any
     nonce: bytes
     key_ids: list[bytes]
 
@@ -134,7 +133,7 @@ class ServerHello(msgspec.Struct, array_like=True, frozen=True):
     incarnation: str
     nonce: bytes
     key_id: bytes
-    run: str  # names its process
+    run: str  # identifies the server's process
 
 
 class Challenge(msgspec.Struct, array_like=True, frozen=True, tag="raftlog-challenge"):
@@ -147,15 +146,15 @@ class Proof(msgspec.Struct, array_like=True, frozen=True, tag="raftlog-proof"):
 
 
 class About(msgspec.Struct, array_like=True, frozen=True):
-    """A side sends this only to a side that has proved who it is. Each field is one of RemoteHello too."""
+    """Details that are only sent to an authenticated side. Every field is also a field of RemoteHello."""
 
     commands: dict[str, list[int]]
     vendor: str
-    # Where the sender says that others reach it.
+    # The address that the sender advertises.
     address: str
-    # Names the sender's process.
+    # Identifies the sender's process.
     run: str
-    # Where the connecting side has found the other one. The accepting side sends back the same. "": unknown.
+    # The address that the client connected to, which the server echoes, or "" if unknown.
     found_at: str
 
 
@@ -172,27 +171,27 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def key_id(key: bytes, client_nonce: bytes) -> bytes:
-    """Names `key` in one handshake, to those who hold it."""
+    """Identify `key` within one handshake, to those who also have it."""
     return hmac.digest(key, b"raftlog key id" + client_nonce, "sha256")[:KEY_ID_BYTES]
 
 
 class _Transcript:
-    """Both hellos as sent, under one secret. The two proofs and the two frame keys come from it."""
+    """Derives the two proofs and the two frame keys from a secret and both hellos."""
 
     def __init__(self, key: bytes, client_hello: bytes, server_hello: bytes) -> None:
         sizes = len(client_hello).to_bytes(4, "big"), len(server_hello).to_bytes(4, "big")
         digest = hashlib.sha256(sizes[0] + client_hello + sizes[1] + server_hello).digest()
 
-        def write_virtual(label: bytes) -> bytes:
+        def derive(label: bytes) -> bytes:
             return hmac.digest(key, b"raftlog " + label + b"\0" + digest, "sha256")
 
-        self.write_virtual = write_virtual
-        self.server_proof = write_virtual(b"server proof")
-        self.client_proof = write_virtual(b"client proof")
+        self.derive = derive
+        self.server_proof = derive(b"server proof")
+        self.client_proof = derive(b"client proof")
 
 
 def _decode(data: bytes, message_type: type[T], name: str) -> T:
-    """Raises HandshakeRefused if it is too large or no such message."""
+    """Raises HandshakeRefused if `data` is too large or is not a `message_type`."""
     if len(data) > MAX_HANDSHAKE_BYTES:
         raise HandshakeRefused(
             FRAME_TOO_LARGE, f"{name} is {len(data)} bytes, the limit is MAX_HANDSHAKE_BYTES {MAX_HANDSHAKE_BYTES}"
@@ -226,21 +225,21 @@ def _about_frame(identity: Identity, writer: FrameWriter[Any], found_at: str) ->
 
 
 class _Side(Generic[T]):
-    """The common part of both sides. One thread uses it."""
+    """What the client and the server have in common."""
 
     def __init__(self, identity: Identity, role: str, codec: Codec[T], max_message_bytes: int) -> None:
         self._identity = identity
         self._role = role
         self._codec = codec
         self._max_message_bytes = max_message_bytes
-        # Set once the other side has proved who it is. Then only the other side's About is missing.
+        # Set once the other side is authenticated, and only its About is missing.
         self._unfinished: Session[T] | None = None
         # Set at the end of the handshake.
         self.session: Session[T] | None = None
 
     def _begin_session(self, transcript: _Transcript, remote: RemoteHello, reads: bytes, writes: bytes) -> Session[T]:
-        reader = FrameReader(transcript.write_virtual(reads), self._codec, self._max_message_bytes)
-        self._unfinished = Session(remote, reader, FrameWriter(transcript.write_virtual(writes), self._codec))
+        reader = FrameReader(transcript.derive(reads), self._codec, self._max_message_bytes)
+        self._unfinished = Session(remote, reader, FrameWriter(transcript.derive(writes), self._codec))
         return self._unfinished
 
     def _finish(self, session: Session[T], frame: bytes) -> Session[T]:
@@ -256,7 +255,7 @@ class _Side(Generic[T]):
             raise HandshakeRefused(
                 WRONG_VENDOR,
                 f"the database of {session.remote.node_id!r} is {about.vendor[:40]!r}, here it is {vendor!r}: "
-                "all nodes of a cluster use one",
+                "all nodes must use the same vendor",
             )
         self.session = replace(session, remote=replace(session.remote, **msgspec.structs.asdict(about)))
         return self.session
@@ -265,7 +264,7 @@ class _Side(Generic[T]):
 class ClientHandshake(_Side[T]):
     """The connecting side. Send `hello()`, then the bytes that each receive() returns, until `session` is set.
 
-    `on_proved` is called once the server has proved who it is. The server may still refuse this side after that.
+    `on_proved` is called once the server is authenticated. The server may still refuse this side afterwards.
     """
 
     def __init__(
@@ -306,7 +305,7 @@ class ClientHandshake(_Side[T]):
         return self._hello
 
     def receive(self, data: bytes) -> list[bytes]:
-        """Raises HandshakeRefused: end the connection with its code and reason."""
+        """Raises HandshakeRefused, with the code and reason for closing the connection."""
         if self._unfinished is None:
             return self._on_challenge(data)
         self._finish(self._unfinished, data)
@@ -338,9 +337,9 @@ class ClientHandshake(_Side[T]):
 
 
 class ServerHandshake(_Side[T]):
-    """The accepting side. Give it the bytes that come in, and send what each receive() returns, until `session` is set.
+    """The accepting side. Pass incoming bytes to receive() and send what it returns, until `session` is set.
 
-    `allow_peer(node_id)` says whether a node may connect as a peer. It is called once the node has proved who it is.
+    `allow_peer(node_id)` decides whether an authenticated node may connect as a peer.
     """
 
     def __init__(
@@ -354,11 +353,11 @@ class ServerHandshake(_Side[T]):
     ) -> None:
         super().__init__(identity, role, codec, max_message_bytes)
         self._allow_peer = allow_peer
-        # The hellos that the client's proof must fit, and who it says it is. None: it has sent no hello yet.
+        # The transcript that the client's proof must match, and its claimed identity. None until its hello arrives.
         self._claimed: tuple[_Transcript, RemoteHello] | None = None
 
     def receive(self, data: bytes) -> list[bytes]:
-        """Raises HandshakeRefused: end the connection with its code and reason."""
+        """Raises HandshakeRefused, with the code and reason for closing the connection."""
         if self._claimed is None:
             return self._on_hello(data)
         if self._unfinished is None:
@@ -390,7 +389,7 @@ class ServerHandshake(_Side[T]):
         return [_encode(Challenge(answer, transcript.server_proof))]
 
     def _check_hello(self, hello: Hello) -> int:
-        """The version to speak. Raises HandshakeRefused."""
+        """Return the protocol version to use. Raises HandshakeRefused."""
         version = min(hello.max_version, MAX_VERSION)
         if version < max(hello.min_version, MIN_VERSION):
             raise HandshakeRefused(
@@ -403,7 +402,7 @@ class ServerHandshake(_Side[T]):
         if hello.cluster != self._identity.cluster:
             raise HandshakeRefused(
                 WRONG_CLUSTER,
-                f"cluster is {hello.cluster[:40]!r}, here it is {self._identity.cluster!r}: set CLUSTER alike",
+                f"cluster is {hello.cluster[:40]!r}, here it is {self._identity.cluster!r}: use the same CLUSTER",
             )
         if hello.recipient and hello.recipient != self._identity.node_id:
             raise HandshakeRefused(
@@ -414,11 +413,11 @@ class ServerHandshake(_Side[T]):
     def _on_proof(self, data: bytes, transcript: _Transcript, remote: RemoteHello) -> list[bytes]:
         proof = _decode(data, Proof, "proof")
         if not hmac.compare_digest(proof.proof, transcript.client_proof):
-            raise HandshakeRefused(WRONG_SECRET, "wrong secret: the proof does not fit the challenge")
+            raise HandshakeRefused(WRONG_SECRET, "wrong secret: the proof does not match the challenge")
         if self._role == PEER:
             if remote.node_id == self._identity.node_id:
                 raise HandshakeRefused(UNKNOWN_NODE, f"{remote.node_id!r} is the id of this node itself")
             if not self._allow_peer(remote.node_id):
-                raise HandshakeRefused(UNKNOWN_NODE, f"{remote.node_id!r} is no member of this cluster")
+                raise HandshakeRefused(UNKNOWN_NODE, f"{remote.node_id!r} is not a member of this cluster")
         self._begin_session(transcript, remote, _TO_SERVER, _TO_CLIENT)
         return []

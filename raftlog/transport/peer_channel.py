@@ -1,6 +1,6 @@
 """The outgoing connection to one peer (runtime.ports.PeerChannel).
 
-Errors name no remedy: runtime/peer.py connects again by itself.
+Errors suggest no remedy, because runtime/peer.py reconnects automatically.
 """
 
 from __future__ import annotations
@@ -22,21 +22,21 @@ CONNECT_TIMEOUT: Final = 2.0  # seconds, for connecting and the handshake togeth
 
 @dataclass(eq=False)
 class WebSocketPeerChannel:
-    """See PeerChannel. The thread that calls connect() and receive() also calls the functions below."""
+    """See PeerChannel. The callbacks run on the thread that calls connect() and receive()."""
 
     peer_id: str
-    # Called at each connect(), because members move. It may raise TransportError.
+    # Called by each connect(), because addresses can change. It may raise TransportError.
     address: Callable[[], str]
     identity: Identity
     client_tls: ClientTls = ssl.create_default_context
     connect_timeout: float = CONNECT_TIMEOUT
     send_timeout: float = SEND_TIMEOUT
     max_message_bytes: int = MAX_MESSAGE_BYTES
-    # Called once the peer has proved who it is. It may still refuse this node.
+    # Called once the peer is authenticated. It may still refuse this node.
     on_proved: Callable[[RemoteHello], None] = lambda remote: None
-    # Called with what the peer says of itself, before anything is sent to it.
+    # Called with the peer's description of itself, before anything is sent to it.
     on_hello: Callable[[RemoteHello], None] = lambda remote: None
-    # Called with close code, reason and peer, when this side refuses a frame.
+    # Called with the close code, reason and peer when this side refuses a frame.
     on_refused: Callable[[int, str, str], None] = lambda code, reason, peer: None
     # Called once the connection has ended.
     on_lost: Callable[[], None] = lambda: None
@@ -44,7 +44,7 @@ class WebSocketPeerChannel:
     _connection: Connection[PeerMessage] | None = field(default=None, init=False)
 
     def connect(self) -> None:
-        """Raises TransportError (HandshakeRefused among them), OSError."""
+        """Raises OSError or TransportError, including HandshakeRefused."""
         address = self.address()
         handshake = ClientHandshake(
             self.identity,

@@ -1,4 +1,4 @@
-"""The refused connections and frames: counted by close code, and logged without flooding the log."""
+"""Count refused connections and frames by close code, and log them at a limited rate."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ logger = logging.getLogger("raftlog.transport")
 
 LOG_INTERVAL: Final = 10.0  # seconds between two lines about the same close code
 _ALWAYS_A_FRAME: Final = (BAD_FRAME, BAD_TAG, FRAME_TOO_LARGE)  # in the handshake too
-# The reasons to refuse a frame. Each counter begins with 0, so that a rate in the metrics shows the first refusal.
+# Reasons to refuse a frame. Their counters start at 0, so that a rate in the metrics shows the first refusal.
 OF_FRAMES: Final = (*_ALWAYS_A_FRAME, WRONG_NODE, OVERLOADED)
 
 
@@ -29,9 +29,9 @@ class Refusals:
         self._logged: dict[int, tuple[float, int]] = {}  # code -> (time of the last line, count at that time)
 
     def record(self, code: int, detail: str, client: str, *, is_frame: bool = False, remedy: str = "") -> None:
-        """Count a connection that this node ends. `is_frame`: because of a frame, after the handshake.
+        """Count a connection that this node closes. `is_frame` means that a frame after the handshake caused it.
 
-        The log gets at most one line in LOG_INTERVAL for each code. A `remedy` replaces that of the code.
+        Each code is logged at most once per LOG_INTERVAL. `remedy` overrides the code's default remedy.
         """
         now = clock.monotonic()
         with self._lock:
@@ -56,7 +56,7 @@ class Refusals:
         )
 
     def as_data(self) -> dict[str, dict[str, int]]:
-        """{"connections": reason -> count since the start, "frames": the same of refused frames}."""
+        """Return the counts by reason since the node started, under the keys "connections" and "frames"."""
         with self._lock:
             return {
                 name: {REASONS.get(code, str(code)): count for code, count in counts.items()}

@@ -189,8 +189,8 @@ class ClientService(Outbox):
         self._proposals += len(message.payloads)
         if waiting + len(message.payloads) > limit:
             if waiting > 2 * limit:
-                raise FrameRefused(f"{waiting} proposals wait and their outcomes are not read", OVERLOADED)
-            text = f"{waiting} proposals of this process wait, the limit is {limit}: try again later"
+                raise FrameRefused(f"{waiting} proposals are pending and their outcomes are not being read", OVERLOADED)
+            text = f"{waiting} proposals from this process are pending, the limit is {limit}: try again later"
             refused = [not_proposed(payload[KEY], Overloaded, text) for payload in message.payloads]
             self.put(Outcomes(message.request_id, refused))
             return []
@@ -205,18 +205,16 @@ class ClientService(Outbox):
         waiting = self._requests - self._requests_ended
         done = partial(self._result, request_id)
         if waiting > 2 * MAX_REQUESTS:
-            raise FrameRefused(f"{waiting} requests wait, the limit is {MAX_REQUESTS}", OVERLOADED)
+            raise FrameRefused(f"{waiting} requests are pending, the limit is {MAX_REQUESTS}", OVERLOADED)
         if waiting > MAX_REQUESTS and message.name not in NEVER_REFUSED:
-            text = f"{MAX_REQUESTS} requests of this process wait for an answer, which is the limit: try again later"
+            text = f"{MAX_REQUESTS} requests from this process are pending, which is the limit: try again later"
             self.put(Answer(request_id, b"", Overloaded.__name__, text))
         elif deferred := inbound.deferred_requests.get(message.name):
             self._answer(request_id, partial(deferred, self, message.arguments, done))
         elif request := inbound.requests.get(message.name):
             inbound.pool.submit(self._answer, request_id, lambda: done(request(message.arguments)))
         else:
-            text = (
-                f"this node knows no request {message.name[:80]!r}: it may run an older version of raftlog; restart it"
-            )
+            text = f"unknown request {message.name[:80]!r}: the node may be running an older raftlog; restart it"
             self.put(Answer(request_id, b"", "LookupError", text))
 
     def _result(self, request_id: int, result: Any) -> None:
@@ -231,7 +229,7 @@ class ClientService(Outbox):
             if not isinstance(error, RaftlogError):
                 text += "; see the node's log"
                 logger.exception(
-                    "a request of %s failed. "
+                    "a request from %s failed. "
                     "Unless the error below names a cause on this host, this is a bug in raftlog: report it",
                     self._name,
                     extra=log_fields("request_failed", peer=self._name, reason=str(error)),

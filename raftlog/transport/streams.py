@@ -1,7 +1,7 @@
-"""Where an outgoing connection leads, and its bytes: TCP or a Unix socket, with TLS or without.
+"""Addresses, sockets and TLS for outgoing connections.
 
-One thread reads a connection while another writes it, which an SSLSocket does not allow. So TLS works apart from the
-socket, between two memory buffers.
+One thread reads a connection while another writes to it. An SSLSocket does not allow that, so TLS runs on two memory
+buffers instead of the socket.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from raftlog.exceptions import TransportError
 from raftlog.runtime import clock
 
 RECEIVE_BYTES: Final = 64 * 1024
-# A blocked socket call returns this often, in seconds, so that its thread can look at deadlines.
+# A blocked socket call returns after this many seconds, so that its thread can check deadlines.
 SLICE: Final = 0.5
 SLICE_ENDED: Final = (BlockingIOError, TimeoutError)
 
@@ -35,7 +35,7 @@ class Target:
 
     @classmethod
     def parse(cls, address: str) -> Target:
-        """Raises ValueError, which says what an address looks like."""
+        """Raises ValueError if `address` has none of these forms."""
         if address.startswith(("unix:", "/")):
             return cls("unix", path=address.removeprefix("unix:"))
         parts = urlsplit(address)
@@ -52,7 +52,7 @@ class Target:
         return f"{self.scheme}://{host}:{self.port}{path}"
 
     def sockets(self) -> list[tuple[int, object]]:
-        """(family, address) in the order to try them. Raises OSError if the name cannot be resolved."""
+        """Return (family, address) pairs in the order to try them. Raises OSError if the name does not resolve."""
         if self.scheme == "unix":
             return [(socket.AF_UNIX, self.path)]
         found = socket.getaddrinfo(self.host, self.port, type=socket.SOCK_STREAM)
@@ -68,7 +68,7 @@ class TlsWire:
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=server_hostname)
 
     def handshake(self, sock: socket.socket, deadline: float) -> None:
-        """Blocks. Raises OSError (ssl.SSLError among them)."""
+        """Perform the TLS handshake. Raises OSError, including ssl.SSLError."""
         while True:
             done = False
             with suppress(ssl.SSLWantReadError):
@@ -88,15 +88,15 @@ class TlsWire:
             self._incoming.write(data)
 
     def wrap(self, data: bytes) -> bytes:
-        """The bytes for the socket. They include what TLS itself has to send."""
+        """Encrypt `data`. The result includes any records that TLS itself has to send."""
         with self._lock:
             self._tls.write(data)
             return self._outgoing.read()
 
     def unwrap(self, data: bytes) -> bytes:
-        """Decrypt bytes of the socket. b"": nothing is complete yet."""
+        """Decrypt bytes from the socket. Returns b"" until a record is complete."""
         parts = []
-        # The other side may have ended TLS. Frames have their own way to show that something is missing.
+        # The other side may have shut TLS down. Frames detect truncation by themselves.
         with self._lock, suppress(ssl.SSLWantReadError, ssl.SSLZeroReturnError, ssl.SSLEOFError):
             self._incoming.write(data)
             while part := self._tls.read(RECEIVE_BYTES):
@@ -120,9 +120,9 @@ def connect_socket(sock: socket.socket, address: object, deadline: float) -> Non
 
 
 def block_by_slices(sock: socket.socket) -> None:
-    """Have the kernel end a blocked call after SLICE seconds, with one of SLICE_ENDED.
+    """Make the kernel interrupt a blocked call after SLICE seconds, with one of the SLICE_ENDED exceptions.
 
-    Python's own timeout needs two system calls, one to wait and one to read or write. Other threads may run in between.
+    Python's own timeout needs two system calls, one to wait and one for the I/O, and gives up the GIL for each.
     """
     if clock.has_green_threads():  # gevent waits in its event loop, which ignores the kernel's limits
         sock.settimeout(SLICE)

@@ -87,7 +87,7 @@ def test_a_request_by_name_gets_an_answer_or_an_error(echo_node: EchoNode) -> No
     assert client.request("deferred", {"x": [1, None]}) == {"x": [1, None]}
     with pytest.raises(RequestFailed, match=r"answer 'fail': ZeroDivisionError: .* zero; see the node's log"):
         client.request("fail")
-    with pytest.raises(RequestFailed, match="knows no request 'nonsense'"):
+    with pytest.raises(RequestFailed, match="unknown request 'nonsense'"):
         client.request("nonsense")
     client.close()
 

@@ -7,7 +7,7 @@ import pytest
 from raftlog.exceptions import FrameRefused
 from raftlog.transport.client_messages import Request
 from raftlog.transport.client_write_locks import ClientWriteLocks
-from raftlog.transport.service import MAX_REQUESTS, Inbound
+from raftlog.transport.service import MAX_REQUESTS, ClientService, Inbound
 from tests.transport.conftest import identity
 
 KEY_OF_MINE, SECOND_KEY = b"k" * 24, b"l" * 24
@@ -61,5 +61,5 @@ def test_a_client_at_its_limit_of_requests_can_renew_and_release_a_write_lock():
     service.serve(requests)
     assert server.calls == [("renew", KEY_OF_MINE, False), ("release", KEY_OF_MINE)]
     assert [answer.error for answer in answers] == ["Overloaded", "", ""]
-    with pytest.raises(FrameRefused, match="requests wait"):  # their unread answers are limited all the same
+    with pytest.raises(FrameRefused, match="requests are pending"):  # their unread answers are limited all the same
         service.serve(requests[-1:] * MAX_REQUESTS)

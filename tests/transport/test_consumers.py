@@ -168,7 +168,7 @@ def unwelcome(session: Session[Any]) -> bytes:
     [
         (large, FRAME_TOO_LARGE, f"frame is {MAX_FRAME_BYTES + 1} bytes, the limit is MAX_FRAME_BYTES"),
         (flipped, BAD_TAG, "tag of a frame"),
-        (skipped, BAD_TAG, "sequence is 2 where 1 follows"),
+        (skipped, BAD_TAG, "sequence is 2 instead of 1"),
         (of_another, WRONG_NODE, "a message from 'c' to 'b' on the connection from 'm' to 'b'"),
         (to_another, WRONG_NODE, "a message from 'm' to 'c'"),
         (unwelcome, UNKNOWN_NODE, "from 'm'"),
@@ -202,7 +202,7 @@ def test_a_node_outside_the_cluster_is_refused(echo_node: EchoNode) -> None:
         with suppress(ConnectionClosed):  # the node may refuse the first answer before the second is sent
             for answer in handshake.receive(data):
                 socket.send(answer)
-        assert closed_with(socket) == (UNKNOWN_NODE, "'stranger' is no member of this cluster")
+        assert closed_with(socket) == (UNKNOWN_NODE, "'stranger' is not a member of this cluster")
 
 
 def test_the_unix_socket_is_for_this_user_only(echo_node: EchoNode) -> None:

@@ -129,7 +129,7 @@ def test_frames_are_accepted_only_in_the_order_in_which_they_were_sent(order: li
         if number == expected:
             assert reader.messages(frames[number]) == [vote(number)]
         else:
-            assert f"sequence is {number} where {expected} follows" in refused(reader, frames[number], BAD_TAG)
+            assert f"sequence is {number} instead of {expected}" in refused(reader, frames[number], BAD_TAG)
             return
     refused(reader, frames[3], BAD_TAG)
 

@@ -93,7 +93,7 @@ def test_a_client_that_never_reads_is_refused(pair: Pair) -> None:
 def test_a_forged_frame_is_refused(pair: Pair) -> None:
     pair.client._session.writer.sequence += 1
     pair.client.send([Request(1, "status", {})])
-    with pytest.raises(TransportError, match="sequence is 2 where 1"):
+    with pytest.raises(TransportError, match="sequence is 2 instead of 1"):
         pair.receive_to_the_end()
 
 

@@ -34,9 +34,9 @@ def run(options: dict[str, Any], output: Output) -> None:
         make_certificates(files, settings.cluster, settings.secret_keys, names)
     except OSError as error:
         raise CommandError(
-            f"Could not write to {files.folder}: {error}. Check the directory's owner and the free disk space."
+            f"Could not write to {files.directory}: {error}. Check the directory's owner and the free disk space."
         ) from error
-    output.line(f"{settings.node_id}: created a certificate for {', '.join(names)} in {files.folder}", style="green")
+    output.line(f"{settings.node_id}: created a certificate for {', '.join(names)} in {files.directory}", style="green")
     if settings.tls_certificate or settings.tls_key or settings.tls_ca:
         output.line("It is not used until you remove TLS_CERTIFICATE, TLS_KEY and TLS_CA from RAFTLOG.", style="yellow")
     elif not settings.uses_tls:
@@ -46,4 +46,4 @@ def run(options: dict[str, Any], output: Output) -> None:
         )
     else:
         output.line("Restart the node to use this certificate.")
-    output.result({"node_id": settings.node_id, "directory": files.folder, "names": names})
+    output.result({"node_id": settings.node_id, "directory": files.directory, "names": names})
