@@ -106,7 +106,7 @@ def test_a_node_may_connect_before_it_knows_the_cluster_id(ours: str, theirs: st
         ({"cluster_id": lambda: "1"}, {"cluster_id": lambda: "2"}, {}, WRONG_CLUSTER, "cluster id is '1', here"),
         ({}, {}, {"recipient": "z"}, WRONG_NODE, "this address belongs to 'b', not 'z'"),
         ({"node_id": "b"}, {}, {}, UNKNOWN_NODE, "the id of this node itself"),
-        ({}, {}, {"allow_peer": lambda node_id: node_id != "a"}, UNKNOWN_NODE, "'a' is no member"),
+        ({}, {}, {"allow_peer": lambda node_id: node_id != "a"}, UNKNOWN_NODE, "'a' is not a member"),
         ({}, {}, {"role": CLIENT}, BAD_FRAME, "role is 'client'"),
     ],
 )
@@ -187,7 +187,7 @@ def test_an_earlier_challenge_is_of_no_use() -> None:
     other.receive(again.hello())
     with pytest.raises(HandshakeRefused, match="not offered"):
         again.receive(recorded)
-    with pytest.raises(HandshakeRefused, match="does not fit"):
+    with pytest.raises(HandshakeRefused, match="does not match"):
         other.receive(proof)
 
 
