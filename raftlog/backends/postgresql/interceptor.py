@@ -16,7 +16,6 @@ from typing import Any, NamedTuple
 import psycopg
 from psycopg import sql as psycopg_sql
 
-from raftlog.backends.postgresql.fast_insert import FastInsert
 from raftlog.backends.postgresql.keys import TransactionKeys
 from raftlog.backends.postgresql.settings import own_names
 from raftlog.backends.postgresql.settings import read as read_settings
@@ -55,7 +54,6 @@ class StatementInterceptor(Transaction):
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
         self.keys: TransactionKeys = TransactionKeys(self)
-        self.fast_insert = FastInsert(self, self.keys)
         # The session's own values of settings that differ while entries are applied. Changes: applying().
         self._own_settings: dict[str, str] = {}
         # Words that may name settings that the project has made in this session. It only grows.
@@ -190,7 +188,7 @@ class StatementInterceptor(Transaction):
             self.context.set("SELECT set_config(%s, %s, false)", setting, lasts=True)
 
     def _before_write(self, info: StatementInfo) -> None:
-        if not self.capture.has_changes and not self.held:
+        if not self.capture.has_changes:
             was_settled = self.cluster.is_settled
             can_conflict = not self._attempt and (info.has_targets or bool(self.read_set) or self._draws_keys(info))
             self.cluster.before_write(attempt=self._attempt, can_conflict=can_conflict)
@@ -315,7 +313,7 @@ class StatementInterceptor(Transaction):
         if self.state is State.DEAD and kind is not Kind.SAVEPOINT:
             return  # the next statement raises the reason; an error here would be hidden by Django's own
         self.raise_if_dead()
-        if self.held or (not self.in_autocommit and kind is not Kind.ROLLBACK_TO):
+        if not self.in_autocommit and kind is not Kind.ROLLBACK_TO:
             self.ensure_open()  # else PostgreSQL says that there is no transaction
         self._try(call)
         self.context.savepoint(kind, savepoint_name(call.sql))

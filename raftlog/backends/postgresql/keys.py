@@ -36,10 +36,9 @@ class TransactionKeys(TakenKeys):
             if transaction.applies:
                 return transaction.next_keys(table, count) if self._takes_keys(table) else None
             blocks = transaction.log.key_blocks
-            return self.take_or_reserve(blocks, table, count) if blocks is not None and transaction.look() else None
+            return self._take_or_reserve(blocks, table, count) if blocks is not None and transaction.look() else None
 
-    def take_or_reserve(self, blocks: KeyBlocks, table: str, count: int) -> list[int] | None:
-        """As take(), after Transaction.look() and inside internal()."""
+    def _take_or_reserve(self, blocks: KeyBlocks, table: str, count: int) -> list[int] | None:
         transaction = self._transaction
         if not self._takes_keys(table):
             return None

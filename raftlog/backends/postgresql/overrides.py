@@ -12,8 +12,7 @@ from django.db.backends.postgresql.compiler import (
 )
 
 from raftlog.backends.creation import InlineTestDatabases
-from raftlog.backends.fast_insert import FastInsertCompiler
-from raftlog.backends.overrides import LockingSchemaEditor, OwnTablesHidden
+from raftlog.backends.overrides import InsertsWithKeys, LockingSchemaEditor, OwnTablesHidden
 
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
 
@@ -34,5 +33,5 @@ class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
     """See LockingSchemaEditor."""
 
 
-class SQLInsertCompiler(FastInsertCompiler, compiler.SQLInsertCompiler):
-    """See FastInsertCompiler."""
+class SQLInsertCompiler(InsertsWithKeys, compiler.SQLInsertCompiler):
+    """See InsertsWithKeys."""

@@ -74,10 +74,6 @@ class ReadSet:
         if info.has_targets:
             self._target_words |= info.words
 
-    def inserted(self, table_schema: Table) -> None:
-        """Record a write through the insert fast path, which reads nothing."""
-        self._inserting_words.add(table_schema.name)
-
     def keep(self, reads: Reads) -> None:
         """Keep the earlier reads of a restarted transaction, whose locks are gone."""
         self._kept = reads

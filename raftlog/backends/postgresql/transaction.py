@@ -22,18 +22,17 @@ from raftlog.backends.postgresql.altering import Altering
 from raftlog.backends.postgresql.apply import TransactionApplier
 from raftlog.backends.postgresql.capture import ROWS, START, Capture
 from raftlog.backends.postgresql.context import Context
-from raftlog.backends.postgresql.held import Held
 from raftlog.backends.postgresql.read_set import ADVISORY, LOCKS, Lock, ReadSet
 from raftlog.backends.postgresql.setup import ADVISORY_KEY, cluster_id_of
 from raftlog.backends.postgresql.statements import ADVISORY_REFUSAL
 from raftlog.backends.postgresql.unblocker import Unblocker
-from raftlog.backends.transaction import BaseTransaction, Reads, State
+from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects
 from raftlog.client.exceptions import NotReplicable, TransactionConflict, UniqueConflict
 from raftlog.client.transaction_log import TransactionLog
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, Refused, check_unchanged_since
+from raftlog.state_machine.transactions.certify import ApplyResult, Refused, check_unchanged_since
 from raftlog.state_machine.transactions.versions import decode_recent
-from raftlog.state_machine.transactions.write_set import FAST_INSERT, Inserts, StepBuilder, WriteSet
+from raftlog.state_machine.transactions.write_set import StepBuilder, WriteSet
 
 _BEGIN: Final = f"BEGIN ISOLATION LEVEL REPEATABLE READ READ WRITE; SELECT {START}, marks, tableoid FROM "
 ATTEMPTS: Final = 10  # to read the row of raftlog_appliedindex
@@ -83,9 +82,6 @@ class Transaction(BaseTransaction):
         # A statement broke a constraint. collided() sets it, until a rollback to a savepoint or the transaction's end.
         self._has_collided = False
         self.context = Context()
-        # Rows that PostgreSQL has not seen. Invariant: then the state is BEGUN. Changes: FastInsert.add(), begin().
-        self.held: Held | None = None
-        self.metadata_oid = 0  # the OID of raftlog_appliedindex. Changes: _see()
         self._attempt = 0  # of the statement that StatementInterceptor._run_alone() runs; else 0
         self.named_cursors = 0  # how many GuardedCursor has opened since _reset(); a rollback would end them
         # None but for the connection of the state machine. Changes: ApplyPort.cancel_blockers().
@@ -127,32 +123,6 @@ class Transaction(BaseTransaction):
             self.base = self._see(*self._begin_in_snapshot())
         self.applier.begun()
         self.state = State.OPEN
-        if self.held:
-            self._run_held(self.held)
-
-    def _run_held(self, held: Held) -> None:
-        """Another statement has to see the rows that wait. They passed their checks, so a failure is a conflict."""
-        self.held = None
-        try:
-            if self.metadata_oid != held.metadata_oid:  # it may be another cluster's, with other indexes and keys
-                raise Refused(ApplyStatus.CONFLICT, "a snapshot was installed")
-            check_unchanged_since(
-                self.applier.versions, held.base, (), (), [table_schema.name for table_schema in held.free]
-            )
-            for table_schema, images in held.inserts:
-                self.read_set.inserted(table_schema)
-                self._cursor.execute(
-                    table_schema.insert().encode(), ([table_schema.literal(image) for image in images],)
-                )
-        except BaseException as error:
-            kind = TransactionConflict
-            if isinstance(error, errors.UniqueViolation):
-                kind = UniqueConflict
-                self.keys.collided()
-            self.die(kind(f"its new rows no longer fit the database ({error}); {_AGAIN}"))
-            if isinstance(error, (Refused, psycopg.Error)):
-                self.raise_if_dead()
-            raise
 
     def _begin_in_snapshot(self) -> Any:
         """Send BEGIN. Returns the marks in raftlog_appliedindex, and the OID of that table."""
@@ -183,7 +153,7 @@ class Transaction(BaseTransaction):
             with self.internal():
                 self.log.connected(cluster_id_of(self._cursor, self._own))
             database = known.note(self.log, self._database, table)
-        recent, self.metadata_oid = decode_recent(versions), table
+        recent = decode_recent(versions)
         self.schema.share(recent.last_schema, database.catalogs.after(recent.last_schema))
         self._key_epochs = database.key_epochs.after(recent.last_key_epoch)
         return recent.applied
@@ -227,8 +197,6 @@ class Transaction(BaseTransaction):
                     self._end_dead()
                 elif self.state is State.OPEN:
                     self._commit_open()
-                elif self.held:
-                    self._commit_changes()
                 else:
                     self._reset()
         finally:
@@ -266,14 +234,6 @@ class Transaction(BaseTransaction):
             self.execute_internally(f"SELECT pg_advisory_unlock({ADVISORY_KEY})")
 
     def _gather(self) -> WriteSet | None:
-        if self.held:
-            if self.look() and self.metadata_oid == self.held.metadata_oid:
-                builder, self.base = StepBuilder({}), self.held.base
-                builder.steps += [
-                    Inserts(builder.table_of(table_schema), images) for table_schema, images in self.held.inserts
-                ]
-                return self.write_set(builder, Reads(), FAST_INSERT)
-            self.begin()  # this raises the conflict
         if not self.capture.has_changes:
             return None
         cursor = self._cursor.execute(f"{LOCKS}; SET CONSTRAINTS ALL IMMEDIATE; {ROWS}".encode())
@@ -311,7 +271,6 @@ class Transaction(BaseTransaction):
         self._death = None
         self._has_collided = False
         self.context = Context()
-        self.held = None
         self.named_cursors = 0
         if self.capture.has_statements:
             self.schema.forget()

@@ -96,7 +96,6 @@ def test_an_object_that_is_saved_again_after_a_rollback_overwrites_no_other_row(
 
 def test_the_keys_of_an_insert_that_was_run_again_are_not_given_twice(cluster, monkeypatch):
     host = cluster.hosts[0]
-    monkeypatch.setattr(host.interceptor.fast_insert, "takes", lambda table, count: False)
     refusals, commit = [ApplyResult(ApplyStatus.CONFLICT, "another entry was first")], host.commit
     monkeypatch.setattr(host, "commit", lambda *entry: refusals.pop() if refusals else commit(*entry))
     assert things(host).create().pk != things(host).create().pk
