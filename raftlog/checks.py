@@ -33,9 +33,9 @@ from raftlog.exceptions import DatabaseNotAdopted, SnapshotError
 from raftlog.snapshots.hooks import load_hooks
 from raftlog.snapshots.unreplicated import refuse_unreplicated
 from raftlog.state_machine.commands.registry import registry
-from raftlog.state_machine.transactions.sqlite_settings import can_switch_triggers_off, cannot_replay_virtual
-from raftlog.state_machine.transactions.table_schema import FILL_OTHERWISE
-from raftlog.state_machine.transactions.virtual_tables import read_virtual_tables
+from raftlog.state_machine.sqlite.config import can_switch_triggers_off, cannot_replay_virtual
+from raftlog.state_machine.sqlite.schema import FILL_OTHERWISE
+from raftlog.state_machine.sqlite.virtual_tables import read_virtual_tables
 from raftlog.transport.certificates import HOW_TO_MAKE
 
 TAG: Final = "raftlog"

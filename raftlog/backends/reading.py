@@ -17,13 +17,13 @@ from typing import Any
 from raftlog.fingerprints.differences import COMPUTED, Row
 from raftlog.state_machine.transactions.table_schema import UnsupportedTable
 from raftlog.state_machine.transactions.version_buckets import buckets_of
-from raftlog.state_machine.transactions.versions import Versions
+from raftlog.state_machine.transactions.versions import BaseVersions
 
 
 class BaseSnapshot(ABC):
     """Implements fingerprints.differences.Snapshot. `schema`: the vendor's Schema."""
 
-    def __init__(self, schema: Any, versions: Versions) -> None:
+    def __init__(self, schema: Any, versions: BaseVersions) -> None:
         self._schema = schema
         self._versions = versions
 

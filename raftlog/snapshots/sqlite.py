@@ -39,8 +39,9 @@ from raftlog.snapshots.file import (
 from raftlog.state_machine.computed import has_computed_keys
 from raftlog.state_machine.dispatch import REBUILD_ADVICE
 from raftlog.state_machine.port import port_of
+from raftlog.state_machine.sqlite.schema import Schema
 from raftlog.state_machine.sqlite_connection import connect, file_uri
-from raftlog.state_machine.transactions.table_schema import Schema, TableSchema, quoted
+from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
 from raftlog.storage.access import make_database
 
 STEP_PAGES: Final = 1_024  # copied by one call of the backup API, after which progress is reported

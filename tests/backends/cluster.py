@@ -8,9 +8,9 @@ from contextlib import nullcontext
 from django.db import connections
 from django.db.backends.sqlite3._functions import register
 
+from raftlog.backends.sqlite3.applier import TransactionApplier
 from raftlog.client.key_blocks import KeyBlocks
 from raftlog.client.node_log import use_log
-from raftlog.state_machine.transactions.applier import TransactionApplier
 from raftlog.state_machine.transactions.certify import ApplyResult
 from raftlog.state_machine.transactions.write_set import reservation
 from tests.backends.conftest import contents

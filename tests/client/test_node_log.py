@@ -10,6 +10,8 @@ import pytest
 from django.db import IntegrityError, connections, models, transaction
 
 from raftlog import retry_on_conflict
+from raftlog.backends.sqlite3.applier import scan
+from raftlog.backends.sqlite3.versions import Versions
 from raftlog.client.command import command
 from raftlog.client.exceptions import (
     DatabaseMissing,
@@ -19,9 +21,7 @@ from raftlog.client.exceptions import (
 )
 from raftlog.client.node_log import NodeLog
 from raftlog.consensus.entries import RESERVE
-from raftlog.state_machine.transactions.fingerprint import scan
-from raftlog.state_machine.transactions.table_schema import Schema
-from raftlog.state_machine.transactions.versions import Versions
+from raftlog.state_machine.sqlite.schema import Schema
 from tests.backends.conftest import SCHEMA
 from tests.client.one_node import one_node, sqlite_settings
 

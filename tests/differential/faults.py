@@ -18,10 +18,10 @@ from raftlog.backends.postgresql import interceptor as postgresql_control
 from raftlog.backends.postgresql import keys as postgresql_keys
 from raftlog.backends.postgresql.context import Context
 from raftlog.backends.sqlite3 import altering as sqlite_altering
+from raftlog.backends.sqlite3 import entry as sqlite_entry
 from raftlog.backends.sqlite3.connection_lock import Deadline
 from raftlog.backends.sqlite3.transaction import Transaction as SqliteTransaction
 from raftlog.backends.sqlite3.write_lock import watchdog
-from raftlog.state_machine.transactions import entry as transaction_entry
 from raftlog.state_machine.transactions.certify import APPLIED
 from tests.simulation.mutation import Patch, patched
 
@@ -97,7 +97,7 @@ def _triggers_fire_again() -> list[Patch]:
     enter = postgresql_applier._ENTER.replace("session_replication_role = replica", "session_replication_role = origin")
     return [
         (postgresql_applier, "_ENTER", enter),
-        (transaction_entry, "switch_triggers", lambda connection, *, on: None),
+        (sqlite_entry, "switch_triggers", lambda connection, *, on: None),
     ]
 
 

@@ -10,6 +10,7 @@ import msgspec
 import pytest
 from django.db import connection
 
+from raftlog.backends.sqlite3.applier import TransactionApplier
 from raftlog.backends.sqlite3.reading import TableReader
 from raftlog.exceptions import ApplyStopped
 from raftlog.fingerprints import differences
@@ -17,7 +18,6 @@ from raftlog.fingerprints.differences import ANSWERS, asking, differing_tables, 
 from raftlog.fingerprints.secrets import hide
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata.tables import read_diverged
-from raftlog.state_machine.transactions.applier import TransactionApplier
 from raftlog.state_machine.transactions.certify import ApplyStatus, decode_apply_result
 from raftlog.state_machine.transactions.write_set import FORMAT, Inserts, Updates, WriteSet, row_hash
 from tests.state_machine.conftest import replicated_sqlite

@@ -4,8 +4,8 @@ import sqlite3
 
 import pytest
 
-from raftlog.state_machine.transactions.fingerprint import scan
-from raftlog.state_machine.transactions.table_schema import Schema
+from raftlog.backends.sqlite3.applier import scan
+from raftlog.state_machine.sqlite.schema import Schema
 from raftlog.testing.processes import ProcessCluster
 
 pytestmark = pytest.mark.processes

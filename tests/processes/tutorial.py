@@ -17,9 +17,9 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
-from raftlog.state_machine.transactions.fingerprint import scan
-from raftlog.state_machine.transactions.table_schema import Schema
-from raftlog.state_machine.transactions.virtual_contents import answers
+from raftlog.backends.sqlite3.applier import scan
+from raftlog.backends.sqlite3.virtual_contents import answers
+from raftlog.state_machine.sqlite.schema import Schema
 from raftlog.testing.processes import LAUNCHER, free_ports
 from tests.startup import STARTUP
 from tests.waiting import wait_until

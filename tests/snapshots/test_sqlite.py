@@ -9,6 +9,7 @@ import warnings
 import pytest
 from django.db import connections, transaction
 
+from raftlog.backends.sqlite3.versions import Versions
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.key_blocks import KeyBlocks
 from raftlog.consensus.log_base import LogBase
@@ -17,7 +18,6 @@ from raftlog.snapshots import make as snapshots
 from raftlog.snapshots import sqlite
 from raftlog.snapshots.file import BLOCK_BYTES
 from raftlog.state_machine.metadata.tables import ensure_tables
-from raftlog.state_machine.transactions.versions import Versions
 from tests.backends.conftest import ALIAS, end_with, make_database
 
 __all__ = ["make_database"]  # the fixture

@@ -11,8 +11,8 @@ from raftlog.exceptions import ApplyStopped
 from raftlog.state_machine import apply as apply_module
 from raftlog.state_machine import batch as run_module
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.commands import foreign_keys
 from raftlog.state_machine.commands.registry import Registry
+from raftlog.state_machine.sqlite import guard
 from tests.state_machine.log import (
     apply_all,
     dump,
@@ -121,7 +121,7 @@ def test_an_infrastructure_failure_that_a_command_swallows_is_still_one(database
 
 
 def test_a_locked_database_is_waited_for(sqlite, monkeypatch):
-    monkeypatch.setattr(foreign_keys, "BUSY_TIMEOUT_MS", 1)
+    monkeypatch.setattr(guard, "BUSY_TIMEOUT_MS", 1)
     machine = DatabaseStateMachine("default")
     log = opened()
     log.add(commands.add_item, name="nail")

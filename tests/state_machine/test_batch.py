@@ -11,7 +11,7 @@ from django.db import IntegrityError, connection
 from raftlog.consensus.entries import SCHEMA, client_payload
 from raftlog.runtime.ports import APPLIED, FAILED
 from raftlog.state_machine.apply import DatabaseStateMachine, Mode
-from raftlog.state_machine.commands import foreign_keys
+from raftlog.state_machine.sqlite import guard
 from raftlog.state_machine.transactions.write_set import FORMAT, Statement, WriteSet, encode_write_set
 from tests.state_machine.log import SESSION, apply_all, dump, empty, opened, value_or_failure
 from tests.state_machine.metadata.test_applied import replicated
@@ -118,7 +118,7 @@ def compare_cuts(rng):
 
 def test_the_oracle_notices_where_nothing_watches(sqlite, monkeypatch):
     """Without the triggers the verdicts depend on the batch. So these tests can fail."""
-    monkeypatch.setattr(foreign_keys, "watching_triggers", lambda number, key, **_: [])
+    monkeypatch.setattr(guard, "watching_triggers", lambda number, key, **_: [])
     whole, _ = run(violate_and_mend())
     alone, _ = run(violate_and_mend(), [1] * 14)
     assert whole != alone

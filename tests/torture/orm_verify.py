@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from raftlog.state_machine.transactions.fingerprint import scan
-from raftlog.state_machine.transactions.table_schema import Schema
-from raftlog.state_machine.transactions.versions import Versions
+from raftlog.backends.sqlite3.applier import scan
+from raftlog.backends.sqlite3.versions import Versions
+from raftlog.state_machine.sqlite.schema import Schema
 from tests.checkers import serializability
 from tests.checkers.serializability import Read, Status, Step, Transaction, Write
 from tests.torture import records

@@ -5,7 +5,8 @@ import sqlite3
 
 import pytest
 
-from raftlog.state_machine.transactions.applier import TransactionEntry
+from raftlog.backends.sqlite3.entry import SqliteEntry
+from raftlog.state_machine.transactions.entry import TransactionEntry
 from tests.torture import orm_verify
 from tests.torture.orm_rows import ACCOUNTS, BALANCE, JOINT_BALANCE
 from tests.torture.records import APPLIED, NOTHING, UNANSWERED, Call, Called, Ended
@@ -164,7 +165,7 @@ def test_a_broken_promise_is_told(tmp_path, calls, statements, problem):
 @pytest.mark.parametrize("name", MUTATIONS)
 def test_every_mutation_replaces_the_certification(name, monkeypatch):
     monkeypatch.setattr(TransactionEntry, "certify", TransactionEntry.certify)  # put back afterwards
-    monkeypatch.setattr(TransactionEntry, "_old_image", TransactionEntry._old_image)
+    monkeypatch.setattr(SqliteEntry, "_old_image", SqliteEntry._old_image)
     before = TransactionEntry.certify
     MUTATIONS[name]()
     assert TransactionEntry.certify is not before

@@ -154,17 +154,15 @@ class TransactionApplier(BaseApplier):
 class _References(ForeignKeyCheck):
     """Asks for all values of one foreign key at once."""
 
-    _schema: Schema  # type: ignore[assignment]  # PostgreSQL's
+    _schema: Schema
 
-    def dangling(self) -> str:
+    def _find_dangling(self) -> Iterator[tuple[ForeignKey, tuple[Any, ...]]]:
         by_key: dict[ForeignKey, list[tuple[Any, ...]]] = {}
         for key, values in self._suspects:
             by_key.setdefault(key, []).append(values)
         for key, found in by_key.items():
             if values := self._first_dangling(key, found):
-                to = f"{key.parent}({', '.join(key.parent_columns)})"
-                return f"{key.table}({', '.join(key.columns)}) refers to {values!r}, which is not in {to}"
-        return ""
+                yield key, values
 
     def _first_dangling(self, key: ForeignKey, found: Sequence[tuple[Any, ...]]) -> tuple[Any, ...]:
         try:
@@ -190,9 +188,9 @@ class _Entry(TransactionEntry):
     """One entry on its way into a PostgreSQL database."""
 
     applier: TransactionApplier
-    schema: Schema  # type: ignore[assignment]
+    schema: Schema
     versions: Versions
-    cursor: psycopg.Cursor  # type: ignore[assignment]
+    cursor: psycopg.Cursor
     reference_check = _References
 
     def run(self) -> ApplyResult:
@@ -202,9 +200,6 @@ class _Entry(TransactionEntry):
         if self.is_schema:  # else a deferred constraint would fail only at the commit
             self.cursor.execute("SET CONSTRAINTS ALL IMMEDIATE")
         return apply_result
-
-    def table_schema(self, number: int) -> tuple[str, Table]:
-        return super().table_schema(number)  # type: ignore[return-value]
 
     def switch_triggers(self, *, on: bool) -> None:
         """None fires while session_replication_role is `replica`. statement() changes that for itself."""
@@ -323,7 +318,7 @@ class _Entry(TransactionEntry):
 
     def sequence(self, step: SequenceSet) -> None:
         value = step.value or 0
-        if value < self.versions.counter(step.table):
+        if value < self.counter(step.table):
             self.set_back.add(step.table)
         self.versions.set_counter(step.table, value)
         if sequence := self.table(step.table).sequence:
@@ -331,6 +326,9 @@ class _Entry(TransactionEntry):
 
     def first_free_key(self, table_schema: Table) -> int | None:
         return self.applier.first_free_key(table_schema) if table_schema.takes_keys else None
+
+    def counter(self, table: str) -> int:
+        return self.versions.counter(table)
 
     def set_counter(self, table: str, value: int | None) -> None:
         self.versions.set_counter(table, value or 0)

@@ -35,7 +35,7 @@ FROM unnest(%s::text[], %s::bigint[]) AS given (name, value) JOIN pg_sequence q 
 WHERE given.value BETWEEN q.seqmin AND q.seqmax AND coalesce(pg_sequence_last_value(q.seqrelid), 0) < given.value"""
 
 
-class Versions(versions.Versions):
+class Versions(versions.BaseVersions):
     """`schema` holds raftlog's tables. Every statement names it, because the search_path may not include it."""
 
     vendor = "postgresql"

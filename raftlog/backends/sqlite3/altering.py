@@ -10,9 +10,9 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 from raftlog.backends.altering import BaseAltering
+from raftlog.backends.sqlite3.applier import TransactionApplier
 from raftlog.backends.sqlite3.capture import Capture
 from raftlog.state_machine.transactions.altered import KeptTable
-from raftlog.state_machine.transactions.applier import TransactionApplier
 
 
 class Altering(BaseAltering):

@@ -14,9 +14,9 @@ from raftlog.backends.sqlite3 import pragmas
 from raftlog.backends.sqlite3.connection_lock import ConnectionLock
 from raftlog.backends.sqlite3.statements import StatementInfo
 from raftlog.backends.statements import Kind
-from raftlog.state_machine.transactions.sqlite_settings import can_switch_triggers_off, cannot_replay_virtual
+from raftlog.state_machine.sqlite.config import can_switch_triggers_off, cannot_replay_virtual
+from raftlog.state_machine.sqlite.virtual_tables import NONE, VirtualTables
 from raftlog.state_machine.transactions.table_schema import OWN_TABLES, OWN_TRIGGER_PREFIX
-from raftlog.state_machine.transactions.virtual_tables import NONE, VirtualTables
 
 _REFUSED_ACTIONS: Final = {
     sqlite3.SQLITE_ATTACH: "ATTACH: what another file holds is not replicated; use a database alias of its own",

@@ -21,10 +21,11 @@ from typing import Any, Final
 import msgspec
 from django.db.utils import IntegrityError
 
+from raftlog.backends.sqlite3.entry import References
 from raftlog.backends.sqlite3.replaced import in_parts, replacing_triggers
 from raftlog.client.exceptions import NotReplicable, too_large
-from raftlog.state_machine.transactions.certify import ForeignKeyCheck
-from raftlog.state_machine.transactions.table_schema import Schema, TableSchema, UnsupportedTable, quoted
+from raftlog.state_machine.sqlite.schema import Schema, Table
+from raftlog.state_machine.transactions.table_schema import UnsupportedTable, quoted
 from raftlog.state_machine.transactions.write_set import DELETE, INSERT, UPDATE, Assigned, Captured, is_same
 
 # So many changes are measured at a time against the limit on a transaction's size.
@@ -35,7 +36,7 @@ _TRIGGERS_LIKE: Final = "SELECT name FROM sqlite_temp_master WHERE type = 'trigg
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def table_schema_of(schema: Schema, table: str) -> TableSchema | None:
+def table_schema_of(schema: Schema, table: str) -> Table | None:
     """None for a view, and for a table that is missing or cannot be written. Its statement will say what is wrong."""
     try:
         return schema.table(table)
@@ -43,7 +44,7 @@ def table_schema_of(schema: Schema, table: str) -> TableSchema | None:
         return None
 
 
-def trigger_statements(number: int, table_schema: TableSchema) -> Iterator[str]:
+def trigger_statements(number: int, table_schema: Table) -> Iterator[str]:
     """CREATE statements for the triggers of one table. The function knows the table by `number`."""
     table = quoted(table_schema.name)
     old = [f"OLD.{quoted(column)}" for column in table_schema.columns]
@@ -64,9 +65,7 @@ def trigger_statements(number: int, table_schema: TableSchema) -> Iterator[str]:
         )
 
 
-def changed_rows(
-    changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]
-) -> Iterator[tuple[TableSchema, Any, Any]]:
+def changed_rows(changes: Iterable[Captured], table_schemas: Mapping[int, Table]) -> Iterator[tuple[Table, Any, Any]]:
     """The shape, the old image and the new image of each changed row. An image is None where there is no such row."""
     for change in changes:
         if not isinstance(change, tuple):
@@ -90,7 +89,7 @@ class RowSink:
         # neither this nor `enabled` is set, a changed row is an error. Changes: muting(), StatementInterceptor._replay().
         self.muted = False
         # Number of a table's triggers -> the shape of its rows. Changes: Capture, Transaction.pause().
-        self.table_schemas: dict[int, TableSchema] = {}
+        self.table_schemas: dict[int, Table] = {}
         self.clear()
 
     def clear(self, *, enabled: bool = False) -> None:
@@ -207,7 +206,7 @@ class Capture:
         # Whether only the present transaction needs those: see_replaced() sets it, and the next renew() drops them.
         self._has_replaced = False
 
-    def add_rows(self, table_schema: TableSchema, images: Iterable[Sequence[Any]]) -> None:
+    def add_rows(self, table_schema: Table, images: Iterable[Sequence[Any]]) -> None:
         """Record new rows that SQLite has not seen yet. No trigger has the number of their table."""
         number = self._untried.setdefault(table_schema.name, -1 - len(self._untried))
         self.sink.table_schemas[number] = table_schema
@@ -216,7 +215,7 @@ class Capture:
 
     def check_foreign_keys(self) -> None:
         """Raises IntegrityError. SQLite checks deferred foreign keys at COMMIT, which never comes (rule: apply results)."""
-        check = ForeignKeyCheck(self._cursor, self.schema)
+        check = References(self._cursor, self.schema)
         for table_schema, old, new in changed_rows(self.sink.changes, self.sink.table_schemas):
             if not table_schema.foreign_keys and not check.referring_to(table_schema.name):
                 continue

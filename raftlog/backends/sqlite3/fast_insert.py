@@ -15,10 +15,11 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.backends.fast_insert import Uncertain, propose_rows
 from raftlog.backends.sqlite3.capture import table_schema_of
+from raftlog.backends.sqlite3.entry import has_row
 from raftlog.backends.sqlite3.keys import TransactionKeys
 from raftlog.backends.sqlite3.transaction import Transaction, UniqueValues
-from raftlog.state_machine.transactions.certify import has_row
-from raftlog.state_machine.transactions.table_schema import TableSchema, affinity, quoted
+from raftlog.state_machine.sqlite.schema import Table, affinity
+from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.versions import Recent
 from raftlog.state_machine.transactions.write_set import Value
 
@@ -65,7 +66,7 @@ def _as_number(text: str, affinity: str) -> Value:
 class KnownTable(NamedTuple):
     """A table whose new rows SQLite stores as they are given."""
 
-    table_schema: TableSchema
+    table_schema: Table
     affinities: list[str]
     # Columns that no two rows may have alike, group by group, apart from the key.
     unique: list[tuple[str, ...]]
@@ -162,7 +163,7 @@ class FastInsert:
     def _is_there(self, values: UniqueValues, new: set[UniqueValues]) -> bool:
         return values in new or values in self._transaction.held or has_row(self._transaction._cursor, *values)
 
-    def _is_free(self, table_schema: TableSchema, key: int) -> bool:
+    def _is_free(self, table_schema: Table, key: int) -> bool:
         """Raw SQL may have given a reserved key to a row. Keys ascend, so one query serves many rows."""
         if key not in self._free.get(table_schema.name, ()):
             column = quoted(table_schema.autoincrement)

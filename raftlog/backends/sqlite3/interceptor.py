@@ -18,15 +18,16 @@ from django.db.utils import OperationalError
 from raftlog.backends.sqlite3.connection import GuardedCursor
 from raftlog.backends.sqlite3.fast_insert import FastInsert
 from raftlog.backends.sqlite3.keys import TransactionKeys
+from raftlog.backends.sqlite3.statement_pragmas import read_pragmas
 from raftlog.backends.sqlite3.statements import StatementInfo, describe, savepoint_name
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.sqlite3.virtual_tables import travelling
 from raftlog.backends.statements import Kind
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
-from raftlog.state_machine.transactions.sqlite_settings import read_pragmas
-from raftlog.state_machine.transactions.table_schema import FILL_OTHERWISE, UnsupportedTable, quoted
-from raftlog.state_machine.transactions.virtual_tables import read_virtual_tables
+from raftlog.state_machine.sqlite.schema import FILL_OTHERWISE
+from raftlog.state_machine.sqlite.virtual_tables import read_virtual_tables
+from raftlog.state_machine.transactions.table_schema import UnsupportedTable, quoted
 from raftlog.state_machine.transactions.write_set import SequenceSet, Statement
 
 MAX_STATEMENTS: Final = 4096  # whose descriptions are kept

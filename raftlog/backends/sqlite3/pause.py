@@ -15,16 +15,17 @@ from typing import Any
 
 from raftlog.backends.sqlite3.capture import changed_rows
 from raftlog.client.exceptions import UniqueConflict
-from raftlog.state_machine.transactions.sqlite_settings import switch_triggers
-from raftlog.state_machine.transactions.table_schema import Schema, TableSchema, quoted
-from raftlog.state_machine.transactions.virtual_tables import Copies
+from raftlog.state_machine.sqlite.config import switch_triggers
+from raftlog.state_machine.sqlite.schema import Schema, Table
+from raftlog.state_machine.sqlite.virtual_tables import Copies
+from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.write_set import Captured, SequenceSet, VirtualWrite, columns_to_set
 
 
 def redo(
     cursor: sqlite3.Cursor,
     changes: Sequence[Captured],
-    table_schemas: Mapping[int, TableSchema],
+    table_schemas: Mapping[int, Table],
     savepoints: Sequence[tuple[str, int]],
     schema: Schema,
 ) -> None:
@@ -55,7 +56,7 @@ def redo(
             switch_triggers(cursor.connection, on=True)
 
 
-def _statements(change: Captured, table_schemas: Mapping[int, TableSchema]) -> Iterator[tuple[str, Sequence[Any]]]:
+def _statements(change: Captured, table_schemas: Mapping[int, Table]) -> Iterator[tuple[str, Sequence[Any]]]:
     if isinstance(change, SequenceSet):
         yield "DELETE FROM main.sqlite_sequence WHERE name = ?", (change.table,)
         if change.value is not None:

@@ -12,7 +12,8 @@ from raftlog.backends.sqlite3.capture import changed_rows, table_schema_of
 from raftlog.backends.sqlite3.statements import EVERYTHING, Equality, StatementInfo
 from raftlog.backends.statements import Kind
 from raftlog.backends.transaction import Reads
-from raftlog.state_machine.transactions.table_schema import MANY_VALUES, Schema, TableSchema, is_replicated
+from raftlog.state_machine.sqlite.schema import Schema, Table
+from raftlog.state_machine.transactions.table_schema import MANY_VALUES, is_replicated
 from raftlog.state_machine.transactions.write_set import Captured
 
 # After so many runs of statements their reads are worked out, so that a long reader needs little memory.
@@ -82,7 +83,7 @@ class ReadSet:
         for reads in (self._reads, self._targets):
             reads.tables |= info.reads | info.writes
 
-    def undone(self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]) -> None:
+    def undone(self, changes: Iterable[Captured], table_schemas: Mapping[int, Table]) -> None:
         """A savepoint takes these changes back.
 
         The transaction has read that a key or unique value was free, and that foreign keys let the changes pass.
@@ -111,7 +112,7 @@ class ReadSet:
 
 
 def _keys_of(
-    table_schema: TableSchema, equalities: Sequence[Equality], parameters: Sequence[Any]
+    table_schema: Table, equalities: Sequence[Equality], parameters: Sequence[Any]
 ) -> list[tuple[Any, ...]] | None:
     """Keys of the rows that meet one of the conditions; else values of a column by which rows are looked up.
 

@@ -12,11 +12,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftlog.backends.reading import BaseSnapshot
+from raftlog.backends.sqlite3.versions import Versions
+from raftlog.backends.sqlite3.virtual_contents import answers, is_whole, keeps_content
 from raftlog.state_machine.computed import computed_by_sqlite, has_computed_keys
+from raftlog.state_machine.sqlite.schema import Schema, Table
 from raftlog.state_machine.sqlite_connection import connect
-from raftlog.state_machine.transactions.table_schema import Schema, TableSchema, quoted
-from raftlog.state_machine.transactions.versions import Versions
-from raftlog.state_machine.transactions.virtual_contents import answers, is_whole, keeps_content
+from raftlog.state_machine.transactions.table_schema import quoted
 
 PAUSE_STEPS: Final = 100_000  # of SQLite's virtual machine, between two pauses of a long statement
 
@@ -88,11 +89,11 @@ class Snapshot(BaseSnapshot):
         finally:
             self._connection.set_progress_handler(None, 0)
 
-    def _computed(self, table_schema: TableSchema) -> dict[str, str]:
+    def _computed(self, table_schema: Table) -> dict[str, str]:
         return computed_by_sqlite(self._connection, table_schema.name)
 
     def _images(
-        self, table_schema: TableSchema, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
+        self, table_schema: Table, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
     ) -> list[Any]:
         key = ", ".join(quoted(table_schema.columns[position]) for position in table_schema.key)
         conditions = [f"({key}) {operator} ({', '.join('?' * len(bound))})" for operator, bound in bounds]
@@ -101,6 +102,6 @@ class Snapshot(BaseSnapshot):
         sql = f"SELECT {selected} FROM main.{quoted(table_schema.name)} {where} ORDER BY {key} LIMIT {limit}"
         return self._connection.execute(sql, [value for _, bound in bounds for value in bound]).fetchall()
 
-    def _image(self, table_schema: TableSchema, key: list[Any]) -> list[Any] | None:
+    def _image(self, table_schema: Table, key: list[Any]) -> list[Any] | None:
         found = self._connection.execute(table_schema.select_by_key(), key).fetchall()
         return list(found[0]) if found else None

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from raftlog.backends.sqlite3 import modules
 from raftlog.backends.sqlite3.altering import Altering
+from raftlog.backends.sqlite3.applier import TransactionApplier
 from raftlog.backends.sqlite3.authorizer import Authorizer
 from raftlog.backends.sqlite3.capture import Capture, changed_rows, table_schema_of
 from raftlog.backends.sqlite3.connection import Connection
@@ -28,9 +29,8 @@ from raftlog.client.exceptions import TransactionConflict, WriteLockTimeout, ret
 from raftlog.client.node_log import NodeLog
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.conf import load_settings
-from raftlog.state_machine.transactions.applier import TransactionApplier
+from raftlog.state_machine.sqlite.config import guard_shadows
 from raftlog.state_machine.transactions.certify import ApplyResult, Refused, check_unchanged_since
-from raftlog.state_machine.transactions.sqlite_settings import guard_shadows
 from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
 from raftlog.state_machine.transactions.versions import Recent
 from raftlog.state_machine.transactions.write_set import FOREIGN_KEYS_OFF, Statement, StepBuilder, WriteSet

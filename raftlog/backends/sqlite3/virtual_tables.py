@@ -9,11 +9,11 @@ import sqlite3
 from collections.abc import Mapping
 from typing import Any, Final
 
+from raftlog.backends.sqlite3.statement_pragmas import read_pragmas
 from raftlog.backends.sqlite3.statements import StatementInfo
 from raftlog.client.exceptions import NotReplicable
+from raftlog.state_machine.sqlite.virtual_tables import VirtualTables, varying
 from raftlog.state_machine.tokens import sqlite_tokens
-from raftlog.state_machine.transactions.sqlite_settings import read_pragmas
-from raftlog.state_machine.transactions.virtual_tables import VirtualTables, varying
 from raftlog.state_machine.transactions.write_set import VirtualWrite
 
 _STORED: Final = (type(None), int, float, str, bytes)

@@ -13,15 +13,15 @@ Rules: apply results, reads before writes, certification.
 from __future__ import annotations
 
 import enum
-import sqlite3
-from collections.abc import Iterable, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftlog.state_machine.transactions.table_schema import ForeignKey, Schema, TableSchema, quoted
+from raftlog.state_machine.transactions.table_schema import BaseSchema, ForeignKey, TableSchema
 from raftlog.state_machine.transactions.version_buckets import buckets_of
-from raftlog.state_machine.transactions.versions import Versions
+from raftlog.state_machine.transactions.versions import BaseVersions
 
 _encode = msgspec.msgpack.Encoder().encode
 _apply_result_decoder = msgspec.msgpack.Decoder(tuple[int, str, int, int])
@@ -83,7 +83,7 @@ class Refused(Exception):
 
 
 def check_unchanged_since(
-    versions: Versions,
+    versions: BaseVersions,
     base: int,
     read_tables: Iterable[str],
     rows: Iterable[tuple[str, tuple[Any, ...]]],
@@ -114,20 +114,19 @@ def _by_table(rows: Iterable[tuple[str, tuple[Any, ...]]]) -> dict[str, list[tup
     return found
 
 
-class ForeignKeyCheck:
+class ForeignKeyCheck(ABC):
     """Collects the references that an entry may have broken, and checks them at its end. One entry owns it.
 
     A reference dangles if a child has its values and no parent does. Both a written child and a removed parent are a
     reason to check.
     """
 
-    def __init__(self, cursor: sqlite3.Cursor, schema: Schema) -> None:
+    def __init__(self, cursor: Any, schema: BaseSchema) -> None:
         self._cursor = cursor
         self._schema = schema
         # The references to check, in the order of the changes. Changes: _suspect(), before_statement().
         self._suspects: dict[tuple[ForeignKey, tuple[Any, ...]], None] = {}
         self._referring: dict[str, list[ForeignKey]] = {}  # answers of referring_to(), until forget()
-        self._may_be_renamed = False  # whether a schema statement has run. Changes: before_statement()
 
     def forget(self) -> None:
         self._referring.clear()
@@ -161,36 +160,18 @@ class ForeignKeyCheck:
             self._suspects[key, tuple(values)] = None
 
     def dangling(self) -> str:
-        """Words for the first reference that dangles, "" if none does."""
-        for key, values in self._suspects:
-            if self._dangles(key, values):
-                to = f"{key.parent}({', '.join(key.parent_columns)})"
-                return f"{key.table}({', '.join(key.columns)}) refers to {values!r}, which is not in {to}"
+        """Describe the first dangling reference, or return "" if there is none."""
+        for key, values in self._find_dangling():
+            to = f"{key.parent}({', '.join(key.parent_columns)})"
+            return f"{key.table}({', '.join(key.columns)}) refers to {values!r}, which is not in {to}"
         return ""
 
-    def before_statement(self) -> None:
-        """Before a schema statement: drop all references that hold, since the statement may rename their tables."""
-        self._suspects = {suspect: None for suspect in self._suspects if self._dangles(*suspect)}
-        self._may_be_renamed = True
-
-    def _dangles(self, key: ForeignKey, values: tuple[Any, ...]) -> bool:
-        if self._may_be_renamed:
-            tables = {name.lower() for name in self._schema.table_names()}
-            if not {key.parent.lower(), key.table.lower()} <= tables:
-                return True  # the table was renamed or dropped while the reference dangled
-        cursor = self._cursor
-        return not has_row(cursor, key.parent, key.parent_columns, values) and has_row(
-            cursor, key.table, key.columns, values
-        )
+    @abstractmethod
+    def _find_dangling(self) -> Iterator[tuple[ForeignKey, tuple[Any, ...]]]:
+        """Query the database for the suspected references that dangle."""
 
 
-def has_row(cursor: sqlite3.Cursor, table: str, columns: Sequence[str], values: tuple[Any, ...]) -> bool:
-    """Whether a row has these values."""
-    where = " AND ".join(f"{quoted(column)} = ?" for column in columns)
-    return bool(cursor.execute(f"SELECT 1 FROM main.{quoted(table)} WHERE {where} LIMIT 1", values).fetchall())
-
-
-def tables_met(schema: Schema, tables: Iterable[str]) -> set[str]:
+def tables_met(schema: BaseSchema, tables: Iterable[str]) -> set[str]:
     """These tables, those that they refer to, and those that refer to them, in lower case."""
     written = {name.lower() for name in tables}
     met = set(written)

@@ -8,8 +8,8 @@ A Refused names no remedy: it becomes a verdict, from which the origin's backend
 
 from __future__ import annotations
 
-import sqlite3
-from collections.abc import Iterable, Mapping, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from raftlog.exceptions import InvalidEntry
@@ -27,19 +27,16 @@ from raftlog.state_machine.transactions.certify import (
     tables_met,
 )
 from raftlog.state_machine.transactions.fingerprint import EMPTY, as_sum, row_number, sum_of
-from raftlog.state_machine.transactions.sqlite_settings import pragmas_set, switch_triggers
-from raftlog.state_machine.transactions.table_schema import Schema, TableSchema, quoted
+from raftlog.state_machine.transactions.table_schema import BaseSchema, TableSchema
 from raftlog.state_machine.transactions.version_buckets import buckets_of
 from raftlog.state_machine.transactions.versions import (
     MAX_VERSIONED_ROWS,
     NO_VERSIONS,
+    BaseVersions,
     TableVersions,
-    Versions,
     WrittenValues,
 )
-from raftlog.state_machine.transactions.virtual_tables import Copies, Copy
 from raftlog.state_machine.transactions.write_set import (
-    DELETE,
     INSERT,
     UPDATE,
     Altered,
@@ -53,7 +50,6 @@ from raftlog.state_machine.transactions.write_set import (
     Updates,
     VirtualWrite,
     WriteSet,
-    row_hash,
 )
 
 _LAST_KEY: Final = 2**63 - 1
@@ -62,21 +58,19 @@ _STEPS: Final[dict[type, str]] = {Inserts: "insert", Updates: "update", Deletes:
 _STEPS.update({VirtualWrite: "write_virtual", SequenceSet: "sequence", Reserve: "reserve", SearchPath: "search_path"})
 
 
-class TransactionEntry:
+class TransactionEntry(ABC):
     """One entry on its way into the database. Only its own methods change it. `applier`: a BaseApplier."""
 
-    reference_check = ForeignKeyCheck
+    reference_check: type[ForeignKeyCheck]
 
     def __init__(self, applier: Any, index: int, write_set: WriteSet) -> None:
         self.applier = applier
         self.index = index
         self.write_set = write_set
         self.is_schema = write_set.is_schema
-        self.schema: Schema = applier.schema
-        self.versions: Versions = applier.versions
-        self.cursor: sqlite3.Cursor = applier.cursor
-        # TEMP triggers in place of the schema's own. None: the schema's own are on. Changes: switch_triggers().
-        self.copies: Copies | None = None
+        self.schema: BaseSchema = applier.schema
+        self.versions: BaseVersions = applier.versions
+        self.cursor = applier.cursor
         self.references = self.reference_check(self.cursor, self.schema)
         self.checks_references = not write_set.foreign_keys_off
         # Table -> by how much the entry moves its fingerprint. Table -> keys of the rows that it wrote.
@@ -116,30 +110,9 @@ class TransactionEntry:
             self.switch_triggers(on=True)
         return self.apply_result
 
+    @abstractmethod
     def switch_triggers(self, *, on: bool) -> None:
-        """Switch the schema's own triggers. They are on for statements only. A change expires prepared statements."""
-        if on and self.copies:
-            self.copies.drop()
-            switch_triggers(self.cursor.connection, on=True)
-            self.copies = None
-        elif not on and not self.copies and self._has_triggers():
-            switch_triggers(self.cursor.connection, on=False)
-            self.copies = Copies(self.cursor)
-            self.copies.make(self.schema.virtual_tables, self._may_fire)
-
-    def _has_triggers(self) -> bool:
-        """Whether triggers would write rows that the entry has."""
-        if self.is_schema:
-            return self.schema.has_triggers()
-        triggered = self.schema.triggered
-        return bool(triggered) and any(name in triggered for name, _ in self.write_set.tables)
-
-    def _may_fire(self, copy: Copy) -> bool:
-        if self.is_schema:
-            return True
-        kind = {"INSERT": Inserts, "UPDATE": Updates, "DELETE": Deletes}[copy.event]
-        tables = self.write_set.tables
-        return any(type(step) is kind and tables[step.table][0] == copy.table for step in self.write_set.steps)
+        """Enable or disable the project's triggers. They are enabled only while a statement step runs."""
 
     # Certification by index
 
@@ -167,7 +140,7 @@ class TransactionEntry:
         except KeyError:
             raise Refused(ApplyStatus.CONFLICT, f"table {name} is gone") from None
 
-    def table_schema(self, number: int) -> tuple[str, TableSchema]:
+    def table_schema(self, number: int) -> tuple[str, Any]:
         name, digest = self.write_set.tables[number]
         table_schema = self.table(name)
         if table_schema.digest != digest:
@@ -189,37 +162,13 @@ class TransactionEntry:
             for image in rows:
                 self.references.written(table_schema, image)
 
+    @abstractmethod
     def insert_rows(self, table_schema: Any, rows: list[list[Any]]) -> None:
-        self.cursor.executemany(table_schema.insert(), rows)
+        """Insert complete row images."""
 
+    @abstractmethod
     def update(self, step: Updates) -> None:
-        name, table_schema = self.table_schema(step.table)
-        width, changed = len(table_schema.key), step.columns
-        sql = table_schema.update_by_key(changed) if changed else ""
-        keys = self.written.setdefault(name, set())
-        refers = self.checks_references and not set(changed).isdisjoint(self._positions_in_references(table_schema))
-        difference = 0
-        images: list[Sequence[Any]] = []
-        for row in step.rows:
-            key, values = row[:width], row[width + 1 :]
-            old = self._old_image(table_schema, key, row[width])
-            keys.add(tuple(key))
-            if not changed:
-                continue
-            self.cursor.execute(sql, [*values, *key])
-            new = list(old)
-            for position, value in zip(changed, values, strict=True):
-                new[position] = value
-            keys.add(table_schema.key_of(new))
-            images += (old, new)
-            self.changes.update(table_schema, old, new, changed)
-            difference += row_number(new) - row_number(old)
-            if refers:
-                self.references.removed(table_schema, old, changed)
-                self.references.written(table_schema, new, changed)
-        if changed:
-            self._fold(name, difference)
-            self.values.add(table_schema, images)
+        """Update rows. Raises Refused if one of them is missing or has changed."""
 
     def _positions_in_references(self, table_schema: TableSchema) -> set[int]:
         columns = {column for key in table_schema.foreign_keys for column in key.columns}
@@ -228,60 +177,22 @@ class TransactionEntry:
         )
         return {table_schema.positions[column] for column in columns if column in table_schema.positions}
 
+    @abstractmethod
     def delete(self, step: Deletes) -> None:
-        name, table_schema = self.table_schema(step.table)
-        width = len(table_schema.key)
-        keys = self.written.setdefault(name, set())
-        refers = self.checks_references and bool(self.references.referring_to(name))
-        doomed, images, difference = [], [], 0
-        for row in step.rows:
-            key = row[:width]
-            old = self._old_image(table_schema, key, row[width])
-            difference -= row_number(old)
-            doomed.append(key)
-            images.append(old)
-            if refers:
-                self.references.removed(table_schema, old)
-        self.cursor.executemany(table_schema.delete_by_key(), doomed)
-        keys.update(map(tuple[Any, ...], doomed))
-        self.changes.add(DELETE, table_schema, [tuple(key) for key in doomed])
-        self.values.add(table_schema, images)
-        self._fold(name, difference)
+        """Delete rows. Raises Refused if one of them is missing or has changed."""
 
-    def _old_image(self, table_schema: TableSchema, key: list[Any], before: bytes) -> tuple[Any, ...]:
-        found = self.cursor.execute(table_schema.select_by_key(), key).fetchall()
-        if len(found) != 1:
-            row = (table_schema.name, tuple(key)) if before else None
-            raise Refused(ApplyStatus.CONFLICT, f"row {key!r} of table {table_schema.name} is gone", row)
-        if self.compares_old and before and row_hash(found[0]) != before:
-            words = f"row {key!r} of table {table_schema.name} is not as the transaction saw it"
-            raise Refused(ApplyStatus.CONFLICT, words, (table_schema.name, tuple(key)))
-        image: tuple[Any, ...] = found[0]
-        return image
-
+    @abstractmethod
     def statement(self, step: Statement) -> None:
-        self.references.before_statement()
-        with pragmas_set(self.cursor, step.settings):
-            self.cursor.execute(step.sql, step.parameters).fetchall()  # functions of each row may write
-        self.schema.forget()
-        self.references.forget()
+        """Run a schema statement under the settings that it had on the origin."""
 
-    def write_virtual(self, step: VirtualWrite) -> None:
-        with pragmas_set(self.cursor, step.settings):
-            for parameters in step.runs:
-                self.cursor.execute(step.sql, parameters).fetchall()
-        self.virtual_tables(step)
-
-    def virtual_tables(self, step: VirtualWrite) -> None:
+    def _note_virtual_write(self, step: VirtualWrite) -> None:
         """Note that a derived table has changed, for those who read it."""
         self.written.setdefault(step.table, set())
         self._fold(step.table, 0)
 
+    @abstractmethod
     def sequence(self, step: SequenceSet) -> None:
-        before = self.counter(step.table)
-        self.set_counter(step.table, step.value)
-        if step.value is None or step.value < before:
-            self.set_back.add(step.table)
+        """Set a table's auto-increment counter, and add the table to `set_back` if that lowers it."""
 
     def reserve(self, step: Reserve) -> None:
         first = self.first_free_key(self.table(step.table))
@@ -292,26 +203,21 @@ class TransactionEntry:
         self.set_counter(step.table, first + step.count - 1)
         self.apply_result = ApplyResult(ApplyStatus.APPLIED, "", first, self.versions.table(step.table).key_epoch)
 
+    @abstractmethod
     def first_free_key(self, table_schema: Any) -> int | None:
-        """None: the table has no counter of automatic keys."""
-        if not table_schema.autoincrement:
-            return None
-        sql = f"SELECT max({quoted(table_schema.autoincrement)}) FROM main.{quoted(table_schema.name)}"
-        (highest,) = self.cursor.execute(sql).fetchone()
-        return max(self.counter(table_schema.name), highest or 0) + 1
+        """Return the next auto-increment key, or None if the table has no counter."""
 
+    @abstractmethod
     def counters(self) -> dict[str, int]:
-        found = self.cursor.execute("SELECT 1 FROM main.sqlite_master WHERE name = 'sqlite_sequence'").fetchall()
-        return dict(self.cursor.execute("SELECT name, seq FROM main.sqlite_sequence").fetchall()) if found else {}
+        """Return the counters that would be lost if a schema statement rebuilt their tables."""
 
+    @abstractmethod
     def counter(self, table: str) -> int:
-        found = self.cursor.execute("SELECT seq FROM main.sqlite_sequence WHERE name = ?", (table,)).fetchall()
-        return found[0][0] if found and isinstance(found[0][0], int) else 0
+        """Return the last key that the table's counter gave out, or 0."""
 
+    @abstractmethod
     def set_counter(self, table: str, value: int | None) -> None:
-        self.cursor.execute("DELETE FROM main.sqlite_sequence WHERE name = ?", (table,))
-        if value is not None:
-            self.cursor.execute("INSERT INTO main.sqlite_sequence (name, seq) VALUES (?, ?)", (table, value))
+        """Set the table's counter. None removes it."""
 
     def captured(self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]) -> bool:
         """Note what a command has changed. Returns whether it may have changed the schema too."""
@@ -320,7 +226,7 @@ class TransactionEntry:
             if isinstance(change, (Statement, SequenceSet)):
                 has_statements = True
             elif isinstance(change, VirtualWrite):
-                self.virtual_tables(change)
+                self._note_virtual_write(change)
             elif isinstance(change, tuple):
                 self.captured_row(table_schemas[change[1]], change[0], change[2])
         return has_statements

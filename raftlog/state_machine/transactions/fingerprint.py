@@ -6,11 +6,9 @@ row, and adds that of a new one. A scan of all rows proves it. The functions hav
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from raftlog.state_machine.transactions.table_schema import Schema
 from raftlog.state_machine.transactions.write_set import HASH_BYTES, row_hash
 
 MODULUS: Final = 1 << (8 * HASH_BYTES)
@@ -33,12 +31,3 @@ def sum_of(rows: Iterable[Sequence[Any]]) -> bytes:
 
 def add(fingerprint: bytes, difference: int) -> bytes:
     return as_sum(int.from_bytes(fingerprint, "big") + difference)
-
-
-def scan(connection: sqlite3.Connection, schema: Schema) -> dict[str, bytes]:
-    """The fingerprint of every table that can be replicated, from its rows."""
-    cursor = connection.cursor(sqlite3.Cursor)
-    cursor.row_factory = None
-    return {
-        table_schema.name: sum_of(cursor.execute(table_schema.select())) for table_schema in schema.supported_tables()
-    }

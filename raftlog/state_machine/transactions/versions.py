@@ -10,6 +10,7 @@ A value by which rows are looked up (shapes.Lookup) falls into a slot too, as a 
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -63,7 +64,7 @@ _encode = msgspec.msgpack.Encoder().encode
 decode_recent = msgspec.msgpack.Decoder(Recent).decode
 
 
-class Versions:
+class BaseVersions(ABC):
     """The marks of a SQLite database, through one cursor, in its thread and inside the caller's transaction.
 
     A reader asks the database each time. A transaction that applies entries keeps the marks in memory, from open() to
@@ -72,9 +73,9 @@ class Versions:
     A reader outside a transaction asks the row first. So a checkpoint meanwhile gives it newer marks, never older ones.
     """
 
-    vendor = "sqlite"
-    placeholder = "?"
-    own = "main."  # stands before the names of raftlog's tables
+    vendor: str
+    placeholder: str
+    own: str  # the prefix for the names of raftlog's tables
 
     def __init__(self, cursor: Any) -> None:
         self._cursor = cursor
@@ -177,14 +178,13 @@ class Versions:
     def _rows(self, sql: str, *parameters: object) -> Any:
         return self._cursor.execute(sql.format(self.own), parameters).fetchall()
 
+    @abstractmethod
     def _stored_bucket(self, buckets: Sequence[int]) -> Any:
-        sql = "SELECT max(changed) FROM {}raftlog_slots WHERE slot IN "
-        chunks = (buckets[start : start + 500] for start in range(0, len(buckets), 500))
-        return max((self._rows(f"{sql}({','.join('?' * len(some))})", *some)[0][0] or 0 for some in chunks), default=0)
+        """Return the highest version that the checkpoint has for any of these buckets."""
 
+    @abstractmethod
     def _store(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
-        if rows:
-            self._cursor.executemany(f"REPLACE INTO main.{table} VALUES ({','.join('?' * len(rows[0]))})", rows)
+        """Insert or replace rows in a checkpoint table."""
 
 
 class WrittenValues:

@@ -7,8 +7,9 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from raftlog.state_machine.transactions.table_schema import Schema, quoted
-from raftlog.state_machine.transactions.virtual_contents import answers
+from raftlog.backends.sqlite3.virtual_contents import answers
+from raftlog.state_machine.sqlite.schema import Schema
+from raftlog.state_machine.transactions.table_schema import quoted
 
 MAX_SHOWN = 20  # maximum number of differences in a message
 

@@ -5,9 +5,9 @@ import sqlite3
 import pytest
 from django.db import IntegrityError, transaction
 
+from raftlog.backends.sqlite3.applier import TransactionApplier
 from raftlog.client.exceptions import NotReplicable
-from raftlog.state_machine.transactions.applier import TransactionApplier
-from raftlog.state_machine.transactions.sqlite_settings import can_switch_triggers_off
+from raftlog.state_machine.sqlite.config import can_switch_triggers_off
 from raftlog.state_machine.transactions.write_set import decode_write_set
 from tests.backends.conftest import ALIAS, contents
 

@@ -13,13 +13,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftlog.backends.fast_insert import Uncertain
+from raftlog.backends.sqlite3.applier import scan
 from raftlog.backends.sqlite3.fast_insert import stored
 from raftlog.backends.sqlite3.transaction import MAX_HELD
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict
-from raftlog.state_machine.transactions.fingerprint import EMPTY, scan
-from raftlog.state_machine.transactions.sqlite_settings import can_switch_triggers_off
-from raftlog.state_machine.transactions.table_schema import affinity
+from raftlog.state_machine.sqlite.config import can_switch_triggers_off
+from raftlog.state_machine.sqlite.schema import affinity
+from raftlog.state_machine.transactions.fingerprint import EMPTY
 from raftlog.state_machine.transactions.write_set import FAST_INSERT, decode_write_set, is_same
 from tests.backends.cluster import Cluster
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from django.db import models, transaction
 
+from raftlog.backends.sqlite3.applier import TransactionApplier
 from raftlog.client.exceptions import TransactionConflict, UniqueConflict
-from raftlog.state_machine.transactions.applier import TransactionApplier
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import SCHEMA, end_with
 

@@ -10,7 +10,7 @@ import pytest
 from django.db import transaction
 
 from raftlog.client.exceptions import UniqueConflict
-from raftlog.state_machine.transactions.sqlite_settings import can_switch_triggers_off
+from raftlog.state_machine.sqlite.config import can_switch_triggers_off
 from tests.backends.test_transaction import Thing, cluster, things
 
 __all__ = ["cluster"]  # the fixture

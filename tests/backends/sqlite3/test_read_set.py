@@ -13,7 +13,8 @@ from django.db import transaction
 from raftlog.backends.sqlite3.read_set import _keys_of
 from raftlog.backends.sqlite3.statements import describe
 from raftlog.client.exceptions import TransactionConflict
-from raftlog.state_machine.transactions.table_schema import MANY_VALUES, Schema
+from raftlog.state_machine.sqlite.schema import Schema
+from raftlog.state_machine.transactions.table_schema import MANY_VALUES
 from raftlog.state_machine.transactions.versions import MAX_VERSIONED_IMAGES
 from tests.backends.cluster import Cluster
 

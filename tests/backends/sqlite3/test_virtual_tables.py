@@ -10,12 +10,12 @@ import pytest
 from django.db import IntegrityError, OperationalError, transaction
 
 from raftlog.backends.sqlite3 import authorizer
+from raftlog.backends.sqlite3.virtual_contents import answers
 from raftlog.client.exceptions import NotReplicable, TransactionConflict
 from raftlog.fingerprints.digest import Digest, PinnedReader
 from raftlog.snapshots import sqlite as snapshots
 from raftlog.state_machine.metadata.tables import ensure_tables
-from raftlog.state_machine.transactions.table_schema import Schema
-from raftlog.state_machine.transactions.virtual_contents import answers
+from raftlog.state_machine.sqlite.schema import Schema
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import contents, end_with
 

@@ -14,16 +14,16 @@ from tests.simulation.workload import configure_django
 @mutation("certification-skipped", "a transaction is applied whatever changed since it ran", workload="sql")
 def _certification_skipped() -> list[Patch]:
     configure_django()
+    from raftlog.backends.sqlite3.entry import SqliteEntry
     from raftlog.state_machine.transactions import entry as transaction_entry
-    from raftlog.state_machine.transactions.entry import TransactionEntry
 
     def old_image(self: Any, table_schema: Any, key: list[Any], before: bytes) -> Any:
         return original(self, table_schema, key, b"")
 
-    original = TransactionEntry._old_image
+    original = SqliteEntry._old_image
     return [
         (transaction_entry, "check_unchanged_since", lambda *arguments: None),
-        (TransactionEntry, "_old_image", old_image),
+        (SqliteEntry, "_old_image", old_image),
     ]
 
 

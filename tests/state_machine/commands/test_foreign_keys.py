@@ -8,7 +8,8 @@ from contextlib import ExitStack, closing
 import pytest
 from django.db import connection, transaction
 
-from raftlog.state_machine.commands.foreign_keys import PostgresqlGuard, SqliteGuard, foreign_keys
+from raftlog.state_machine.commands.foreign_keys import PostgresqlGuard
+from raftlog.state_machine.sqlite.guard import SqliteGuard, foreign_keys
 
 DEFERRED = "DEFERRABLE INITIALLY DEFERRED"
 SCHEMAS = {

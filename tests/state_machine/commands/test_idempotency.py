@@ -8,6 +8,7 @@ from django.db import connection
 
 import raftlog
 from raftlog import signals
+from raftlog.backends.sqlite3.versions import Versions
 from raftlog.client import propose
 from raftlog.client.session import ClientSession
 from raftlog.cluster.entries import describe
@@ -18,7 +19,6 @@ from raftlog.runtime import known_commands as abilities
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.commands import codec, idempotency
 from raftlog.state_machine.commands.idempotency_key import IdempotencyName, numbered_keys
-from raftlog.state_machine.transactions.versions import Versions
 from tests.client.test_propose import is_command, stock
 from tests.state_machine.log import SESSION, START, LogWriter, apply_all, batch, opened, value_or_failure
 from tests.state_machine.warehouse import commands

@@ -7,14 +7,15 @@ from pathlib import Path
 import pytest
 from django.db import connection
 
+from raftlog.backends.sqlite3.applier import scan
+from raftlog.backends.sqlite3.versions import Versions
 from raftlog.consensus.entries import TRANSACTION, client_payload
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata import running_hash
 from raftlog.state_machine.metadata.applied import read_applied
 from raftlog.state_machine.metadata.running_hash import History, Link, decode_differences, extend, first_difference
-from raftlog.state_machine.transactions.fingerprint import EMPTY, scan
-from raftlog.state_machine.transactions.table_schema import Schema
-from raftlog.state_machine.transactions.versions import Versions
+from raftlog.state_machine.sqlite.schema import Schema
+from raftlog.state_machine.transactions.fingerprint import EMPTY
 from raftlog.state_machine.transactions.write_set import (
     FORMAT,
     Deletes,

@@ -5,8 +5,9 @@ import sqlite3
 
 import pytest
 
+from raftlog.backends.sqlite3.versions import Versions
 from raftlog.state_machine.transactions import versions as marks_module
-from raftlog.state_machine.transactions.versions import NO_VERSIONS, TableVersions, Versions
+from raftlog.state_machine.transactions.versions import NO_VERSIONS, TableVersions
 
 
 def assert_answers(versions, tables, buckets, source):

@@ -5,7 +5,7 @@ import sqlite3
 import pytest
 
 from raftlog.exceptions import InvalidEntry
-from raftlog.state_machine.transactions.table_schema import Schema
+from raftlog.state_machine.sqlite.schema import Schema
 from raftlog.state_machine.transactions.write_set import (
     DELETE,
     FOREIGN_KEYS_OFF,

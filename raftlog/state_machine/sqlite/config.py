@@ -9,41 +9,8 @@ import ctypes
 import platform
 import sqlite3
 import sys
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
 from functools import lru_cache
 from typing import Any, Final
-
-_DEFAULTS: Final = {
-    "legacy_alter_table": "0",
-    "full_column_names": "0",
-    "short_column_names": "1",
-    "reverse_unordered_selects": "0",
-    "case_sensitive_like": "0",
-}
-_QUESTIONS: Final = {"case_sensitive_like": "SELECT 'a' NOT LIKE 'A'"}  # for pragmas that can only be set
-
-
-def read_pragmas(cursor: sqlite3.Cursor) -> dict[str, str]:
-    """The pragmas of _DEFAULTS that have another value on this connection."""
-    found = {name: str(cursor.execute(_QUESTIONS.get(name, f"PRAGMA {name}")).fetchone()[0]) for name in _DEFAULTS}
-    return {name: value for name, value in found.items() if value != _DEFAULTS[name]}
-
-
-@contextmanager
-def pragmas_set(cursor: sqlite3.Cursor, settings: Mapping[str, str]) -> Iterator[None]:
-    """Inside, the pragmas have the values that they had where the statement ran."""
-    wanted = _DEFAULTS | {name: value for name, value in settings.items() if name in _DEFAULTS}
-    before = _DEFAULTS | read_pragmas(cursor)
-    changed = [name for name in _DEFAULTS if wanted[name] != before[name]]
-    for name in changed:
-        cursor.execute(f"PRAGMA {name} = {int(wanted[name])}")
-    try:
-        yield
-    finally:
-        for name in changed:
-            cursor.execute(f"PRAGMA {name} = {before[name]}")
-
 
 # Triggers of the schema. They are off while rows are applied that they have changed already.
 # Python's sqlite3 module has the switch since 3.12. Before, ctypes calls the same function of the same library.

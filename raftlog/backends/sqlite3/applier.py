@@ -1,0 +1,159 @@
+"""Applies transactions and schema changes to an SQLite database (see state_machine/transactions/applier.py).
+
+The connection must have isolation_level None. Its `foreign_keys` PRAGMA must be OFF, unless the caller checks
+enforcement(). The project's triggers are disabled while rows are applied, because the entry includes their changes.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from typing import Any, Final
+
+from raftlog.backends.sqlite3.entry import SqliteEntry
+from raftlog.backends.sqlite3.versions import Versions
+from raftlog.state_machine.failures import is_refusal, refusal_words
+from raftlog.state_machine.sqlite.schema import Schema, Table
+from raftlog.state_machine.transactions.applier import BaseApplier
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.state_machine.transactions.fingerprint import sum_of
+from raftlog.state_machine.transactions.table_schema import UnsupportedTable, quoted
+from raftlog.state_machine.transactions.write_set import WriteSet
+
+_UNIQUE_ERRORS: Final = frozenset(
+    {"SQLITE_CONSTRAINT_UNIQUE", "SQLITE_CONSTRAINT_PRIMARYKEY", "SQLITE_CONSTRAINT_ROWID"}
+)
+
+
+class TransactionApplier(BaseApplier):
+    """See BaseApplier. This one is SQLite's."""
+
+    entry_class = SqliteEntry
+    schema: Schema
+
+    def __init__(self, connection: sqlite3.Connection) -> None:
+        cursor, schema = connection.cursor(sqlite3.Cursor), Schema(connection)
+        cursor.row_factory = None
+        super().__init__(cursor, schema, TableRows(connection, schema), Versions(cursor))
+
+    def make_tables(self) -> None:
+        """Make all tables of the marks or none, since other code looks for one only. Outside of a transaction."""
+        with self.transaction():
+            self.versions.make_tables(lambda: scan(self.connection, self.schema))
+
+    def prepare(self) -> None:
+        self.schema.refresh()
+
+    def undo(self) -> None:
+        self.cursor.execute("ROLLBACK TO raftlog_entry")
+        self.schema.refresh()
+
+    def apply_result_of(self, error: sqlite3.Error) -> ApplyResult:
+        if isinstance(error, sqlite3.IntegrityError):
+            kind = ApplyStatus.UNIQUE_CONFLICT if error.sqlite_errorname in _UNIQUE_ERRORS else ApplyStatus.INTEGRITY
+            return ApplyResult(kind, str(error))
+        if is_refusal(error):
+            return ApplyResult(ApplyStatus.REFUSED, refusal_words(error))
+        raise error
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        self.cursor.execute("BEGIN IMMEDIATE")
+        try:
+            self.versions.forget()
+            yield
+            self.cursor.execute("COMMIT /* raftlog */")
+        except BaseException:
+            if self.connection.in_transaction:
+                self.cursor.execute("ROLLBACK")
+            raise
+
+    @contextmanager
+    def transaction_for(self, write_set: WriteSet) -> Iterator[None]:
+        """Schema statements need their PRAGMA foreign_keys, which cannot be changed inside a transaction."""
+        (enforced,) = self.cursor.execute("PRAGMA foreign_keys").fetchone()
+        wanted, _ = self.enforcement(write_set, enforced)
+        if enforced != wanted:  # each change expires every prepared statement of the connection
+            self.cursor.execute(f"PRAGMA foreign_keys = {wanted}")
+        try:
+            with self.transaction():
+                yield
+        finally:
+            if enforced != wanted:
+                self.cursor.execute(f"PRAGMA foreign_keys = {enforced}")
+
+    def enforcement(self, write_set: WriteSet, enforced: int) -> tuple[int, bool]:
+        """The PRAGMA foreign_keys that an entry needs, and whether the entry may share a transaction then.
+
+        Schema statements need the value under which they ran. For rows SQLite must not act by itself. With plain
+        references it never does.
+        """
+        if write_set.is_schema:
+            return int(not write_set.foreign_keys_off), False
+        if not enforced or write_set.foreign_keys_off:
+            return 0, not enforced
+        self.schema.refresh()
+        plain = all(map(self.schema.has_plain_references, dict(write_set.tables)))
+        return int(plain), plain
+
+
+class TableRows:
+    """Whole tables of one connection's main database."""
+
+    def __init__(self, connection: sqlite3.Connection, schema: Schema) -> None:
+        self._connection = connection
+        self._schema = schema
+
+    def _cursor(self) -> sqlite3.Cursor:
+        cursor = self._connection.cursor(sqlite3.Cursor)
+        cursor.row_factory = None
+        return cursor
+
+    def table_schema_of(self, name: str) -> Table | None:
+        try:
+            return self._schema.table(name)
+        except (KeyError, UnsupportedTable):  # a write to it raises this error
+            return None
+
+    def images(self, table_schema: Table, *, in_order: bool = False) -> Iterator[tuple[Any, ...]]:
+        order = (
+            f" ORDER BY {', '.join(quoted(table_schema.columns[at]) for at in table_schema.key)}" if in_order else ""
+        )
+        return iter(self._cursor().execute(table_schema.select() + order))
+
+    def keeps_sum(self, table_schema: Table) -> bool:
+        return True
+
+    def old_rows_may_stay(self, table_schema: Table) -> AbstractContextManager[None]:
+        return nullcontext()  # SQLite has no constraint that holds for new rows only
+
+    def set_column(self, table_schema: Table, position: int, value: Any) -> None:
+        self._cursor().execute(
+            f"UPDATE main.{quoted(table_schema.name)} SET {quoted(table_schema.columns[position])} = ?", (value,)
+        )
+
+    def set_columns(self, table_schema: Table, columns: Sequence[int], rows: Sequence[Sequence[Any]]) -> None:
+        width = len(table_schema.key)
+        self._cursor().executemany(table_schema.update_by_key(columns), ([*row[width:], *row[:width]] for row in rows))
+
+    def replace(self, table_schema: Table, doomed: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]) -> None:
+        """Rows that stay are updated, and never removed, since foreign keys may act on a removal."""
+        old, new = ({table_schema.key_of(image) for image in rows} for rows in (doomed, images))
+        everything = range(len(table_schema.columns))
+        cursor = self._cursor()
+        cursor.executemany(table_schema.delete_by_key(), old - new)
+        cursor.executemany(
+            table_schema.update_by_key(everything),
+            ([*image, *table_schema.key_of(image)] for image in images if table_schema.key_of(image) in old),
+        )
+        cursor.executemany(table_schema.insert(), (image for image in images if table_schema.key_of(image) not in old))
+
+
+def scan(connection: sqlite3.Connection, schema: Schema) -> dict[str, bytes]:
+    """The fingerprint of every table that can be replicated, from its rows."""
+    cursor = connection.cursor(sqlite3.Cursor)
+    cursor.row_factory = None
+    return {
+        table_schema.name: sum_of(cursor.execute(table_schema.select())) for table_schema in schema.supported_tables()
+    }

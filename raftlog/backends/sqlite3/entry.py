@@ -1,0 +1,201 @@
+"""Applies the steps of one entry to an SQLite database (see state_machine/transactions/entry.py)."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from raftlog.backends.sqlite3.statement_pragmas import pragmas_set
+from raftlog.state_machine.sqlite.config import switch_triggers
+from raftlog.state_machine.sqlite.schema import Schema, Table
+from raftlog.state_machine.sqlite.virtual_tables import Copies, Copy
+from raftlog.state_machine.transactions.certify import (
+    ApplyStatus,
+    ForeignKeyCheck,
+    Refused,
+)
+from raftlog.state_machine.transactions.entry import TransactionEntry
+from raftlog.state_machine.transactions.fingerprint import row_number
+from raftlog.state_machine.transactions.table_schema import ForeignKey, quoted
+from raftlog.state_machine.transactions.write_set import (
+    DELETE,
+    Deletes,
+    Inserts,
+    SequenceSet,
+    Statement,
+    Updates,
+    VirtualWrite,
+    row_hash,
+)
+
+
+class References(ForeignKeyCheck):
+    """Checks the suspected references one at a time."""
+
+    _may_be_renamed = False  # whether a schema statement has run
+
+    def _find_dangling(self) -> Iterator[tuple[ForeignKey, tuple[Any, ...]]]:
+        return (suspect for suspect in self._suspects if self._dangles(*suspect))
+
+    def before_statement(self) -> None:
+        """Before a schema statement: drop all references that hold, since the statement may rename their tables."""
+        self._suspects = {suspect: None for suspect in self._suspects if self._dangles(*suspect)}
+        self._may_be_renamed = True
+
+    def _dangles(self, key: ForeignKey, values: tuple[Any, ...]) -> bool:
+        if self._may_be_renamed:
+            tables = {name.lower() for name in self._schema.table_names()}
+            if not {key.parent.lower(), key.table.lower()} <= tables:
+                return True  # the table was renamed or dropped while the reference dangled
+        cursor = self._cursor
+        return not has_row(cursor, key.parent, key.parent_columns, values) and has_row(
+            cursor, key.table, key.columns, values
+        )
+
+
+def has_row(cursor: sqlite3.Cursor, table: str, columns: Sequence[str], values: tuple[Any, ...]) -> bool:
+    """Whether a row has these values."""
+    where = " AND ".join(f"{quoted(column)} = ?" for column in columns)
+    return bool(cursor.execute(f"SELECT 1 FROM main.{quoted(table)} WHERE {where} LIMIT 1", values).fetchall())
+
+
+class SqliteEntry(TransactionEntry):
+    """One entry that is being applied to an SQLite database."""
+
+    schema: Schema
+    cursor: sqlite3.Cursor
+    references: References
+    reference_check = References
+    # The TEMP triggers that replace the project's triggers, or None while those are enabled.
+    copies: Copies | None = None
+
+    def switch_triggers(self, *, on: bool) -> None:
+        """Switch the schema's own triggers. They are on for statements only. A change expires prepared statements."""
+        if on and self.copies:
+            self.copies.drop()
+            switch_triggers(self.cursor.connection, on=True)
+            self.copies = None
+        elif not on and not self.copies and self._has_triggers():
+            switch_triggers(self.cursor.connection, on=False)
+            self.copies = Copies(self.cursor)
+            self.copies.make(self.schema.virtual_tables, self._may_fire)
+
+    def _has_triggers(self) -> bool:
+        """Whether triggers would write rows that the entry has."""
+        if self.is_schema:
+            return self.schema.has_triggers()
+        triggered = self.schema.triggered
+        return bool(triggered) and any(name in triggered for name, _ in self.write_set.tables)
+
+    def _may_fire(self, copy: Copy) -> bool:
+        if self.is_schema:
+            return True
+        kind = {"INSERT": Inserts, "UPDATE": Updates, "DELETE": Deletes}[copy.event]
+        tables = self.write_set.tables
+        return any(type(step) is kind and tables[step.table][0] == copy.table for step in self.write_set.steps)
+
+    # Steps
+
+    def insert_rows(self, table_schema: Any, rows: list[list[Any]]) -> None:
+        self.cursor.executemany(table_schema.insert(), rows)
+
+    def update(self, step: Updates) -> None:
+        name, table_schema = self.table_schema(step.table)
+        width, changed = len(table_schema.key), step.columns
+        sql = table_schema.update_by_key(changed) if changed else ""
+        keys = self.written.setdefault(name, set())
+        refers = self.checks_references and not set(changed).isdisjoint(self._positions_in_references(table_schema))
+        difference = 0
+        images: list[Sequence[Any]] = []
+        for row in step.rows:
+            key, values = row[:width], row[width + 1 :]
+            old = self._old_image(table_schema, key, row[width])
+            keys.add(tuple(key))
+            if not changed:
+                continue
+            self.cursor.execute(sql, [*values, *key])
+            new = list(old)
+            for position, value in zip(changed, values, strict=True):
+                new[position] = value
+            keys.add(table_schema.key_of(new))
+            images += (old, new)
+            self.changes.update(table_schema, old, new, changed)
+            difference += row_number(new) - row_number(old)
+            if refers:
+                self.references.removed(table_schema, old, changed)
+                self.references.written(table_schema, new, changed)
+        if changed:
+            self._fold(name, difference)
+            self.values.add(table_schema, images)
+
+    def delete(self, step: Deletes) -> None:
+        name, table_schema = self.table_schema(step.table)
+        width = len(table_schema.key)
+        keys = self.written.setdefault(name, set())
+        refers = self.checks_references and bool(self.references.referring_to(name))
+        doomed, images, difference = [], [], 0
+        for row in step.rows:
+            key = row[:width]
+            old = self._old_image(table_schema, key, row[width])
+            difference -= row_number(old)
+            doomed.append(key)
+            images.append(old)
+            if refers:
+                self.references.removed(table_schema, old)
+        self.cursor.executemany(table_schema.delete_by_key(), doomed)
+        keys.update(map(tuple[Any, ...], doomed))
+        self.changes.add(DELETE, table_schema, [tuple(key) for key in doomed])
+        self.values.add(table_schema, images)
+        self._fold(name, difference)
+
+    def _old_image(self, table_schema: Table, key: list[Any], before: bytes) -> tuple[Any, ...]:
+        found = self.cursor.execute(table_schema.select_by_key(), key).fetchall()
+        if len(found) != 1:
+            row = (table_schema.name, tuple(key)) if before else None
+            raise Refused(ApplyStatus.CONFLICT, f"row {key!r} of table {table_schema.name} is gone", row)
+        if self.compares_old and before and row_hash(found[0]) != before:
+            words = f"row {key!r} of table {table_schema.name} is not as the transaction saw it"
+            raise Refused(ApplyStatus.CONFLICT, words, (table_schema.name, tuple(key)))
+        image: tuple[Any, ...] = found[0]
+        return image
+
+    def statement(self, step: Statement) -> None:
+        self.references.before_statement()
+        with pragmas_set(self.cursor, step.settings):
+            self.cursor.execute(step.sql, step.parameters).fetchall()  # functions of each row may write
+        self.schema.forget()
+        self.references.forget()
+
+    def write_virtual(self, step: VirtualWrite) -> None:
+        with pragmas_set(self.cursor, step.settings):
+            for parameters in step.runs:
+                self.cursor.execute(step.sql, parameters).fetchall()
+        self._note_virtual_write(step)
+
+    def sequence(self, step: SequenceSet) -> None:
+        before = self.counter(step.table)
+        self.set_counter(step.table, step.value)
+        if step.value is None or step.value < before:
+            self.set_back.add(step.table)
+
+    def first_free_key(self, table_schema: Any) -> int | None:
+        """None: the table has no counter of automatic keys."""
+        if not table_schema.autoincrement:
+            return None
+        sql = f"SELECT max({quoted(table_schema.autoincrement)}) FROM main.{quoted(table_schema.name)}"
+        (highest,) = self.cursor.execute(sql).fetchone()
+        return max(self.counter(table_schema.name), highest or 0) + 1
+
+    def counters(self) -> dict[str, int]:
+        found = self.cursor.execute("SELECT 1 FROM main.sqlite_master WHERE name = 'sqlite_sequence'").fetchall()
+        return dict(self.cursor.execute("SELECT name, seq FROM main.sqlite_sequence").fetchall()) if found else {}
+
+    def counter(self, table: str) -> int:
+        found = self.cursor.execute("SELECT seq FROM main.sqlite_sequence WHERE name = ?", (table,)).fetchall()
+        return found[0][0] if found and isinstance(found[0][0], int) else 0
+
+    def set_counter(self, table: str, value: int | None) -> None:
+        self.cursor.execute("DELETE FROM main.sqlite_sequence WHERE name = ?", (table,))
+        if value is not None:
+            self.cursor.execute("INSERT INTO main.sqlite_sequence (name, seq) VALUES (?, ?)", (table, value))

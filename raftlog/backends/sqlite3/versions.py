@@ -1,0 +1,25 @@
+"""Stores row and table versions (state_machine/transactions/versions.py) in SQLite."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from raftlog.state_machine.transactions.versions import BaseVersions
+
+
+class Versions(BaseVersions):
+    """The versions in the main database of one connection."""
+
+    vendor = "sqlite"
+    placeholder = "?"
+    own = "main."
+
+    def _stored_bucket(self, buckets: Sequence[int]) -> Any:
+        sql = "SELECT max(changed) FROM {}raftlog_slots WHERE slot IN "
+        chunks = (buckets[start : start + 500] for start in range(0, len(buckets), 500))
+        return max((self._rows(f"{sql}({','.join('?' * len(some))})", *some)[0][0] or 0 for some in chunks), default=0)
+
+    def _store(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
+        if rows:
+            self._cursor.executemany(f"REPLACE INTO main.{table} VALUES ({','.join('?' * len(rows[0]))})", rows)

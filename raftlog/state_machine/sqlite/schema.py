@@ -1,0 +1,386 @@
+"""Reads the schema of an SQLite database: columns, keys, unique indexes, foreign keys and triggers.
+
+The schema is read through PRAGMAs, inside any open transaction, and cached until `PRAGMA schema_version` changes. A
+Schema belongs to one connection and its thread. A table without a primary key is addressed by its rowid, which then
+comes first in the row image.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import re
+import sqlite3
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Any, Final
+
+import msgspec
+
+from raftlog.state_machine.sqlite.config import can_switch_triggers_off
+from raftlog.state_machine.sqlite.virtual_tables import TRIGGERS, VirtualTables, read_virtual_tables
+from raftlog.state_machine.transactions.table_schema import (
+    ForeignKey,
+    Lookup,
+    TableSchema,
+    UnsupportedTable,
+    is_replicated,
+    quoted,
+)
+from raftlog.state_machine.transactions.version_buckets import first_bucket
+
+_ROWID_NAMES: Final = ("rowid", "_rowid_", "oid")
+_DEFERRED: Final = re.compile(r"DEFERRABLE\s+INITIALLY\s+DEFERRED", re.IGNORECASE)
+_REFERENCES: Final = re.compile(r"\bREFERENCES\b", re.IGNORECASE)
+_ON_CONFLICT: Final = re.compile(r"\bON\s+CONFLICT\s+(FAIL|ROLLBACK)\b", re.IGNORECASE)
+_RESOLVES: Final = re.compile(r"\bON\s+CONFLICT\s+(IGNORE|REPLACE)\b", re.IGNORECASE)
+
+
+FILL_OTHERWISE: Final = "Let it use NEW and OLD only, or fill the table from the application."
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Table(TableSchema):
+    """A TableSchema with SQLite's statements for its rows."""
+
+    def select(self) -> str:
+        """All rows, as they are hashed."""
+        return _select(self.name, self.columns)
+
+    def select_by_key(self) -> str:
+        return _select_by_key(self.name, self.columns, self.key)
+
+    def insert(self) -> str:
+        return _insert(self.name, self.columns)
+
+    def delete_by_key(self) -> str:
+        return _delete_by_key(self.name, self.columns, self.key)
+
+    def update_by_key(self, changed: Sequence[int]) -> str:
+        return _update_by_key(self.name, self.columns, self.key, tuple(changed))
+
+
+@lru_cache(maxsize=1024)
+def _select(name: str, columns: tuple[str, ...]) -> str:
+    # The plus makes each column an expression, so that no converter of a connection with detect_types touches it.
+    selected = ", ".join(f"+{quoted(column)} AS c{number}" for number, column in enumerate(columns))
+    return f"SELECT {selected} FROM main.{quoted(name)}"
+
+
+@lru_cache(maxsize=1024)
+def _select_by_key(name: str, columns: tuple[str, ...], key: tuple[int, ...]) -> str:
+    return f"{_select(name, columns)} WHERE {_where(columns, key)}"
+
+
+@lru_cache(maxsize=1024)
+def _delete_by_key(name: str, columns: tuple[str, ...], key: tuple[int, ...]) -> str:
+    return f"DELETE FROM main.{quoted(name)} WHERE {_where(columns, key)}"
+
+
+@lru_cache(maxsize=1024)
+def _update_by_key(name: str, columns: tuple[str, ...], key: tuple[int, ...], changed: tuple[int, ...]) -> str:
+    assignments = ", ".join(f"{quoted(columns[position])} = ?" for position in changed)
+    return f"UPDATE main.{quoted(name)} SET {assignments} WHERE {_where(columns, key)}"
+
+
+def _where(columns: tuple[str, ...], key: tuple[int, ...]) -> str:
+    return " AND ".join(f"{quoted(columns[position])} = ?" for position in key)
+
+
+@lru_cache(maxsize=1024)
+def _insert(name: str, columns: tuple[str, ...]) -> str:
+    listed = ", ".join(map(quoted, columns))
+    return f"INSERT INTO main.{quoted(name)} ({listed}) VALUES ({', '.join('?' * len(columns))})"
+
+
+def affinity(declared: str) -> str:
+    """How a column converts values: the rules of https://www.sqlite.org/datatype3.html, section 3.1."""
+    declared = declared.upper()
+    if "INT" in declared:
+        return "INTEGER"
+    if any(word in declared for word in ("CHAR", "CLOB", "TEXT")):
+        return "TEXT"
+    if "BLOB" in declared or not declared:
+        return "BLOB"
+    return "REAL" if any(word in declared for word in ("REAL", "FLOA", "DOUB")) else "NUMERIC"
+
+
+def _lookup_type(declared: str, sql: str) -> type | None:
+    # Under a collation, two different texts may be equal.
+    found = {"INTEGER": int, "TEXT": str}.get(affinity(declared))
+    return None if found is str and re.search(r"\bCOLLATE\b", sql, re.IGNORECASE) else found
+
+
+class Schema:
+    """The tables of one connection's main database, as they are at `version` (PRAGMA schema_version)."""
+
+    def __init__(self, connection: sqlite3.Connection) -> None:
+        self._cursor = connection.cursor(sqlite3.Cursor)
+        self._cursor.row_factory = None
+        # -1: not known. Everything below was read at this version. Changes: refresh(), forget().
+        self.version = -1
+        self._table_schemas: dict[str, Table] = {}
+        # Parent in lower case -> the foreign keys that refer to it. None: not read yet.
+        self._referring: dict[str, list[ForeignKey]] | None = None
+        # Table -> has_plain_references().
+        self._plain: dict[str, bool] = {}
+        # None: not read yet.
+        self._has_triggers: bool | None = None
+        self._triggered: set[str] | None = None
+        self._virtual_tables: VirtualTables | None = None
+        # Whether refresh() has nothing to do: from the start of fixed() until its end, or until forget().
+        self._is_fixed = False
+
+    def refresh(self) -> bool:
+        """Forget all shapes if the schema has changed. Returns whether it has."""
+        if self._is_fixed:
+            return False
+        (version,) = self._rows("PRAGMA main.schema_version")[0]
+        if version == self.version:
+            return False
+        self.forget()
+        self.version = version
+        return True
+
+    @contextlib.contextmanager
+    def fixed(self) -> Iterator[None]:
+        """Inside, the schema cannot change. So its version is read once."""
+        self.refresh()
+        self._is_fixed = True
+        try:
+            yield
+        finally:
+            self._is_fixed = False
+
+    def forget(self) -> None:
+        self._is_fixed = False
+        self.version = -1
+        self._table_schemas.clear()
+        self._plain.clear()
+        self._referring = None
+        self._has_triggers = None
+        self._virtual_tables = self._triggered = None
+
+    def table(self, name: str) -> Table:
+        """The shape of a table. Raises UnsupportedTable, KeyError where there is none of this name."""
+        table_schema = self._table_schemas.get(name)
+        if table_schema is None:
+            table_schema = self._table_schemas[name] = self._load(name)
+        return table_schema
+
+    def table_names(self) -> list[str]:
+        """Replicated tables, sorted."""
+        rows = self._rows("SELECT name FROM main.sqlite_master WHERE type = 'table' ORDER BY name")
+        return [name for (name,) in rows if is_replicated(name) and name not in self.virtual_tables]
+
+    @property
+    def virtual_tables(self) -> VirtualTables:
+        """Tables that each host keeps by itself."""
+        if self._virtual_tables is None:
+            self._virtual_tables = read_virtual_tables(self._rows)
+        return self._virtual_tables
+
+    def has_triggers(self) -> bool:
+        """Whether the schema has triggers of its own, on any table or view."""
+        if self._has_triggers is None:
+            self._has_triggers = bool(self._rows("SELECT 1 FROM main.sqlite_master WHERE type = 'trigger' LIMIT 1"))
+        return self._has_triggers
+
+    @property
+    def triggered(self) -> set[str]:
+        """Tables whose triggers may write to ordinary tables, or refuse rows."""
+        if self._triggered is None:
+            self._triggered = {table for name, table, _ in self._rows(TRIGGERS) if name not in self.virtual_tables.pure}
+        return self._triggered
+
+    def is_view(self, name: str) -> bool:
+        return bool(self._rows("SELECT 1 FROM main.sqlite_master WHERE type = 'view' AND name = ?", name))
+
+    def supported_tables(self) -> list[Table]:
+        """Shapes of the tables that can be replicated, by name."""
+        found = []
+        for name in self.table_names():
+            with contextlib.suppress(UnsupportedTable):  # a write to it raises this error
+                found.append(self.table(name))
+        return found
+
+    def definitions(self) -> dict[str, str]:
+        """Table -> text and place of the table, of its indexes and of its triggers, joined."""
+        found: dict[str, str] = {}
+        rows = self._rows("SELECT tbl_name, name, rootpage, sql FROM main.sqlite_master ORDER BY tbl_name, type, name")
+        spelled = {sql: table for _, table, sql in self._rows(TRIGGERS)}
+        for typed, name, place, sql in rows:
+            table = spelled.get(sql, typed)
+            if is_replicated(table) and table not in self.virtual_tables.shadows:
+                found[table] = f"{found.get(table, '')}{name}\0{place}\0{sql}\0"
+        return found
+
+    def referring_to(self, parent: str) -> list[ForeignKey]:
+        """Foreign keys of any table that refer to `parent`."""
+        if self._referring is None:
+            self._referring = {}
+            for name in self.table_names():
+                for key in self.foreign_keys(name):
+                    self._referring.setdefault(key.parent.lower(), []).append(key)
+        return self._referring.get(parent.lower(), [])
+
+    def has_plain_references(self, name: str) -> bool:
+        """Whether all foreign keys from and to this table are plain."""
+        found = self._plain.get(name)
+        if found is None:
+            keys = [*self.foreign_keys(name), *self.referring_to(name)]
+            found = self._plain[name] = all(key.is_plain for key in keys)
+        return found
+
+    def _rows(self, sql: str, *parameters: object) -> list[tuple[Any, ...]]:
+        return self._cursor.execute(sql, parameters).fetchall()
+
+    def _load(self, name: str) -> Table:
+        sql = self.definition(name)
+        if not sql:
+            raise KeyError(name)
+        self._check_supported(name, sql)
+        info = self._rows(f"PRAGMA main.table_xinfo({quoted(name)})")
+        stored = [row for row in info if row[6] == 0]
+        columns = tuple(row[1] for row in stored)
+        in_key = sorted((row[5], position) for position, row in enumerate(stored) if row[5])
+        key = tuple(position for _, position in in_key)
+        # In a table with rowids, SQLite allows NULL as a key, even in many rows. The rowid itself and NOT NULL are
+        # safe.
+        if any(not stored[position][3] for position in key) and self._has_index_of_key(name):
+            key = ()
+        hidden_key = not key
+        if hidden_key:
+            columns = (self._rowid_name(name, {row[1].lower() for row in info}), *columns)
+            key = (0,)
+        positions = {column: position for position, column in enumerate(columns)}
+        autoincrement = columns[key[0]] if re.search(r"\bAUTOINCREMENT\b", sql, re.IGNORECASE) else ""
+        foreign_keys = self.foreign_keys(name)
+        described = [name, list(columns), [row[2] for row in stored], list(key)]
+        return Table(
+            name=name,
+            columns=columns,
+            key=key,
+            hidden_key=hidden_key,
+            unique=self._unique_positions(name, positions, key),
+            foreign_keys=tuple(foreign_keys),
+            autoincrement=autoincrement,
+            lookup_type=None if hidden_key or len(key) > 1 else _lookup_type(stored[key[0]][2], sql),
+            digest=hashlib.blake2b(msgspec.msgpack.encode(described), digest_size=8).digest(),
+            positions=positions,
+            lookups=self._lookups(name, sql, positions, {row[1]: row[2] for row in stored}, key),
+            watched=self.virtual_tables.watched(name, columns),
+            resolves=bool(_RESOLVES.search(sql)),
+        )
+
+    def _has_index_of_key(self, name: str) -> bool:
+        """Whether the key has an index of its own. A key that is the rowid has none."""
+        return any(origin == "pk" for _, _, _, origin, _ in self._rows(f"PRAGMA main.index_list({quoted(name)})"))
+
+    def _lookups(
+        self, name: str, sql: str, positions: dict[str, int], declared: dict[str, str], key: tuple[int, ...]
+    ) -> tuple[Lookup, ...]:
+        found: dict[str, Lookup] = {}
+        for _, index, _, _, is_partial in self._rows(f"PRAGMA main.index_list({quoted(name)})"):
+            column: str | None = self._rows(f"PRAGMA main.index_info({quoted(index)})")[0][2]
+            if is_partial or column not in declared or key == (positions[column],):
+                continue
+            if found_type := _lookup_type(declared[column], sql):
+                found[column] = Lookup(column, positions[column], found_type, first_bucket(name, (column,)))
+        return tuple(found.values())
+
+    def _check_supported(self, name: str, sql: str) -> None:
+        if name in self.virtual_tables:
+            raise UnsupportedTable(
+                f"table {name!r} is a derived one, or part of one: each host keeps its own rows. "
+                "Write to the virtual table itself, or to the tables that fill it."
+            )
+        if reason := self.virtual_tables.refused.get(name):
+            raise UnsupportedTable(f"{reason}, so other hosts cannot follow it. {FILL_OTHERWISE}")
+        if match := _ON_CONFLICT.search(sql):
+            raise UnsupportedTable(
+                f"table {name!r} declares {match.group(0)}, which leaves part of a failed statement behind. "
+                "Declare ON CONFLICT ABORT, IGNORE or REPLACE."
+            )
+        if not can_switch_triggers_off() and name in self.triggered:
+            names = ", ".join(repr(trigger) for trigger, table, _ in self._rows(TRIGGERS) if table == name)
+            raise UnsupportedTable(
+                f"table {name!r} has triggers of its own ({names}), which would fire again on every node, and this "
+                "Python cannot switch them off. Use Python 3.12 or newer, or do their work in the application."
+            )
+
+    def _rowid_name(self, name: str, taken: set[str]) -> str:
+        for candidate in _ROWID_NAMES:
+            if candidate not in taken:
+                return candidate
+        raise UnsupportedTable(
+            f"table {name!r} has no primary key and its columns hide its rowid. Give it a primary key."
+        )
+
+    def _unique_positions(self, name: str, positions: dict[str, int], key: tuple[int, ...]) -> frozenset[int]:
+        unique = set(key)
+        for columns, _ in self.unique_indexes(name):
+            if not positions.keys() >= set(columns):
+                return frozenset(positions.values())
+            unique.update(positions[column] for column in columns)
+        return frozenset(unique)
+
+    def unique_indexes(self, name: str) -> list[tuple[tuple[str, ...], bool]]:
+        """The columns of each unique index, and whether it compares values byte by byte.
+
+        "" stands for an expression, and for the condition of a partial index.
+        """
+        found = []
+        for _, index, is_unique, _, is_partial in self._rows(f"PRAGMA main.index_list({quoted(name)})"):
+            if is_unique:
+                parts = [row for row in self._rows(f"PRAGMA main.index_xinfo({quoted(index)})") if row[5]]
+                columns = tuple(row[2] or "" for row in parts) + ("",) * is_partial
+                found.append((columns, all(row[4] == "BINARY" for row in parts)))
+        return found
+
+    def has_computed_index(self, name: str) -> bool:
+        """Whether an index of the table is partial, or on an expression."""
+        return any(
+            is_partial or any(column is None for *_, column in self._rows(f"PRAGMA main.index_info({quoted(index)})"))
+            for _, index, _, _, is_partial in self._rows(f"PRAGMA main.index_list({quoted(name)})")
+        )
+
+    def definition(self, name: str) -> str:
+        """The statement that made a table; "" where there is none of this name."""
+        found = self._rows("SELECT sql FROM main.sqlite_master WHERE type = 'table' AND name = ?", name)
+        return str(found[0][0]) if found else ""
+
+    def declared_types(self, name: str) -> dict[str, str]:
+        """Column -> its declared type; {} where there is no such table."""
+        return {row[1]: row[2] for row in self._rows(f"PRAGMA main.table_xinfo({quoted(name)})")}
+
+    def required(self, name: str) -> set[str]:
+        """The columns that are declared NOT NULL."""
+        return {row[1] for row in self._rows(f"PRAGMA main.table_xinfo({quoted(name)})") if row[3]}
+
+    def foreign_keys(self, name: str) -> list[ForeignKey]:
+        """Foreign keys of this table, also those that cannot be obeyed."""
+        sql = self.definition(name)
+        all_deferred = len(_REFERENCES.findall(sql)) <= len(_DEFERRED.findall(sql))
+        parts: dict[int, list[tuple[Any, ...]]] = {}
+        for row in self._rows(f"PRAGMA main.foreign_key_list({quoted(name)})"):
+            parts.setdefault(row[0], []).append(row)
+        found = []
+        for rows in parts.values():
+            rows.sort(key=lambda row: row[1])
+            parent, to = self._referred_to(rows[0][2], [row[4] for row in rows])
+            plain = all_deferred and rows[0][5:7] == ("NO ACTION", "NO ACTION")
+            found.append(ForeignKey(name, tuple(row[3] for row in rows), parent, to, plain))
+        return found
+
+    def _referred_to(self, parent: str, columns: list[str | None]) -> tuple[str, tuple[str, ...]]:
+        """The parent's table and columns as they were declared. REFERENCES may use another case."""
+        own = self._rows("SELECT name FROM main.sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE", parent)
+        info = self._rows(f"PRAGMA main.table_xinfo({quoted(parent)})")
+        spelled: dict[str, str] = {row[1].lower(): row[1] for row in info}
+        if None in columns:  # REFERENCES parent: its primary key is meant
+            to = [row[1] for row in sorted((row for row in info if row[5]), key=lambda row: row[5])]
+        else:
+            to = [spelled.get(column.lower(), column) for column in columns if column is not None]
+        return (own[0][0] if own else parent), tuple(to)
