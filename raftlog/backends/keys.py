@@ -22,11 +22,6 @@ class TakenKeys:
         self._taken.append((table, keys, epoch))
         return keys
 
-    def unused(self, keys: list[int]) -> None:
-        """No row or object has got these newest keys, so others may take them. An INSERT may still need older ones."""
-        if self._taken and self._taken[-1][1] is keys:
-            self._transaction.log.key_blocks.release(*self._taken.pop())
-
     def used(self) -> None:
         """The keys are never given again. That holds after a rollback, too.
 

@@ -26,6 +26,12 @@ class GuardedCursor(sqlite3.Cursor):
     _rows: Iterator[Any] | None = None
     # Why the rest of the result cannot be fetched; None: it can. lose() sets it.
     _loss: Exception | None = None
+    # The number of rows that the insert fast path added, or None if SQLite ran the statement.
+    _inserted: int | None = None
+
+    @property
+    def rowcount(self) -> int:
+        return super().rowcount if self._inserted is None else self._inserted
 
     def execute(self, sql: str, parameters: Any = ()) -> GuardedCursor:
         self.connection.interceptor.execute(self, sql, parameters)
@@ -51,8 +57,16 @@ class GuardedCursor(sqlite3.Cursor):
 
     def run(self, sql: str, parameters: Any) -> None:
         """Give the statement to SQLite. On its way here, this cursor's last result may have been read ahead."""
-        self._rows = self._loss = None
+        self.clear()
         super().execute(sql, parameters)
+
+    def clear(self) -> None:
+        """Forget the previous statement's result."""
+        self._rows = self._loss = self._inserted = None
+
+    def inserted(self, keys: list[int]) -> None:
+        """Provide the result of an INSERT that took the fast path."""
+        self._rows, self._inserted = zip(keys), len(keys)
 
     def read_ahead(self) -> None:
         """Fetch the rest of the result, so that its statement pins no snapshot any more."""

@@ -1,8 +1,12 @@
-"""Untried rows on SQLite (backends/fast_insert.py): the new rows of `create()` and `bulk_create()`.
+"""Fast path for simple INSERTs, which `create()` and `bulk_create()` generate (rule: insert fast path).
 
-In a transaction, new rows wait for the commit. Another statement has to see them, so they run before it.
+Normally a write runs locally, its row changes are captured, and it is rolled back before the changes are replicated.
+When the stored values can be predicted, this module skips the local run and proposes the rows directly. Otherwise, or
+if the log refuses a row, the statement runs as usual, so that any error is raised where Django expects it. Inside a
+transaction, the rows are held until the commit, or until another statement needs to see them.
 
-Rule: insert fast path.
+The compiler announces the statement (overrides.py), which then passes through Django's cursor like any other. Query
+logging and execute wrappers therefore see it. If a wrapper changes the SQL, the statement runs as usual.
 """
 
 from __future__ import annotations
@@ -13,15 +17,16 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
-from raftlog.backends.fast_insert import Uncertain, propose_rows
 from raftlog.backends.sqlite3.capture import table_schema_of
 from raftlog.backends.sqlite3.entry import has_row
 from raftlog.backends.sqlite3.keys import TransactionKeys
 from raftlog.backends.sqlite3.transaction import Transaction, UniqueValues
+from raftlog.backends.transaction import State
 from raftlog.state_machine.sqlite.schema import Table, affinity
+from raftlog.state_machine.transactions.certify import ApplyStatus
 from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.versions import Recent
-from raftlog.state_machine.transactions.write_set import Value
+from raftlog.state_machine.transactions.write_set import FAST_INSERT, FORMAT, Inserts, Value, WriteSet, encode_write_set
 
 # The checks that Django's own fields bring. They may refuse a row, but they raise no other error.
 _FIELD_CHECKS: Final = re.compile(r'CHECK \(("\w+" >= 0|\(JSON_VALID\("\w+"\) OR "\w+" IS NULL\))\)')
@@ -31,6 +36,19 @@ _UNCERTAIN: Final = re.compile(r"\b(ON\s+CONFLICT|CHECK)\b", re.IGNORECASE)
 _REFUSES: Final = re.compile(r"\b(CHECK|STRICT)\b", re.IGNORECASE)
 _DIGITS: Final = 15  # of a decimal number that a float holds exactly
 _MAX_KEY: Final = 2**63 - 1
+
+
+class Uncertain(Exception):
+    """SQLite may reject the row, or store a different value from the one given."""
+
+
+class PlainInsert(NamedTuple):
+    """An INSERT whose parameters are exactly the values of `columns`, row by row, with reserved keys."""
+
+    sql: str
+    table: str
+    columns: list[str]
+    row_count: int
 
 
 def stored(value: Any, affinity: str) -> Value:
@@ -77,7 +95,7 @@ class KnownTable(NamedTuple):
 
 
 class FastInsert:
-    """Takes new rows of one connection without running them first. takes() and add() take its lock."""
+    """Takes new rows of one connection without running them first. take_keys() and add() take its lock."""
 
     # The positions of the log when _look_at() last looked at the schema. It is set once takes() has returned True.
     _positions: Recent
@@ -85,14 +103,22 @@ class FastInsert:
     def __init__(self, transaction: Transaction, keys: TransactionKeys) -> None:
         self._transaction = transaction
         self._keys = keys
+        self.announced: PlainInsert | None = None  # set by the compiler while it executes the statement
         # The tables at this version of the schema. None: go the ordinary way. Changes: _look_at().
         self._version = -1
         self._tables: dict[str, KnownTable | None] = {}
         # Table -> keys that no row had, at some moment since `_positions` was read. Changes: _look_at(), _is_free().
         self._free: dict[str, range] = {}
 
-    def takes(self, table: str, count: int) -> bool:
-        """Whether the next statement may add `count` untried rows, alone or in its transaction."""
+    def take_keys(self, table: str, count: int) -> list[int] | None:
+        """Return keys for `count` new rows, or None if the rows cannot take the fast path."""
+        transaction, blocks = self._transaction, self._transaction.log.key_blocks
+        with transaction.lock:
+            if blocks is None or not self._accepts(table, count):
+                return None
+            return self._keys.take_or_reserve(blocks, table, count, transaction.key_epoch(table, self._positions))
+
+    def _accepts(self, table: str, count: int) -> bool:
         transaction = self._transaction
         if transaction.applies or transaction.log.holds_write_lock or transaction.cluster.has_schema_lock:
             return False
@@ -107,48 +133,61 @@ class FastInsert:
         known = self._tables[table] if transaction.held and table in self._tables else self._look_at(table)
         return known is not None and (is_alone or not known.may_refuse)
 
-    def add(self, table: str, rows: Sequence[dict[str, Any]]) -> list[int] | None:
-        """Add rows, after takes(), and return their keys. None: nothing was done, so go the ordinary way.
+    def add(self, sql: str, parameters: Sequence[Any]) -> list[int] | None:
+        """Add the rows of the announced statement and return their keys, or None if it must run as usual.
 
-        `rows`: column -> the parameter that an INSERT would have, for all columns but the automatic key.
-
-        Raises TransactionNotProposed, TransactionOutcomeUnknown.
+        Raises TransactionNotProposed or TransactionOutcomeUnknown.
         """
-        transaction = self._transaction
-        known, blocks, is_alone = self._tables.get(table), transaction.log.key_blocks, transaction.in_autocommit
-        # A field's pre_save() may have used the connection since takes().
-        if known is None or blocks is None or not (is_alone or transaction.may_hold(len(rows))):
+        insert, transaction = self.announced, self._transaction
+        if insert is None or sql != insert.sql or len(parameters) != insert.row_count * len(insert.columns):
             return None
+        self.announced = None
+        known, is_alone = self._tables.get(insert.table), transaction.in_autocommit
+        # A field's pre_save() or an execute wrapper may have used the connection since take_keys().
+        can_hold = transaction.state is State.OPEN and transaction.may_hold(insert.row_count)
+        if known is None or not (is_alone or can_hold):
+            return None
+        table_schema, width = known.table_schema, len(insert.columns)
+        rows = (parameters[start : start + width] for start in range(0, len(parameters), width))
+        unique: set[UniqueValues] = set()
         with transaction.internal():
-            keys = self._keys.take_or_reserve(blocks, table, len(rows), transaction.key_epoch(table, self._positions))
-            unique: set[UniqueValues] = set()
             try:
-                images = [self._image(known, key, row, unique) for key, row in zip(keys, rows, strict=True)]
-                if is_alone:
-                    return (
-                        keys if propose_rows(transaction, self._positions.applied, known.table_schema, images) else None
-                    )
+                images = [self._image(known, dict(zip(insert.columns, row, strict=True)), unique) for row in rows]
             except Uncertain:
                 return None
-            finally:
-                if is_alone:
-                    self._keys.unused(keys)  # unless the rows have them, or may have them
-            transaction.base = self._positions.applied
-            transaction.capture.add_rows(known.table_schema, images)
-            transaction.held |= unique
-            return keys
+            if not is_alone:
+                transaction.base = self._positions.applied
+                transaction.capture.add_rows(table_schema, images)
+                transaction.held |= unique
+            elif not self._propose(table_schema, images):
+                return None
+        return [image[table_schema.positions[table_schema.autoincrement]] for image in images]
 
-    def _image(self, known: KnownTable, key: int, row: dict[str, Any], unique: set[UniqueValues]) -> list[Value]:
-        """The row as it will be stored. Adds its unique values to those of the rows before it. Raises Uncertain."""
+    def _propose(self, table_schema: Table, images: list[list[Any]]) -> bool:
+        """Propose the rows as an entry of their own. Returns whether it was applied."""
+        transaction, tables = self._transaction, [(table_schema.name, table_schema.digest)]
+        write_set = WriteSet(FORMAT, self._positions.applied, FAST_INSERT, tables, [Inserts(0, images)], [], [])
+        body = encode_write_set(write_set)
+        if len(body) > transaction.max_bytes:
+            return False
+        apply_result = transaction.apply_result_of(write_set, body)
+        if apply_result.kind is ApplyStatus.UNIQUE_CONFLICT:
+            self._keys.collided()
+        return apply_result.kind is ApplyStatus.APPLIED
+
+    def _image(self, known: KnownTable, row: dict[str, Any], unique: set[UniqueValues]) -> list[Any]:
+        """Return the row as SQLite would store it, and add its unique values to `unique`. Raises Uncertain."""
         table_schema = known.table_schema
-        own: UniqueValues = (table_schema.name, (table_schema.autoincrement,), (key,))
-        if table_schema.autoincrement in row or own in self._transaction.held or not self._is_free(table_schema, key):
-            raise Uncertain
-        unique.add(own)
-        row[table_schema.autoincrement] = key
         if row.keys() != table_schema.positions.keys() or None in map(row.get, known.required):
             raise Uncertain
         image = list(map(stored, map(row.get, table_schema.columns), known.affinities))
+        key = row[table_schema.autoincrement]
+        own: UniqueValues = (table_schema.name, (table_schema.autoincrement,), (key,))
+        if type(key) is not int or own in unique or own in self._transaction.held:
+            raise Uncertain
+        if not self._is_free(table_schema, key):
+            raise Uncertain
+        unique.add(own)
         for columns in known.unique:
             own = (table_schema.name, columns, tuple([image[table_schema.positions[column]] for column in columns]))
             if None not in own[2] and self._is_there(own, unique):

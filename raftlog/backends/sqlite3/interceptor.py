@@ -52,10 +52,13 @@ class StatementInterceptor(Transaction):
     def execute(self, cursor: GuardedCursor, sql: str, parameters: Any) -> None:
         info = self._statements.get(sql) or self._describe(sql)
         kind = info.kind
-        cursor._rows = cursor._loss = None
+        cursor.clear()
         with self.lock:
             if self._deadline is not None:
                 self._deadline.expire_if_passed()
+            if kind is Kind.WRITE and (keys := self.fast_insert.add(sql, parameters)):
+                cursor.inserted(keys)
+                return
             if self.held and kind not in (Kind.COMMIT, Kind.ROLLBACK):
                 self.run_held()
             if kind is Kind.OTHER:  # perhaps a PRAGMA
@@ -92,7 +95,7 @@ class StatementInterceptor(Transaction):
 
     def executemany(self, cursor: GuardedCursor, sql: str, rows: list[Any]) -> None:
         info = self._statements.get(sql) or self._describe(sql)
-        cursor._rows = cursor._loss = None
+        cursor.clear()
         with self.lock:
             self.run_held()
             if info.kind is Kind.WRITE:

@@ -20,8 +20,8 @@ from django.db.models.sql.compiler import SQLAggregateCompiler, SQLDeleteCompile
 from django.utils.functional import cached_property
 
 from raftlog.backends.creation import InlineTestDatabases
-from raftlog.backends.fast_insert import FastInsertCompiler
-from raftlog.backends.overrides import LockingSchemaEditor, OwnTablesHidden
+from raftlog.backends.overrides import InsertsWithKeys, LockingSchemaEditor, OwnTablesHidden
+from raftlog.backends.sqlite3.fast_insert import FastInsert, PlainInsert
 
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
 
@@ -86,6 +86,12 @@ class DatabaseOperations(operations.DatabaseOperations):
                 self.connection.reserve_automatic_keys(meta.db_table, len(objs))
         return size
 
+    def _quote_params_for_last_executed_query(self, params: Sequence[Any]) -> tuple[str, ...]:
+        """Bypass the interceptor, so that logging a query has no effect on the transaction."""
+        raw = self.connection.connection
+        with raw.interceptor.internal(), closing(raw.cursor(sqlite3.Cursor)) as cursor:
+            return tuple(cursor.execute("SELECT QUOTE(?)", [value]).fetchone()[0] for value in params)
+
 
 class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
     """Copies of whole tables travel as statements (rule: schema entries)."""
@@ -119,22 +125,58 @@ class SQLCompiler(compiler.SQLCompiler):
             return super().execute_sql(*arguments, **keywords)
 
 
-class SQLInsertCompiler(FastInsertCompiler):
-    """A reserved key is skipped if a row has it already, from raw SQL for instance."""
+class SQLInsertCompiler(InsertsWithKeys):
+    """Announces simple INSERTs to the fast path, and skips reserved keys that a row already has (from raw SQL)."""
 
-    def run_sql(self, returning_fields: Any) -> Any:
+    _is_simple = False  # during execute_sql(): the query returns at most its keys, and has no ON CONFLICT
+    _fast_insert: FastInsert | None = None  # set once it has accepted the table
+    _columns: list[str] | None = None  # None unless every value is a plain parameter
+
+    def execute_sql(self, returning_fields: Any = None) -> Any:  # type: ignore[override]  # as Django's own
         for _ in range(MAX_ATTEMPTS):
             try:
-                return super().run_sql(returning_fields)
+                return self._execute_once(returning_fields)
             except IntegrityError as error:
                 meta: Any = self.query.get_meta()
                 if not self.took_keys or str(error) != _TAKEN.format(meta.db_table, meta.auto_field.column):
                     raise
-        return super().run_sql(returning_fields)
+        return self._execute_once(returning_fields)
+
+    def _execute_once(self, returning_fields: Any) -> Any:
+        query: Any = self.query
+        returnable = [query.get_meta().auto_field] if self.connection.features.can_return_columns_from_insert else []
+        self._is_simple = query.on_conflict is None and list(returning_fields or ()) in ([], returnable)
+        try:
+            return super().execute_sql(returning_fields)
+        finally:
+            if self._fast_insert is not None:
+                self._fast_insert.announced = None
+            self._is_simple, self._fast_insert = False, None
+
+    def as_sql(self) -> Any:  # type: ignore[override]  # as Django's own
+        statements = super().as_sql()
+        if self._fast_insert is not None and self._columns is not None and len(statements) == 1:
+            query: Any = self.query
+            sql = statements[0][0].replace("%s", "?")
+            self._fast_insert.announced = PlainInsert(sql, query.get_meta().db_table, self._columns, len(query.objs))
+        return statements
+
+    def assemble_as_sql(self, fields: Any, value_rows: Any) -> Any:
+        placeholder_rows, parameter_rows = super().assemble_as_sql(fields, value_rows)
+        is_plain = self._fast_insert is not None and all(each == "%s" for row in placeholder_rows for each in row)
+        self._columns = [field.column for field in fields] if is_plain else None
+        return placeholder_rows, parameter_rows
 
     def automatic_keys(self, count: int) -> list[int] | None:
-        keys = super().automatic_keys(count)
         query: Any = self.query
+        if self._is_simple:
+            fast_insert: FastInsert = self.connection.connection.interceptor.fast_insert
+            with self.connection.wrap_database_errors:
+                keys = fast_insert.take_keys(query.get_meta().db_table, count)
+            if keys is not None:
+                self._fast_insert = fast_insert
+                return keys
+        keys = super().automatic_keys(count)
         if keys is None or query.on_conflict is not OnConflict.IGNORE:
             return keys
         # With a key that is taken, SQLite would ignore the new row.

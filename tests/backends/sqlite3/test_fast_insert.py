@@ -8,13 +8,13 @@ from decimal import Decimal
 
 import pytest
 from django.db import IntegrityError, OperationalError, models, transaction
+from django.db.models.functions import Lower
 from django.test.utils import CaptureQueriesContext
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftlog.backends.fast_insert import Uncertain
 from raftlog.backends.sqlite3.applier import scan
-from raftlog.backends.sqlite3.fast_insert import stored
+from raftlog.backends.sqlite3.fast_insert import Uncertain, stored
 from raftlog.backends.sqlite3.transaction import MAX_HELD
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict
@@ -416,19 +416,56 @@ def test_an_uncertain_row_goes_the_ordinary_way(cluster):
         def __str__(self):
             return self.name
 
-    def watched():
-        with CaptureQueriesContext(host.connection) as queries:
-            Sort.objects.using(host.name).create(name="c")
-        assert len(queries) == 1
-
     for work in (
         lambda: Kept.objects.using(host.name).create(name="a"),
-        lambda: Sort.objects.using(host.name).create(name=models.Value("a")),
+        lambda: Sort.objects.using(host.name).create(name=Lower(models.Value("A"))),
         lambda: Sort.objects.using(host.name).create(pk=70, name="a"),
-        watched,
     ):
         work()
         assert not was_untried(cluster)
+    assert_whole(cluster)
+
+
+def test_query_logging_sees_the_statement_and_does_not_change_its_path(cluster):
+    host = cluster.hosts[0]
+    sorts = Sort.objects.using(host.name)
+    with CaptureQueriesContext(host.connection) as queries:
+        made = sorts.create(name="it's")
+    assert was_untried(cluster)
+    [query] = queries
+    assert query["sql"].startswith(f"""INSERT INTO "tests_untried_sort" ("id", "name") VALUES ({made.pk}, 'it''s')""")
+    with CaptureQueriesContext(host.connection) as queries, transaction.atomic(host.name):
+        sorts.create(name="a")
+        sorts.bulk_create([Sort(name="b"), Sort(name="c")])
+        assert waiting(host) == 3
+    assert [query["sql"].split()[0] for query in queries] == ["BEGIN", "INSERT", "INSERT", "COMMIT"]
+    assert_whole(cluster)
+
+
+def test_an_execute_wrapper_can_watch_change_and_block_the_statement(cluster):
+    host, counts = cluster.hosts[0], []
+    sorts = Sort.objects.using(host.name)
+
+    def watch(execute, sql, params, many, context):
+        result = execute(sql, params, many, context)
+        counts.append(context["cursor"].rowcount)
+        return result
+
+    def change_value(execute, sql, params, many, context):
+        return execute(sql, [*params[:-1], "changed"], many, context)
+
+    def change_sql(execute, sql, params, many, context):
+        return execute(sql.replace("%s)", "upper(%s))"), params, many, context)
+
+    for wrapper, name, is_fast in ((watch, "a", True), (change_value, "changed", True), (change_sql, "A", False)):
+        with host.connection.execute_wrapper(wrapper):
+            made = sorts.create(name="a")
+        assert was_untried(cluster) == is_fast
+        assert sorts.get(pk=made.pk).name == name
+    assert counts == [1]
+    with host.connection.execute_wrapper(lambda *call: 1 / 0), pytest.raises(ZeroDivisionError):
+        sorts.create(name="blocked")
+    assert sorts.count() == 3
     assert_whole(cluster)
 
 
