@@ -17,29 +17,29 @@ from raftlog.state_machine.transactions.certify import Unexplained
 
 
 class BaseApplyPort(TransactionPort):
-    """Works through one connection's StatementInterceptor."""
+    """Works through one connection's transaction."""
 
-    def __init__(self, interceptor: Any) -> None:
-        self._interceptor = interceptor
+    def __init__(self, transaction: Any) -> None:
+        self._transaction = transaction
 
     def take_effects(self) -> tuple[bytes, list[Group]]:
-        applier: BaseApplier = self._interceptor.applier
+        applier: BaseApplier = self._transaction.applier
         effects, applier.effects = applier.effects, (b"", [])
         return effects
 
     def close_versions(self, index: int) -> bytes:
-        with self._interceptor.internal():
-            return bytes(self._interceptor.applier.versions.close(index))
+        with self._transaction.internal():
+            return bytes(self._transaction.applier.versions.close(index))
 
     def unexplained(self) -> Unexplained | None:
-        found: Unexplained | None = self._interceptor.applier.unexplained
+        found: Unexplained | None = self._transaction.applier.unexplained
         return found
 
     def void_reserved_keys(self, index: int) -> None:
-        interceptor = self._interceptor
-        with interceptor.internal():
-            for name in interceptor.applier.schema.table_names():
-                interceptor.applier.versions.set_table(
-                    name, interceptor.applier.versions.table(name)._replace(key_epoch=index)
+        transaction = self._transaction
+        with transaction.internal():
+            for name in transaction.applier.schema.table_names():
+                transaction.applier.versions.set_table(
+                    name, transaction.applier.versions.table(name)._replace(key_epoch=index)
                 )
-            interceptor.applier.versions.end_entry()
+            transaction.applier.versions.end_entry()

@@ -34,6 +34,11 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
         self._snapshot_isolation = isolation == "snapshot"
         return params
 
+    @property
+    def local_transaction(self) -> Any:
+        """The BaseTransaction of the open raw connection. On PostgreSQL, that is the interceptor itself."""
+        return self.connection.interceptor
+
     def connect(self) -> None:
         forks.notice()
         super().connect()
@@ -60,13 +65,13 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
     def open_apply_port(self) -> Any:
         """For applying() and apply_port(): a new port on this connection."""
         self.ensure_connection()
-        return self.apply_port_class(self.connection.interceptor)
+        return self.apply_port_class(self.local_transaction)
 
     def automatic_keys(self, table: str, count: int) -> list[int] | None:
         """Keys for rows that are about to be inserted; None: the database gives them."""
         self.ensure_connection()
         with self.wrap_database_errors:
-            keys: list[int] | None = self.connection.interceptor.keys.take(table, count)
+            keys: list[int] | None = self.local_transaction.keys.take(table, count)
         return keys
 
 

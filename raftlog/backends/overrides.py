@@ -25,10 +25,12 @@ class OwnTablesHidden(BaseDatabaseIntrospection):
 class LockingSchemaEditor(BaseDatabaseSchemaEditor):
     """The cluster's write lock is held while an editor is open, over one transaction or many (rule: schema entries)."""
 
+    connection: Any
+
     def __enter__(self) -> Any:
         if not self.collect_sql:
             self.connection.ensure_connection()
-            self.connection.connection.interceptor.lock_schema()
+            self.connection.local_transaction.lock_schema()
         try:
             return super().__enter__()
         except BaseException:
@@ -43,7 +45,7 @@ class LockingSchemaEditor(BaseDatabaseSchemaEditor):
 
     def _unlock_schema(self) -> None:
         if not self.collect_sql and self.connection.connection is not None:
-            self.connection.connection.interceptor.unlock_schema()
+            self.connection.local_transaction.unlock_schema()
 
 
 class InsertsWithKeys(SQLInsertCompiler):

@@ -49,7 +49,7 @@ class Host:
     @property
     def holds_locks(self) -> bool:
         """Applying here would wait for the transaction that is open."""
-        return self.connection.connection.interceptor.write_lock.held
+        return self.connection.local_transaction.write_lock.held
 
     def reserve(self, table, count) -> ApplyResult:
         self.cluster.entries.append(reservation(table, count))

@@ -82,9 +82,9 @@ class Database:
         self.connection = connections[ALIAS]
 
     @property
-    def interceptor(self):
+    def local_transaction(self):
         self.connection.ensure_connection()
-        return self.connection.connection.interceptor
+        return self.connection.local_transaction
 
     @property
     def entries(self) -> int:
@@ -100,10 +100,10 @@ class Database:
             cursor.executescript(sql)
 
     def assert_equal(self) -> None:
-        interceptor = self.interceptor
-        with interceptor.internal():
+        local = self.local_transaction
+        with local.internal():
             assert contents(self.connection.connection) == contents(self.replica.connection)
-            scanned = interceptor.applier.versions.tables()
+            scanned = local.applier.versions.tables()
         self.assert_fingerprints(scanned)
 
     def assert_fingerprints(self, versions) -> None:
@@ -131,7 +131,7 @@ def make_database(tmp_path, django_db_blocker):
         database = Database(name if name.startswith(":") else tmp_path / name, **options)
         made.append(database)
         database.script(SCHEMA)
-        database.interceptor.write_lock_timeout = (
+        database.local_transaction.write_lock_timeout = (
             write_lock_timeout  # from now on: a slow machine may need longer until here
         )
         return database
@@ -152,5 +152,5 @@ __all__ = ["ApplyStatus"]
 
 def end_with(port, index):
     """Write the marks of a transaction of apply, as a node does after its last entry."""
-    with port._interceptor.internal():
-        port._interceptor.applier.versions.write(port.close_versions(index))
+    with port._transaction.internal():
+        port._transaction.applier.versions.write(port.close_versions(index))

@@ -144,7 +144,7 @@ def test_what_the_database_holds_is_named(make_database, monkeypatch):
             return checks.check_schema(None, databases=[alias])
 
     assert look() == []
-    raw = database.interceptor
+    raw = database.local_transaction
     with raw.internal():
         raw._cursor.execute("CREATE TRIGGER audit AFTER INSERT ON plain BEGIN SELECT 1; END")
         raw._cursor.execute("CREATE VIRTUAL TABLE words USING fts5(body)")

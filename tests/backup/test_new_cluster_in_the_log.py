@@ -25,7 +25,7 @@ def begins(cluster_id, *, recovered_from):
 
 def key_epoch():
     connection.ensure_connection()
-    return connection.connection.interceptor.key_epoch(TABLE)
+    return connection.local_transaction.database.key_epoch(TABLE)
 
 
 def test_a_new_cluster_in_the_log_makes_reserved_keys_void(replicated):

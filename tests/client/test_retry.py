@@ -46,7 +46,7 @@ def database(make_database):
 
 
 def conflicts(database, count):
-    database.interceptor.log = ConflictingLog(database.log, count)
+    database.local_transaction.log = ConflictingLog(database.log, count)
 
 
 def insert(database):
@@ -73,7 +73,7 @@ def test_a_function_that_always_conflicts_raises_the_conflict(database):
     conflicts(database, 1000)
     with pytest.raises(TransactionConflict, match="a conflict that the test made"):
         retry_on_conflict(insert)(database)
-    assert 1 < 1000 - database.interceptor.log.left < 20
+    assert 1 < 1000 - database.local_transaction.log.left < 20
 
 
 @pytest.mark.parametrize("final", ["entry", "command", "other alias"])
@@ -315,8 +315,8 @@ class WriteLockLog:
         self.events.append("commit")
         if self.apply_results:
             return ApplyResult(self.apply_results.pop(0), "a conflict that the test made")
-        interceptor = applier.connection.interceptor
-        with interceptor.internal(), interceptor.capture.sink.muting():  # a node would apply on its own connection
+        local = applier.local_transaction
+        with local.internal(), local.capture.sink.muting():  # a node would apply on its own connection
             return self.log.commit(write_set, body, applier)
 
 
@@ -325,10 +325,10 @@ def write_locks(database):
     database.run("INSERT INTO worded VALUES ('w', 1)")
 
     def make(conflicts=0):
-        interceptor = database.interceptor
-        interceptor.log = WriteLockLog(database.log, [ApplyStatus.CONFLICT] * conflicts)
-        interceptor.cluster = TransactionWriteLock(interceptor.log)
-        return interceptor.log.events
+        local = database.local_transaction
+        local.log = WriteLockLog(database.log, [ApplyStatus.CONFLICT] * conflicts)
+        local.cluster = TransactionWriteLock(local.log)
+        return local.log.events
 
     return make
 

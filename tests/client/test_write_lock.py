@@ -132,7 +132,7 @@ def test_a_forked_child_does_not_release_its_parents_write_lock(node):
         if not pid:
             try:
                 mine = held.of_this_thread()
-                connections["default"].connection.interceptor.cluster.release()
+                connections["default"].local_transaction.cluster.release()
                 os._exit(0 if mine is None and node.released == [] else 1)
             finally:
                 os._exit(2)

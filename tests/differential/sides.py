@@ -171,8 +171,8 @@ class Raftlog(Side):
                 host.catch_up()
 
     def run_late(self, alias: str, model: type[models.Model]) -> NoReturn:
-        interceptor = connections[alias].connection.interceptor
-        watchdog.watch(interceptor.write_lock, LATE_AFTER, interceptor._deadline.passed)
+        local = connections[alias].local_transaction
+        watchdog.watch(local.write_lock, LATE_AFTER, local._deadline.passed)
         until = time.monotonic() + MAX_LATE
         while time.monotonic() < until:
             model.objects.using(alias).update(mark=models.F("mark") + 1)

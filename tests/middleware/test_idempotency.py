@@ -355,7 +355,7 @@ class AnsweringLog(InlineLog):
 
 def answer_commits_with(*answers):
     connection.ensure_connection()
-    connection.connection.interceptor.log = AnsweringLog(*answers)
+    connection.local_transaction.log = AnsweringLog(*answers)
 
 
 def test_a_request_that_conflicts_is_run_again():

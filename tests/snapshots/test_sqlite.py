@@ -127,11 +127,11 @@ def test_blocks_of_keys_are_void_once_the_database_is_another_clusters(replicate
 
     replicated.connection.close()
     replicated.log.connected = connected
-    interceptor = replicated.interceptor
+    local = replicated.local_transaction
     blocks.add("parent", 100, 64, 0)
     snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
-    interceptor.notice_database()
-    interceptor.notice_database()
+    local.database.notice_cluster()
+    local.database.notice_cluster()
     assert seen == ["d" * 32, "c" * 32]
     assert blocks.take("parent", 1, 0) is None
 

@@ -41,7 +41,7 @@ def test_a_command_under_another_role_gets_an_automatic_key_and_keeps_its_role(t
 
 def test_a_command_after_a_transaction_of_its_batch_has_the_role_of_the_connection(tmp_path, log):
     with replicated("postgresql", tmp_path) as other:
-        with connection.connection.interceptor.internal():
+        with connection.local_transaction.internal():
             log.raw(transaction(1, Inserts(0, [[1, "a", 0]]), base=FIRST - 1))
         log.add(commands.run_sql, sequence=2, sql="SELECT current_setting('role')")
         connection.close()
@@ -67,7 +67,7 @@ def test_a_copy_after_a_transaction_of_its_batch_does_what_it_does_alone(tmp_pat
     for sizes in ([FIRST], []):
         with replicated("postgresql", tmp_path) as other:
             del log.payloads[FIRST - 1 :]
-            with connection.connection.interceptor.internal():
+            with connection.local_transaction.internal():
                 log.raw(transaction(1, Inserts(0, [[1, "a", 0]]), base=FIRST - 1))
             log.add(commands.copy_item, sequence=2)
             assert applied(log, sizes)[-1].status == APPLIED

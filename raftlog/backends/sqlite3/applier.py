@@ -31,6 +31,7 @@ class TransactionApplier(BaseApplier):
 
     entry_class = SqliteEntry
     schema: Schema
+    versions: Versions
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         cursor, schema = connection.cursor(sqlite3.Cursor), Schema(connection)

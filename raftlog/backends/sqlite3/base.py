@@ -25,6 +25,7 @@ from raftlog.backends.sqlite3.file import DatabaseFile, begin_filling, end_filli
 from raftlog.backends.sqlite3.forking import transactions, wrappers
 from raftlog.backends.sqlite3.interceptor import StatementInterceptor
 from raftlog.backends.sqlite3.reading import TableReader
+from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.sqlite3.write_lock import WriteLock
 from raftlog.backends.transaction import State
 from raftlog.client.node_log import log_for
@@ -60,34 +61,39 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         params["factory"] = self._make_connection
         return params
 
+    @property
+    def local_transaction(self) -> Transaction:
+        transaction: Transaction = self.connection.transaction
+        return transaction
+
     def connect(self) -> None:
         super().connect()
         wrappers.add(self)
         # Signal handlers and the option init_command have run. They would run for the next connection, too.
-        self.connection.interceptor.has_own_settings = False
+        self.connection.transaction.has_own_settings = False
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> Connection:
         if conn_params["factory"] is SideConnection:
             return super().get_new_connection(conn_params)  # type: ignore[no-any-return]
         self._opened_with = (log_for(self.alias), self.settings_dict["NAME"], dict(self.settings_dict["OPTIONS"]))
-        while not self._makes_file and (interceptor := kept.take(self._opened_with)) is not None:
-            if not interceptor.has_lost_its_file():
-                return interceptor.connection
-            interceptor.close()
+        while not self._makes_file and (transaction := kept.take(self._opened_with)) is not None:
+            if not transaction.has_lost_its_file():
+                return transaction.connection
+            transaction.close()
         new: Connection = super().get_new_connection(conn_params)
         return new
 
     def _close(self) -> None:
         """Called by Django's close(). The raw connection stays open if it can serve as a new one: see kept.py."""
-        interceptor: StatementInterceptor | None = self.connection and self.connection.interceptor
+        transaction: Transaction | None = self.connection and self.connection.transaction
         is_spoiled = self._makes_file or self.in_atomic_block or self.errors_occurred
         # A test database, whose log holds the write lock, is removed after its close().
-        if interceptor is None or is_spoiled or interceptor.has_own_settings or interceptor.log.holds_write_lock:
+        if transaction is None or is_spoiled or transaction.has_own_settings or transaction.log.holds_write_lock:
             super()._close()  # type: ignore[misc]
             return
         with self.wrap_database_errors:
-            interceptor.rest()
-        kept.keep(self._opened_with, interceptor)
+            transaction.rest()
+        kept.keep(self._opened_with, transaction)
 
     def _make_connection(self, *args: Any, **kwargs: Any) -> Connection:
         in_memory = self.is_in_memory_db()
@@ -106,15 +112,21 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             if not in_memory:
                 connection.cursor(sqlite3.Cursor).execute("PRAGMA journal_mode = WAL")
             write_lock = self._make_write_lock(f":memory:{id(connection)}")
-            options = {"max_bytes": max_transaction_bytes(), "snapshot_isolation": self._snapshot_isolation}
-            connection.interceptor = interceptor = StatementInterceptor(connection, write_lock, log, file, **options)
-            if (
-                not log.holds_write_lock or self._write_lock_timeout != DEFAULT_WRITE_LOCK_TIMEOUT
-            ):  # tests have no limit by default
-                interceptor.write_lock_timeout = self._write_lock_timeout
-            interceptor.is_of_node = self._makes_file
-            transactions.add(interceptor)
-        interceptor.notice_database()
+            transaction = Transaction(
+                connection,
+                write_lock,
+                log,
+                file,
+                max_bytes=max_transaction_bytes(),
+                snapshot_isolation=self._snapshot_isolation,
+            )
+            connection.transaction, connection.interceptor = transaction, StatementInterceptor(transaction)
+            # In tests, there is no time limit by default.
+            if not log.holds_write_lock or self._write_lock_timeout != DEFAULT_WRITE_LOCK_TIMEOUT:
+                transaction.write_lock_timeout = self._write_lock_timeout
+            transaction.is_of_node = self._makes_file
+            transactions.add(transaction)
+        transaction.database.notice_cluster()
         return connection
 
     def _make_write_lock(self, unshared: str) -> WriteLock:
@@ -134,7 +146,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def _cursor(self, name: str | None = None) -> Any:
         forks.notice()
-        if self.connection is not None and self.connection.interceptor.has_lost_its_file():
+        if self.connection is not None and self.connection.transaction.has_lost_its_file():
             self.close()  # and open the new file
         return super()._cursor(name)  # type: ignore[misc]
 
@@ -146,7 +158,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         """In a forked child: close the connection that the thread has inherited, unless a transaction is open."""
         if self.connection is None or self.in_atomic_block or self.is_in_memory_db():
             return
-        if self.connection.interceptor.state is State.IDLE:
+        if self.connection.transaction.state is State.IDLE:
             self.fetch_open_results()
             super()._close()  # type: ignore[misc]
             self.connection = None
@@ -171,7 +183,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def fetch_open_results(self) -> None:
         if self.connection is not None:
-            self.connection.interceptor.read_ahead()
+            self.connection.transaction.read_ahead()
 
     @contextlib.contextmanager
     def replaying(self) -> Iterator[None]:
@@ -190,8 +202,8 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         self.connection.interceptor.keys.reserve(table, count)
 
     def _set_autocommit(self, autocommit: bool) -> None:
-        interceptor: StatementInterceptor = self.connection.interceptor
+        transaction: Transaction = self.connection.transaction
         with self.wrap_database_errors:
-            if autocommit and interceptor.manual and interceptor.state is not State.IDLE:
-                interceptor.commit()  # as the sqlite3 module does when isolation_level becomes None
-        interceptor.manual = not autocommit
+            if autocommit and transaction.manual and transaction.state is not State.IDLE:
+                transaction.commit()  # as the sqlite3 module does when isolation_level becomes None
+        transaction.manual = not autocommit

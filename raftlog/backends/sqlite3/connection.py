@@ -82,13 +82,13 @@ class GuardedCursor(sqlite3.Cursor):
             self._loss = loss
 
     def _fetch(self, fetch: Callable[..., Any], *arguments: Any) -> Any:
-        with self.connection.interceptor.lock:
+        with self.connection.transaction.lock:
             if self._loss is not None:
                 raise self._loss
             return fetch(*arguments)
 
     def close(self) -> None:
-        with self.connection.interceptor.lock:
+        with self.connection.transaction.lock:
             super().close()
 
     def fetchone(self) -> Any:
@@ -120,7 +120,9 @@ class Cursor(SQLiteCursorWrapper, GuardedCursor):  # type: ignore[misc]  # Guard
 class Connection(sqlite3.Connection):
     """The raw connection. Its shortcuts make guarded cursors, too."""
 
-    interceptor: Any  # a StatementInterceptor; DatabaseWrapper sets it once, right after it has opened the connection
+    # DatabaseWrapper sets both right after opening the connection.
+    interceptor: Any  # a StatementInterceptor
+    transaction: Any  # its Transaction
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         # raftlog's own cursors, and the application's. Unlike a WeakSet, such a set can be copied by any thread.
@@ -145,11 +147,11 @@ class Connection(sqlite3.Connection):
         return self.cursor().executemany(sql, parameters)
 
     def commit(self) -> None:
-        self.interceptor.commit()
+        self.transaction.commit()
 
     def rollback(self) -> None:
-        self.interceptor.check_end()
-        self.interceptor.rollback()
+        self.transaction.check_end()
+        self.transaction.rollback()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> Literal[False]:
         # The sqlite3 module's own would end SQLite's transaction, and leave the captured changes for the next commit.
@@ -173,9 +175,9 @@ class Connection(sqlite3.Connection):
         self.set_trace_callback(None)
 
     def close(self) -> None:
-        with self.interceptor.lock:
-            self.interceptor.rollback()
-            self.interceptor.close()
+        with self.transaction.lock:
+            self.transaction.rollback()
+            self.transaction.close()
 
     def close_files(self) -> None:
         """SQLite keeps the files of a closed connection open until its last statement has ended."""

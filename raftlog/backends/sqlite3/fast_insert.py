@@ -116,7 +116,9 @@ class FastInsert:
         with transaction.lock:
             if blocks is None or not self._accepts(table, count):
                 return None
-            return self._keys.take_or_reserve(blocks, table, count, transaction.key_epoch(table, self._positions))
+            return self._keys.take_or_reserve(
+                blocks, table, count, transaction.database.key_epoch(table, self._positions)
+            )
 
     def _accepts(self, table: str, count: int) -> bool:
         transaction = self._transaction
@@ -200,14 +202,14 @@ class FastInsert:
         return image
 
     def _is_there(self, values: UniqueValues, new: set[UniqueValues]) -> bool:
-        return values in new or values in self._transaction.held or has_row(self._transaction._cursor, *values)
+        return values in new or values in self._transaction.held or has_row(self._transaction.cursor, *values)
 
     def _is_free(self, table_schema: Table, key: int) -> bool:
         """Raw SQL may have given a reserved key to a row. Keys ascend, so one query serves many rows."""
         if key not in self._free.get(table_schema.name, ()):
             column = quoted(table_schema.autoincrement)
             sql = f"SELECT min({column}) FROM main.{quoted(table_schema.name)} WHERE {column} BETWEEN ? AND ?"
-            [(taken,)] = self._transaction._cursor.execute(sql, (key, _MAX_KEY)).fetchall()
+            [(taken,)] = self._transaction.cursor.execute(sql, (key, _MAX_KEY)).fetchall()
             self._free[table_schema.name] = range(key, _MAX_KEY if taken is None else int(taken))
         return key in self._free[table_schema.name]
 
@@ -217,16 +219,16 @@ class FastInsert:
         schema = transaction.capture.schema
         transaction.read_ahead()  # an open result would hide the new rows from the next query
         with transaction.internal():
-            if not transaction.foreign_keys_enforced():
+            if not transaction.database.foreign_keys_enforced():
                 return None
             transaction.open_snapshot()
-            if not transaction.tables_exist():
+            if not transaction.database.tables_exist():
                 return None
             # The index is read first. So a change of the schema that is not seen here has a higher one.
             self._positions, self._free = transaction.applier.versions.positions(), {}
             schema.refresh()  # Transaction.pause() notices later changes
             if schema.version != self._version:
-                transaction.notice_database()
+                transaction.database.notice_cluster()
                 self._version, self._tables = schema.version, {}
             if table not in self._tables:
                 self._tables[table] = self._read(table)

@@ -96,12 +96,12 @@ def _writes() -> bool:
 
 def _own_transactions() -> set[Transaction]:
     """The transactions of the forking thread."""
-    return {wrapper.connection.interceptor for wrapper in _own_wrappers()}
+    return {wrapper.connection.transaction for wrapper in _own_wrappers()}
 
 
 def _own_wrappers() -> list[Any]:
     own: Any = connections.all(initialized_only=True)
-    return [wrapper for wrapper in own if getattr(wrapper.connection, "interceptor", None) in transactions]
+    return [wrapper for wrapper in own if getattr(wrapper.connection, "transaction", None) in transactions]
 
 
 def _after_fork() -> None:
@@ -119,7 +119,7 @@ def _after_fork_in_child() -> None:
     for transaction in others:
         transaction.connection.close_files()  # the node gets no message
     for wrapper in wrappers:  # under uWSGI, another thread than the forking one may be the first to notice
-        if getattr(wrapper.connection, "interceptor", None) in others:
+        if getattr(wrapper.connection, "transaction", None) in others:
             wrapper.connection = None
     kept.forked()
     for wrapper in _own_wrappers():

@@ -20,14 +20,14 @@ class TransactionKeys(TakenKeys):
             blocks = self._blocks_for(table)
             if blocks is None:
                 return None
-            epoch = transaction.key_epoch(table)
+            epoch = transaction.database.key_epoch(table)
             if not transaction.write_lock.held:
                 return self.take_or_reserve(blocks, table, count, epoch)
             if blocks.missing(table, count, epoch):
                 if not transaction.can_pause():
                     return None  # a schema entry: nobody else's rows come between
                 transaction.pause(lambda: self.reserve(table, count))
-                epoch = transaction.key_epoch(table)
+                epoch = transaction.database.key_epoch(table)
             return self._take_from(blocks, table, count, epoch)
 
     def take_or_reserve(self, blocks: KeyBlocks, table: str, count: int, epoch: int) -> list[int]:
@@ -44,16 +44,16 @@ class TransactionKeys(TakenKeys):
         with transaction.lock:
             blocks = self._blocks_for(table)
             if blocks is not None and not transaction.write_lock.held:
-                self._refill(blocks, table, count, transaction.key_epoch(table))
+                self._refill(blocks, table, count, transaction.database.key_epoch(table))
 
     def _blocks_for(self, table: str) -> KeyBlocks | None:
         transaction = self._transaction
         transaction.raise_if_dead()
         # A command draws its keys from the counter, alike on every node.
-        if transaction.log.key_blocks is None or transaction.applies or not transaction.counted_column(table):
+        if transaction.log.key_blocks is None or transaction.applies or not transaction.database.counted_column(table):
             return None
         if not transaction.write_lock.held:
-            transaction.notice_database()
+            transaction.database.notice_cluster()
         return transaction.log.key_blocks
 
     def _refill(self, blocks: KeyBlocks, table: str, count: int, epoch: int) -> int:

@@ -89,7 +89,7 @@ class DatabaseOperations(operations.DatabaseOperations):
     def _quote_params_for_last_executed_query(self, params: Sequence[Any]) -> tuple[str, ...]:
         """Bypass the interceptor, so that logging a query has no effect on the transaction."""
         raw = self.connection.connection
-        with raw.interceptor.internal(), closing(raw.cursor(sqlite3.Cursor)) as cursor:
+        with raw.transaction.internal(), closing(raw.cursor(sqlite3.Cursor)) as cursor:
             return tuple(cursor.execute("SELECT QUOTE(?)", [value]).fetchone()[0] for value in params)
 
 

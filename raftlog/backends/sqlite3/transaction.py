@@ -16,23 +16,25 @@ from raftlog.backends.sqlite3 import modules
 from raftlog.backends.sqlite3.altering import Altering
 from raftlog.backends.sqlite3.applier import TransactionApplier
 from raftlog.backends.sqlite3.authorizer import Authorizer
-from raftlog.backends.sqlite3.capture import Capture, changed_rows, table_schema_of
+from raftlog.backends.sqlite3.capture import Capture, changed_rows
 from raftlog.backends.sqlite3.connection import Connection
 from raftlog.backends.sqlite3.connection_lock import ConnectionLock, Deadline
-from raftlog.backends.sqlite3.file import DatabaseFile, cluster_id_of
+from raftlog.backends.sqlite3.database_state import DatabaseState
+from raftlog.backends.sqlite3.file import DatabaseFile
 from raftlog.backends.sqlite3.pause import redo
 from raftlog.backends.sqlite3.read_set import ReadSet
+from raftlog.backends.sqlite3.savepoints import Savepoints
 from raftlog.backends.sqlite3.write_lock import WriteLock, watchdog
+from raftlog.backends.statements import Kind
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects
-from raftlog.client.exceptions import TransactionConflict, WriteLockTimeout, retry_error
+from raftlog.client.exceptions import NotReplicable, TransactionConflict, WriteLockTimeout, retry_error
 from raftlog.client.node_log import NodeLog
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.conf import load_settings
 from raftlog.state_machine.sqlite.config import guard_shadows
 from raftlog.state_machine.transactions.certify import ApplyResult, Refused, check_unchanged_since
 from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
-from raftlog.state_machine.transactions.versions import Recent
 from raftlog.state_machine.transactions.write_set import FOREIGN_KEYS_OFF, Statement, StepBuilder, WriteSet
 
 MAX_HELD: Final = 64  # rows that wait
@@ -55,28 +57,26 @@ class Transaction(BaseTransaction):
         self.file = file
         self.write_lock = write_lock
         self.write_lock_timeout: float | None = None  # the option of that name; the wrapper sets it
-        self.lock = ConnectionLock(self._raise_if_expired)
+        self.lock = ConnectionLock(self.raise_if_expired)
         self.authorizer = Authorizer(self.lock)
         self.capture = Capture(connection, self.max_bytes)
         self.applier = TransactionApplier(connection)
         self.read_set = ReadSet(self.capture.schema)
         # raftlog's own, for use inside internal().
-        self._cursor = connection.cursor(sqlite3.Cursor)
-        self._cursor.row_factory = None
-        self.altering = Altering(self._cursor, self.applier, self.capture)
-        # Each open savepoint, and how many changes came before it. Changes: StatementInterceptor, pause(), _reset().
-        self._savepoints: list[tuple[str, int]] = []
+        self.cursor = connection.cursor(sqlite3.Cursor)
+        self.cursor.row_factory = None
+        self.altering = Altering(self.cursor, self.applier, self.capture)
+        self.database = DatabaseState(
+            self.cursor,
+            self.authorizer,
+            self.capture.schema,
+            self.applier.versions,
+            lambda each: self.log.connected(each),
+        )
+        self.savepoints = Savepoints(self.execute_internally)
         # Keys and unique values of captured rows that SQLite has not seen yet (rule: insert fast path). Changes:
         # FastInsert.add(), _roll_back_locally().
         self.held: set[UniqueValues] = set()
-        self._has_tables = False  # tables_exist() has found raftlog's tables; it stays true
-        # schema_version and the cluster's id when notice_database() last looked.
-        self._noticed_version = -1
-        self._noticed_cluster = ""
-        # Table -> the state of the database in which key_epoch() read its epoch, and that epoch.
-        self._epochs: dict[str, tuple[object, int]] = {}
-        # PRAGMA foreign_keys; None: SQLite must be asked. StatementInterceptor.execute() sets None at each PRAGMA.
-        self._enforced: bool | None = None
         # The time limit of the last transaction that began to write. None: it has none, or its interrupt was raised.
         self._deadline: Deadline | None = None
         # A schema editor is open: no deadline ends its transactions. Changes: StatementInterceptor.lock_schema(), StatementInterceptor.unlock_schema().
@@ -96,60 +96,11 @@ class Transaction(BaseTransaction):
 
     def execute_internally(self, sql: str) -> None:
         with self.internal():
-            self._cursor.execute(sql)
-
-    # Questions to the database
+            self.cursor.execute(sql)
 
     def has_lost_its_file(self) -> bool:
         """Whether its file was replaced, and the idle connection must be opened again (rule: installed snapshots)."""
         return self.state is State.IDLE and not (self.applies or self.manual or self.file.is_same())
-
-    def counted_column(self, table: str) -> str:
-        """The column whose keys come from a counter (AUTOINCREMENT), as Django's automatic keys do; "": none."""
-        with self.internal():
-            table_schema = table_schema_of(self.capture.schema, table)
-        return table_schema.autoincrement if table_schema else ""
-
-    def notice_database(self) -> bool:
-        """Whether an installed snapshot has made this another cluster's database since the last call.
-
-        Blocks of keys are void then, since that cluster's log does not have their reservations. A snapshot moves
-        schema_version, as every schema change does. So this costs one PRAGMA while nothing happens.
-
-        Rule: installed snapshots.
-        """
-        with self.internal():
-            (version,) = self._cursor.execute("PRAGMA main.schema_version").fetchone()
-            if version == self._noticed_version:
-                return False
-            before, self._noticed_cluster = self._noticed_cluster, cluster_id_of(self._cursor)
-        self._noticed_version = version
-        self.log.connected(self._noticed_cluster)
-        return before not in ("", self._noticed_cluster)
-
-    def foreign_keys_enforced(self) -> bool:
-        """PRAGMA foreign_keys, which no transaction can change."""
-        if self._enforced is None:
-            with self.internal():
-                self._enforced = bool(self._cursor.execute("PRAGMA foreign_keys").fetchone()[0])
-        return self._enforced
-
-    def key_epoch(self, table: str, positions: Recent | None = None) -> int:
-        """Index of the last entry that set back the table's counter of keys. `positions` saves a query."""
-        with self.internal():
-            if not self.tables_exist():
-                return 0
-            state = (self._noticed_version, (positions or self.applier.versions.positions()).last_key_epoch)
-            if table not in self._epochs or self._epochs[table][0] != state:
-                self._epochs[table] = (state, self.applier.versions.table(table).key_epoch)
-            return self._epochs[table][1]
-
-    def tables_exist(self) -> bool:
-        """Whether the open snapshot has raftlog's tables. They never go away."""
-        if not self._has_tables:
-            sql = "SELECT 1 FROM main.sqlite_master WHERE name = 'raftlog_tables'"
-            self._has_tables = bool(self._cursor.execute(sql).fetchall())
-        return self._has_tables
 
     # Begin
 
@@ -160,10 +111,9 @@ class Transaction(BaseTransaction):
         self.file.check()
         self.execute_internally("BEGIN")
         self.state = State.OPEN
-        for name, _ in self._savepoints:
-            self.execute_internally(f"SAVEPOINT {quoted(name)}")
+        self.savepoints.recreate()
 
-    def _start_writing(self, *, can_conflict: bool = True, attempt: int = 0) -> None:
+    def start_writing(self, *, can_conflict: bool = True, attempt: int = 0) -> None:
         """The first write: take the write locks, and go on only from the state that the reads saw.
 
         The arguments are those of TransactionWriteLock.before_write() (rule: cluster's write lock).
@@ -192,6 +142,10 @@ class Transaction(BaseTransaction):
             self._deadline = Deadline(self.lock, self.connection.interrupt, lambda: self.die(self._expiry()))
             watchdog.watch(self.write_lock, self.write_lock_timeout, self._deadline.passed)
 
+    def check_deadline(self) -> None:
+        if self._deadline is not None:
+            self._deadline.expire_if_passed()
+
     def end_deadline(self) -> None:
         if self._deadline is not None:
             self._deadline.end()
@@ -205,17 +159,16 @@ class Transaction(BaseTransaction):
     def _begin_with_write_lock(self) -> None:
         with self.internal():
             has_read = self.state is State.OPEN and bool(self.read_set)
-            seen = self.applier.applied_index if has_read and self.tables_exist() else 0
+            seen = self.applier.applied_index if has_read and self.database.tables_exist() else 0
             if self.connection.in_transaction:
-                self._cursor.execute("ROLLBACK")
-            if not self.tables_exist():
+                self.cursor.execute("ROLLBACK")
+            if not self.database.tables_exist():
                 self.applier.make_tables()
             self.capture.renew()
-            is_another = self.capture.schema.version != self._noticed_version and self.notice_database()
-            self._cursor.execute("BEGIN IMMEDIATE")
+            is_another = self.capture.schema.version != self.database.noticed_version and self.database.notice_cluster()
+            self.cursor.execute("BEGIN IMMEDIATE")
             self.applier.versions.forget()
-            for name, _ in self._savepoints:
-                self._cursor.execute(f"SAVEPOINT {quoted(name)}")
+            self.savepoints.recreate()
             self.base = self.applier.applied_index
             if has_read and (self.base < seen or is_another):
                 raise retry_error("another snapshot of the database was installed meanwhile")
@@ -235,11 +188,65 @@ class Transaction(BaseTransaction):
         except Refused as refused:
             raise retry_error(f"{refused}, {when}") from None
 
+    def _run_alone(self, run: Callable[[], None], attempt: int) -> None:
+        self.state = State.BEGUN
+        try:
+            self.start_writing(attempt=attempt)
+            run()
+            self.commit()
+        except BaseException:
+            self.rollback()
+            raise
+
+    # Schema changes
+
+    def _begin_schema_change(self) -> None:
+        if self.state is not State.WRITING:
+            super()._begin_schema_change()
+            self.start_writing()
+
+    def lock_schema(self) -> None:
+        """The cluster's write lock comes through the log, so do not wait for it with this host's write lock."""
+        with self.lock:
+            self.changes_schema = True
+            self.end_deadline()
+            if self.state in (State.IDLE, State.BEGUN):
+                super().lock_schema()
+
+    def unlock_schema(self) -> None:
+        with self.lock:
+            self.changes_schema = False
+            super().unlock_schema()
+
+    # Savepoints
+
+    def savepoint(self, kind: Kind, name: str) -> None:
+        """Run SAVEPOINT, RELEASE or ROLLBACK TO. SQLite is only told once it has a transaction of its own."""
+        self.raise_if_dead()
+        self.savepoints.check(kind, name)
+        if self.in_autocommit:
+            raise NotReplicable("a savepoint outside of a transaction would commit on this host alone; use atomic()")
+        if self.state in (State.IDLE, State.BEGUN):
+            self.state = State.BEGUN
+        else:
+            self.execute_internally(f"{kind.value.upper()} {quoted(name)}")
+        change_count = self.savepoints.record(kind, name, len(self.capture.sink.changes))
+        if kind is Kind.ROLLBACK_TO and self.state is State.WRITING:
+            self._rollback_to(change_count)
+
+    def _rollback_to(self, change_count: int) -> None:
+        sink = self.capture.sink
+        if not self.applies:
+            self.read_set.undone(sink.changes[change_count:], sink.table_schemas)
+        sink.cut(change_count)
+        with self.internal():
+            self.capture.sync()
+
     # Untried rows
 
     def may_hold(self, count: int) -> bool:
         """Whether so many new rows may wait for the commit, or for the next other statement."""
-        if self.manual or self._savepoints or self.state not in (State.BEGUN, State.OPEN):
+        if self.manual or self.savepoints.open or self.state not in (State.BEGUN, State.OPEN):
             return False
         return len(self.capture.sink.changes) + count <= MAX_HELD
 
@@ -262,7 +269,7 @@ class Transaction(BaseTransaction):
         """
         sink, schema = self.capture.sink, self.capture.schema
         changes, table_schemas, version = sink.changes, dict(sink.table_schemas), schema.version
-        savepoints, base = self._savepoints, self.base
+        savepoints, base = self.savepoints.open, self.base
         self.read_set.settle()
         self.read_ahead()
         self._roll_back_locally()
@@ -270,14 +277,14 @@ class Transaction(BaseTransaction):
         self.state = State.BEGUN
         try:
             work()
-            self._savepoints = []
-            self._start_writing(can_conflict=False)
+            self.savepoints.open = []
+            self.start_writing(can_conflict=False)
             with self.internal(), sink.muting():
                 if self.base != base:
                     self._check_since(base, changed_rows(changes, table_schemas), "while the write lock was given back")
                 if schema.version != version and version != -1:
                     raise retry_error("the schema changed while the write lock was given back")
-                redo(self._cursor, changes, table_schemas, savepoints, schema)
+                redo(self.cursor, changes, table_schemas, savepoints, schema)
         except BaseException as error:
             if isinstance(error, TransactionConflict):
                 effects.note_conflict()
@@ -285,7 +292,7 @@ class Transaction(BaseTransaction):
             raise
         sink.table_schemas.update(table_schemas)
         sink.changes, sink.enabled = changes, True
-        self._savepoints = savepoints
+        self.savepoints.open = savepoints
 
     # The end
 
@@ -315,7 +322,7 @@ class Transaction(BaseTransaction):
             builder.add_all(sink.changes)
             if not builder.changes_anything:
                 return None
-            enforced = self.foreign_keys_enforced()
+            enforced = self.database.foreign_keys_enforced()
             if enforced and not self.held:
                 self.capture.check_foreign_keys()
             reads = self.read_set.settle(targets_only=self.snapshot_isolation)
@@ -350,7 +357,7 @@ class Transaction(BaseTransaction):
                 for cursor in self.connection.given_cursors():
                     cursor.lose(self._expiry())
             if self.connection.in_transaction:
-                self._cursor.execute("ROLLBACK")
+                self.cursor.execute("ROLLBACK")
             self.capture.sink.clear()
             self.capture.rolled_back()
 
@@ -365,7 +372,7 @@ class Transaction(BaseTransaction):
     def _reset(self) -> None:
         self.state = State.IDLE
         self._death = None
-        self._savepoints.clear()
+        self.savepoints.open.clear()
         self.authorizer.modules.clear()
         self.capture.sink.clear()
         self.altering.clear()
@@ -385,7 +392,7 @@ class Transaction(BaseTransaction):
         self.write_lock.close()
         self.connection.close_files()
 
-    def _raise_if_expired(self, error: BaseException) -> None:
+    def raise_if_expired(self, error: BaseException) -> None:
         """Raises WriteLockTimeout if `error` is an interrupt that came from the watchdog."""
         is_interrupt = getattr(error, "sqlite_errorname", "") == "SQLITE_INTERRUPT"
         if not is_interrupt or self._deadline is None or not self._deadline.has_interrupted:

@@ -8,7 +8,7 @@ import sqlite3
 import pytest
 from django.db import transaction
 
-from raftlog.backends.sqlite3.interceptor import StatementInterceptor
+from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.sqlite3.write_lock import watchdog
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import WriteLockTimeout
@@ -18,8 +18,8 @@ from tests.backends.sqlite3.test_write_lock import ALIAS, ENDLESS
 from tests.waiting import wait_until
 
 
-def is_used_by_this_thread(interceptor: StatementInterceptor) -> bool:
-    return interceptor.lock._lock._is_owned()
+def is_used_by_this_thread(local: Transaction) -> bool:
+    return local.lock._lock._is_owned()
 
 
 def test_every_use_of_a_connection_holds_its_lock(tmp_path, django_db_blocker):
@@ -29,14 +29,14 @@ def test_every_use_of_a_connection_holds_its_lock(tmp_path, django_db_blocker):
         (host,) = cluster.hosts
         with host.connection.cursor() as cursor:
             cursor.executescript(SCHEMA)
-        interceptor = host.connection.connection.interceptor
+        local = host.connection.local_transaction
         held = []
 
         def authorize(*action):
-            held.append(is_used_by_this_thread(interceptor))
-            return interceptor.authorizer(*action)
+            held.append(is_used_by_this_thread(local))
+            return local.authorizer(*action)
 
-        host.connection.connection.create_function("row", 0, lambda: held.append(is_used_by_this_thread(interceptor)))
+        host.connection.connection.create_function("row", 0, lambda: held.append(is_used_by_this_thread(local)))
         host.connection.connection.set_authorizer(authorize)
         uses = {
             "key": lambda: host.connection.automatic_keys("parent", 1),
@@ -61,7 +61,7 @@ def test_an_open_result_does_not_keep_an_expired_transaction_alive(make_database
     """SQLite interrupts every statement, even ROLLBACK, until the last open statement has ended."""
     database = make_database()
     database.run("INSERT INTO worded VALUES ('a', 1), ('b', 2), ('c', 3)")
-    database.interceptor.write_lock_timeout = 0.5
+    database.local_transaction.write_lock_timeout = 0.5
     raw = database.connection.connection
     with pytest.raises(WriteLockTimeout), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
         database.run("INSERT INTO plain VALUES (1, 1)")
@@ -80,7 +80,7 @@ def test_an_open_result_does_not_keep_an_expired_transaction_alive(make_database
 
 def test_a_deadline_ends_with_the_write_lock_that_it_was_set_for(make_database):
     database = make_database()
-    write_lock = database.interceptor.write_lock
+    write_lock = database.local_transaction.write_lock
     write_lock.take()
     watchdog.watch(write_lock, 600, lambda: False)
     write_lock.release()
@@ -94,11 +94,11 @@ def test_a_schema_change_is_not_ended_by_the_limit(make_database, begins):
     def writes_without_limit():
         """Write a row. Returns whether the write lock has no deadline now."""
         database.run("INSERT INTO plain VALUES (1, 1)")
-        limit = database.interceptor._deadline
+        limit = database.local_transaction._deadline
         return limit is None or not limit._is_on
 
     if begins == "before":
-        database.interceptor.write_lock_timeout = 0.02
+        database.local_transaction.write_lock_timeout = 0.02
         with database.connection.schema_editor():
             assert writes_without_limit()
     else:
@@ -106,10 +106,10 @@ def test_a_schema_change_is_not_ended_by_the_limit(make_database, begins):
             assert not writes_without_limit()
             with database.connection.schema_editor(atomic=False):
                 assert writes_without_limit()
-    database.interceptor.write_lock_timeout = 0.02
+    database.local_transaction.write_lock_timeout = 0.02
     with pytest.raises(WriteLockTimeout), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
         assert not writes_without_limit()
-        wait_until(lambda: database.interceptor.state is State.DEAD)
+        wait_until(lambda: database.local_transaction.state is State.DEAD)
 
 
 def test_an_interrupt_by_the_application_is_its_own(make_database):

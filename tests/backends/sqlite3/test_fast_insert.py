@@ -261,7 +261,7 @@ def test_rows_that_refer_to_others_are_proposed_as_they_are(cluster):
 
 
 def waiting(host):
-    return len(host.connection.connection.interceptor.held)
+    return len(host.connection.local_transaction.held)
 
 
 def test_rows_of_a_transaction_are_not_tried(cluster):

@@ -50,10 +50,10 @@ def words(host):
 
 
 def test_the_next_connection_writes_without_new_triggers(host):
-    numbers = host.connection.connection.interceptor.capture.installed
+    numbers = host.connection.local_transaction.capture.installed
     assert reopened(host)
     host.run("INSERT INTO worded VALUES ('third', 1)")
-    assert host.connection.connection.interceptor.capture.installed is numbers
+    assert host.connection.local_transaction.capture.installed is numbers
 
 
 def test_a_kept_connection_is_used_by_only_one_thread(host):
@@ -109,14 +109,14 @@ def test_another_alias_gets_another_connection(hosts):
         host.connection.close()
     for host in reversed(hosts):
         host.connection.ensure_connection()
-        assert host.connection.connection.interceptor.file.path == host.connection.settings_dict["NAME"]
+        assert host.connection.local_transaction.file.path == host.connection.settings_dict["NAME"]
 
 
 def test_changed_options_need_a_new_connection(host):
     assert reopened(host)
     host.connection.settings_dict["OPTIONS"]["isolation"] = "snapshot"
     assert not reopened(host)
-    assert host.connection.connection.interceptor.snapshot_isolation
+    assert host.connection.local_transaction.snapshot_isolation
 
 
 def test_settings_of_one_request_do_not_reach_the_next(host):
@@ -174,7 +174,7 @@ def test_a_transaction_without_atomic_ends_with_its_connection(host):
     assert reopened(host)
     assert host.connection.get_autocommit()
     assert words(host) == ["first", "second"]
-    assert not host.connection.connection.interceptor.write_lock.held
+    assert not host.connection.local_transaction.write_lock.held
 
 
 def test_the_oldest_are_closed_when_there_are_too_many(host, monkeypatch):
@@ -211,9 +211,9 @@ def test_a_forked_child_opens_connections_of_its_own(host):
 
 def test_a_connection_outlives_the_log_of_a_test_cluster(host):
     """raftlog.testing takes its clusters away, and another test may be the one that closes their last connections."""
-    raw, interceptor = host.connection.connection, host.connection.connection.interceptor
+    raw, local = host.connection.connection, host.connection.local_transaction
     host.connection.close()
-    interceptor.log = None
+    local.log = None
     kept.close_all()
     with pytest.raises(sqlite3.ProgrammingError, match="closed"):
         sqlite3.Connection.execute(raw, "SELECT 1")

@@ -50,15 +50,15 @@ def database(make_database):
 @contextmanager
 def held(database):
     log = HoldingLog()
-    interceptor = database.interceptor
-    interceptor.log = log
+    local = database.local_transaction
+    local.log = log
     try:
         with transaction.atomic(ALIAS):
             yield log.bodies
     except Held:
         pass
     finally:
-        interceptor.log = database.log
+        local.log = database.log
 
 
 def run_held(database, *statements):
@@ -70,22 +70,22 @@ def run_held(database, *statements):
 
 def apply(database, body):
     """Apply the entry at the next index, here and on the replica. Both must give the same verdict."""
-    with database.interceptor.internal():
-        database.interceptor.capture.sink.muted = True
-        apply_result = database.log.commit(None, body, database.interceptor.applier)
-        database.interceptor.capture.sink.muted = False
+    with database.local_transaction.internal():
+        database.local_transaction.capture.sink.muted = True
+        apply_result = database.log.commit(None, body, database.local_transaction.applier)
+        database.local_transaction.capture.sink.muted = False
     database.assert_equal()
     return apply_result.kind
 
 
 def test_a_single_statement_is_certified_by_what_it_read_too(database):
     log = HoldingLog()
-    database.interceptor.log = log
+    database.local_transaction.log = log
     try:
         with pytest.raises(Held):
             database.run("INSERT INTO worded SELECT 'total', sum(rank) FROM parent")
     finally:
-        database.interceptor.log = database.log
+        database.local_transaction.log = database.log
     database.run("UPDATE parent SET rank = 100")
     assert apply(database, log.bodies[0]) == CONFLICT
 
@@ -252,7 +252,7 @@ def test_conflicts_are_raised_at_commit_and_change_nothing(database):
         (ApplyStatus.UNIQUE_CONFLICT, UniqueConflict),
         (ApplyStatus.INTEGRITY, IntegrityError),
     ):
-        database.interceptor.log = Verdicts(ApplyResult(kind, "because"))
+        database.local_transaction.log = Verdicts(ApplyResult(kind, "because"))
         called = []
         with pytest.raises(expected, match="because"), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
             transaction.on_commit(lambda: called.append(1), using=ALIAS)  # noqa: B023
@@ -282,7 +282,7 @@ def test_a_single_statement_is_run_again_until_it_fits(database):
 
     from raftlog.state_machine.transactions.write_set import decode_write_set, encode_write_set
 
-    database.interceptor.log = Interloper()
+    database.local_transaction.log = Interloper()
     database.run('UPDATE "parent" SET "rank" = ("parent"."rank" + %s) WHERE "parent"."id" = %s', 1, 1)
     # It began with 1. Twice, another transaction added 100 to what this one was about to store; then this one added 1.
     assert database.run("SELECT rank FROM parent WHERE id = 1") == [(1 + 101 + 101 + 1,)]

@@ -274,9 +274,7 @@ def test_an_index_survives_a_pause_of_its_transaction(cluster):
     other.catch_up()
     with transaction.atomic(one.name):
         add(one)
-        one.connection.connection.interceptor.pause(
-            lambda: [other.run("INSERT INTO seen VALUES (1, 2)"), one.catch_up()]
-        )
+        one.connection.local_transaction.pause(lambda: [other.run("INSERT INTO seen VALUES (1, 2)"), one.catch_up()])
         assert one.run("SELECT rowid FROM outside WHERE outside MATCH 'tea'") == [(1,)]
     check(cluster, ["outside"])
 
@@ -286,7 +284,7 @@ def test_a_savepoint_of_before_a_pause_lets_no_trigger_fire_twice(indexed):
     with transaction.atomic(one.name):
         add(one)
         with transaction.atomic(one.name):
-            one.connection.connection.interceptor.pause(lambda: None)
+            one.connection.local_transaction.pause(lambda: None)
             transaction.set_rollback(True, using=one.name)
         add(one)
         assert found(one) == [1, 2]

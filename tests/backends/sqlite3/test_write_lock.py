@@ -250,7 +250,7 @@ def test_a_transaction_that_keeps_its_write_lock_too_long_is_rolled_back(make_da
     before = database.entries
     with pytest.raises(WriteLockTimeout, match=r"0\.05 s"), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
         database.run("INSERT INTO plain VALUES (1, 1)")
-        wait_until(lambda: database.interceptor.state is State.DEAD)
+        wait_until(lambda: database.local_transaction.state is State.DEAD)
         other = database.connection.copy()
         with other.cursor() as cursor:
             cursor.execute("INSERT INTO plain VALUES (2, 2)")
@@ -262,8 +262,8 @@ def test_a_transaction_that_keeps_its_write_lock_too_long_is_rolled_back(make_da
     assert database.entries == before + 1
     with pytest.raises(WriteLockTimeout), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
         database.run("INSERT INTO plain VALUES (4, 4)")
-        wait_until(lambda: database.interceptor.state is State.DEAD)
-    database.interceptor.write_lock_timeout = None
+        wait_until(lambda: database.local_transaction.state is State.DEAD)
+    database.local_transaction.write_lock_timeout = None
     database.run("INSERT INTO plain VALUES (5, 5)")
     assert database.run("SELECT a FROM plain ORDER BY a") == [(2,), (5,)]
     database.assert_equal()
@@ -275,7 +275,7 @@ def test_a_statement_that_runs_too_long_is_interrupted(make_database):
         database.run(ENDLESS)
     with pytest.raises(WriteLockTimeout):
         database.run(ENDLESS)
-    database.interceptor.write_lock_timeout = None
+    database.local_transaction.write_lock_timeout = None
     database.run("INSERT INTO plain VALUES (5, 5)")
     assert database.run("SELECT a FROM plain") == [(5,)]
     database.assert_equal()
@@ -283,8 +283,8 @@ def test_a_statement_that_runs_too_long_is_interrupted(make_database):
 
 def test_a_transaction_beyond_the_limit_says_what_fits(make_database):
     database = make_database()
-    interceptor = database.interceptor
-    interceptor.max_bytes = interceptor.capture.sink.max_bytes = 20_000
+    local = database.local_transaction
+    local.max_bytes = local.capture.sink.max_bytes = 20_000
     rows = (
         "INSERT INTO plain WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < %s) "
         "SELECT i, %s FROM n"

@@ -60,15 +60,15 @@ def _verdict_depends_on_batch() -> list[Patch]:
 @mutation("capture-kept-after-rollback", "a rollback to a savepoint leaves what was captured", workload="sql")
 def _capture_kept_after_rollback() -> list[Patch]:
     configure_django()
-    from raftlog.backends.sqlite3 import interceptor
+    from raftlog.backends.sqlite3.transaction import Transaction
 
     def rollback_to(self: Any, *arguments: Any) -> None:
         captured = list(self.capture.sink.changes)
         original(self, *arguments)
         self.capture.sink.changes[:] = captured
 
-    original = interceptor.StatementInterceptor._rollback_to
-    return [(interceptor.StatementInterceptor, "_rollback_to", rollback_to)]
+    original = Transaction._rollback_to
+    return [(Transaction, "_rollback_to", rollback_to)]
 
 
 @mutation("key-block-used-again", "after a crash a process goes on with its old blocks", workload="sql")

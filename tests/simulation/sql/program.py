@@ -131,12 +131,12 @@ class Program:
         self.attempt.ending, self.attempt.error = ending, f"{type(error).__name__}: {error}"
 
     def _note_base(self) -> None:
-        interceptor: Any = self.connection.connection.interceptor
-        if interceptor.state is State.WRITING:
-            self.attempt.base = interceptor.base
+        local: Any = self.connection.connection.transaction
+        if local.state is State.WRITING:
+            self.attempt.base = local.base
         else:
-            with interceptor.internal():
-                self.attempt.base = interceptor.applier.applied_index if interceptor.tables_exist() else 0
+            with local.internal():
+                self.attempt.base = local.applier.applied_index if local.database.tables_exist() else 0
 
     def _guarded(self, step: Callable[[Program], None]) -> None:
         """A statement that the data refuse has changed nothing: the transaction goes on."""

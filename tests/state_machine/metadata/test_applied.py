@@ -48,7 +48,7 @@ def rows(other):
 
 def transaction(sequence, step, *, base):
     """An entry that has read row 100."""
-    digest = connection.connection.interceptor.applier.schema.table(ITEM).digest
+    digest = connection.local_transaction.applier.schema.table(ITEM).digest
     stored = str if connection.vendor == "postgresql" else lambda value: value
     step.rows = [[value if value == b"" else stored(value) for value in row] for row in step.rows]
     write_set = WriteSet(FORMAT, base, 0, [(ITEM, digest)], [step], [], [[0, stored(100)]])
@@ -66,7 +66,7 @@ def mixed_log():
             [Inserts(0, new)] * 2 + [Updates(0, [2], [[key, b"", sequence]]), Deletes(0, [[key, b""]])]
         )
         if sequence % 6:
-            with connection.connection.interceptor.internal():
+            with connection.local_transaction.internal():
                 log.raw(transaction(sequence, step, base=base))
         else:
             log.add(commands.add_item, sequence=sequence, name=f"c{sequence}")
@@ -118,7 +118,7 @@ def test_an_entry_writes_its_row_the_books_and_the_feed_and_nothing_else(tmp_pat
     statements = []
     with django_db_blocker.unblock(), replicated("sqlite", tmp_path), closing(DatabaseStateMachine()) as machine:
         start = mixed_log()[: FIRST - 1]
-        with connection.connection.interceptor.internal():
+        with connection.local_transaction.internal():
             first, second = (transaction(n, Inserts(0, [[n, f"n{n}", 0]]), base=FIRST - 1) for n in (1, 2))
         apply_all(machine, [*start, first], [len(start)])
         before_each_statement(monkeypatch, statements.append)

@@ -256,13 +256,13 @@ def test_a_short_transaction_that_fails_leaves_nothing_and_gives_the_write_lock_
 
         def failing():
             with port.short_transaction() as cursor:
-                assert port._interceptor.write_lock.held
+                assert port._transaction.write_lock.held
                 cursor.execute("UPDATE raftlog_appliedindex SET applied_index = %s", [77])
                 raise ZeroDivisionError
 
         with pytest.raises(ZeroDivisionError):
             failing()
-        assert not port._interceptor.write_lock.held
+        assert not port._transaction.write_lock.held
         assert not connection.connection.in_transaction
         assert read_applied(connection).index == 3
         with port.short_transaction() as cursor:

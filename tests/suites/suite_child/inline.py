@@ -50,7 +50,7 @@ class InlineCopies:
         raw = connections[self.alias].connection
         if raw is None or not self.contents or raw.in_transaction:
             return
-        with raw.interceptor.internal():
+        with raw.transaction.internal():
             mine = self._mine()
         self.comparisons += 1
         for number, contents in enumerate(self.contents):

@@ -15,7 +15,7 @@ write_locks: Final[dict[str, HostWriteLock]] = {}
 class DatabaseWrapper(base.DatabaseWrapper):
     def _make_connection(self, *args: Any, **kwargs: Any) -> Connection:
         connection = super()._make_connection(*args, **kwargs)
-        interceptor: Any = connection.interceptor
-        interceptor.write_lock.close()
-        interceptor.write_lock = write_locks[self.alias].claim()
+        local: Any = connection.transaction
+        local.write_lock.close()
+        local.write_lock = write_locks[self.alias].claim()
         return connection

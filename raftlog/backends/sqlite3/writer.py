@@ -1,0 +1,198 @@
+"""Runs the statements that write, inside the local transaction, and records their effects for the entry.
+
+The row changes of INSERT, UPDATE and DELETE are captured. Schema statements are recorded as SQL, which every host runs.
+
+Rules: order of changes, schema entries, cluster's write lock.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from functools import partial
+from typing import Any, Final
+
+from django.db.utils import OperationalError
+
+from raftlog.backends.sqlite3.connection import GuardedCursor
+from raftlog.backends.sqlite3.statement_pragmas import read_pragmas
+from raftlog.backends.sqlite3.statements import StatementInfo
+from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.sqlite3.virtual_tables import travelling
+from raftlog.backends.statements import Kind
+from raftlog.backends.transaction import State
+from raftlog.client.exceptions import NotReplicable
+from raftlog.state_machine.sqlite.schema import FILL_OTHERWISE
+from raftlog.state_machine.transactions.table_schema import UnsupportedTable
+from raftlog.state_machine.transactions.write_set import SequenceSet, Statement
+
+MAX_REDONE: Final = 64  # changes that a transaction makes again to get the cluster's write lock
+
+
+class Writer:
+    """Runs writing statements for the StatementInterceptor, which holds the connection's lock."""
+
+    def __init__(self, transaction: Transaction) -> None:
+        self._transaction = transaction
+        self._undone_to = 0  # how many captured changes remain if the running statement fails
+
+    def write(self, cursor: GuardedCursor, sql: str, runs: list[Any], info: StatementInfo, *, is_many: bool) -> None:
+        """Run the statement once for each item of `runs`, which are its parameters. `is_many`: by executemany()."""
+        transaction = self._transaction
+        transaction.raise_if_dead()
+        run = partial(self._captured, cursor, sql, runs, info, is_many)
+        if transaction.in_autocommit:
+            transaction.alone(run, sql)
+            return
+        can_conflict = not info.adds_rows_only or self._draws_keys(info)
+        if transaction.state is not State.WRITING:
+            transaction.start_writing(can_conflict=can_conflict)
+        elif can_conflict and self._wants_cluster_write_lock():
+            transaction.pause(transaction.cluster.take)
+        run()
+
+    def _wants_cluster_write_lock(self) -> bool:
+        """The transaction has added rows, and now it changes others. Nobody would run it again after a conflict."""
+        transaction = self._transaction
+        if transaction.applies or transaction.cluster.is_settled or len(transaction.capture.sink.changes) > MAX_REDONE:
+            return False
+        return transaction.can_pause() and transaction.cluster.is_wanted(can_conflict=True)
+
+    def _draws_keys(self, info: StatementInfo) -> bool:
+        """Whether an INSERT may take keys from a table's own counter. Another host may take the same ones."""
+        transaction = self._transaction
+        if transaction.applies or transaction.cluster.is_settled:
+            return False
+        if info.inserts_into is None:
+            return True
+        table, columns = info.inserts_into
+        with transaction.internal():
+            if transaction.capture.schema.has_triggers() or transaction.capture.schema.virtual_tables.named(table):
+                return True
+        key = transaction.database.counted_column(table)
+        return bool(key) and key.lower() not in columns
+
+    def _captured(self, cursor: GuardedCursor, sql: str, runs: list[Any], info: StatementInfo, is_many: bool) -> None:
+        """Run a writing statement. Changes that SQLite undoes are no longer captured.
+
+        SQLite asks the authorizer when it prepares a statement. Where the authorizer finds tables without triggers, it
+        refuses. Then the triggers are made, and the statement runs again.
+        """
+        transaction = self._transaction
+        authorizer = transaction.authorizer
+        if info.replaces:
+            with transaction.internal():
+                transaction.capture.see_replaced()
+        self._undone_to = len(transaction.capture.sink.changes)
+        while True:
+            authorizer.preparing, authorizer.may_write = info, True
+            authorizer.captured, authorizer.virtual_tables = (
+                transaction.capture.installed,
+                transaction.capture.schema.virtual_tables,
+            )
+            authorizer.refusal = ""
+            authorizer.missing = set()
+            try:
+                self._run_write(cursor, sql, self._one_by_one(info, sql, runs), info, is_many)
+                break
+            except sqlite3.Error as error:
+                transaction.capture.sink.cut(self._undone_to)
+                if not authorizer.missing:
+                    self.fail(error, info)
+            finally:
+                authorizer.may_write = False
+            self._install(authorizer.missing)
+        if not transaction.applies:
+            for parameters in runs:
+                transaction.read_set.add(info, parameters)
+
+    def _install(self, tables: set[str]) -> None:
+        transaction = self._transaction
+        with transaction.internal():
+            for table in sorted(tables):
+                try:
+                    transaction.capture.install(table)
+                except UnsupportedTable as error:
+                    raise NotReplicable(str(error)) from None
+
+    def _run_write(self, cursor: GuardedCursor, sql: str, runs: Iterator[Any], info: StatementInfo, many: bool) -> None:
+        before = self._sequences() if info.sets_sequence else {}
+        if many:
+            sqlite3.Cursor.executemany(cursor, sql, runs)
+        else:
+            for parameters in runs:
+                cursor.run(sql, parameters)
+        if cursor.description is not None:  # RETURNING: its rows would go with the rollback
+            cursor.read_ahead()
+        after = self._sequences() if info.sets_sequence else {}
+        for table in sorted(before.keys() | after.keys()):
+            if before.get(table) != after.get(table):
+                self._transaction.capture.sink.changes.append(SequenceSet(table, after.get(table)))
+
+    def _one_by_one(self, info: StatementInfo, sql: str, runs: list[Any]) -> Iterator[Any]:
+        """Yield the parameters of each run. A run that has written to a derived table becomes a step of the entry."""
+        transaction = self._transaction
+        virtual_tables = transaction.capture.schema.virtual_tables
+        for parameters in runs:
+            # SQLite undoes only the run that failed. The runs before it stay captured.
+            self._undone_to = len(transaction.capture.sink.changes)
+            steps = []
+            if virtual_tables.named(info.target):
+                with transaction.internal():
+                    steps.append(travelling(transaction.cursor, virtual_tables, info, sql, parameters))
+            yield parameters
+            transaction.capture.sink.changes += steps
+
+    def _sequences(self) -> dict[str, int]:
+        transaction = self._transaction
+        with transaction.internal():
+            return dict(transaction.cursor.execute("SELECT name, seq FROM main.sqlite_sequence").fetchall())
+
+    def replay(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
+        transaction = self._transaction
+        authorizer = transaction.authorizer
+        if transaction.applies:  # it ends with the command's savepoint, or with the transaction
+            transaction.savepoint(Kind.SAVEPOINT, "raftlog_statement")
+        with transaction.internal():
+            settings = read_pragmas(transaction.cursor)
+            transaction.altering.note_definitions()
+            transaction.capture.drop()
+        authorizer.preparing, authorizer.may_write, authorizer.is_replayed = info, True, True
+        authorizer.refusal = ""
+        transaction.capture.sink.enabled, transaction.capture.sink.muted = False, True
+        try:
+            cursor.run(sql, parameters)
+        except sqlite3.Error as error:
+            self.fail(error, info)
+        finally:
+            authorizer.may_write = authorizer.is_replayed = False
+            cursor.read_ahead()
+            transaction.capture.sink.muted = False
+            transaction.capture.sink.enabled = transaction.state is State.WRITING
+        if info.makes_trigger and (refused := transaction.capture.schema.virtual_tables.refused):
+            reason = f"{min(refused.values())}, so other hosts cannot follow it. {FILL_OTHERWISE}"
+            if transaction.applies:  # the transaction holds other entries, too
+                transaction.savepoint(Kind.ROLLBACK_TO, "raftlog_statement")
+            else:
+                transaction.die(NotReplicable(reason))
+            raise NotReplicable(reason)
+        transaction.altering.after_statement(info.writes)
+        transaction.capture.sink.changes.append(Statement(sql, list(parameters), settings))
+
+    def fail(self, error: sqlite3.Error, info: StatementInfo) -> None:
+        """Raise the right error for a failed statement."""
+        transaction = self._transaction
+        transaction.raise_if_expired(error)
+        if transaction.state is State.WRITING and not transaction.connection.in_transaction:
+            # SQLite rolls back by itself after an interrupt, a full disk, an I/O error.
+            transaction.die(OperationalError(f"the transaction was rolled back by SQLite: {error}. Run it again"))
+            raise error
+        cause, transaction.capture.sink.error = transaction.capture.sink.error, None
+        if cause is not None:
+            raise cause from None
+        if transaction.authorizer.refusal:
+            raise NotReplicable(transaction.authorizer.refusal) from None
+        if isinstance(error, sqlite3.IntegrityError) and transaction.state is not State.IDLE:
+            transaction.read_set.failed(info)
+            transaction.keys.collided()
+        raise error
