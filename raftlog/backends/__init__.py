@@ -1,1 +1,1 @@
-"""Database backends for Django: they capture the rows that a transaction changes, and propose them to the log."""
+"""Django database backends that capture the rows a transaction changes and replicate them through the log."""

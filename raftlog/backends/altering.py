@@ -1,8 +1,7 @@
-"""Finds the tables that a transaction's schema statements have altered, for its entry: the commit asks for them.
+"""Finds the tables that a transaction's schema statements have altered, so that its entry can describe them.
 
-The database says which tables these are. The text of a statement does not: functions may alter tables, too.
-
-The connection's thread runs this. On SQLite it holds the connection's lock.
+The tables are found by asking the database, not by parsing SQL, because functions can alter tables too. This runs in
+the connection's thread, which on SQLite holds the connection's lock.
 """
 
 from __future__ import annotations
@@ -17,25 +16,25 @@ from raftlog.state_machine.transactions.write_set import WriteSet
 
 
 class BaseAltering(ABC):
-    """The altered tables of one connection's transaction. The end of the transaction calls clear()."""
+    """Tracks the altered tables of one connection's transaction. Call clear() when the transaction ends."""
 
     def __init__(self, applier: Any) -> None:
         self._applier = applier
         self.clear()
 
     def clear(self) -> None:
-        # Table -> its definition before the first schema statement; None: there was no such statement.
+        # Table -> its definition before the first schema statement, or None if there has been no such statement.
         self._before: dict[str, str] | None = None
-        # Tables whose rows a schema statement has changed, as the vendor names them. The subclass adds them.
+        # Tables whose rows a schema statement changed, as the vendor identifies them. The subclass fills this.
         self._written: set[Any] = set()
 
     def note_definitions(self) -> None:
-        """A schema statement is about to run."""
+        """Record the table definitions, unless that was done already. Call this before each schema statement."""
         if self._before is None:
             self._before = self._applier.schema.definitions()
 
     def keep(self) -> list[KeptTable]:
-        """The tables that were altered, made or dropped, with their rows as they are now."""
+        """Save the current rows of every table that was altered, created or dropped."""
         schema, before = self._applier.schema, self._before or {}
         schema.forget()
         after = schema.definitions()
@@ -45,9 +44,10 @@ class BaseAltering(ABC):
         return [KeptTable(rows, name) for name in sorted(names)]
 
     def dry_run(self, write_set: WriteSet, kept: list[KeptTable], *, applies_inline: bool) -> ApplyResult:
-        """Apply the entry as every host will, and take it back. Outside a transaction, with the host's write lock.
+        """Apply the entry as every host will, then roll it back. Raises the database's own errors.
 
-        The write set gets the rows that the altered tables must hold. Raises the database's own errors.
+        This adds the rows that the altered tables must contain to the write set. Call it outside a transaction, holding
+        the host's write lock.
         """
         write_set.altered = [table.altered(None) for table in kept]
         if not needs_dry_run(kept, applies_inline=applies_inline):
@@ -60,7 +60,7 @@ class BaseAltering(ABC):
         return apply_result
 
     def _rows(self) -> Any:
-        """Gives the rows of tables, as a state_machine.altered.Rows."""
+        """Return the Rows implementation (state_machine/transactions/altered.py) for this database."""
         return self._applier.rows
 
     @abstractmethod
@@ -69,4 +69,4 @@ class BaseAltering(ABC):
 
     @abstractmethod
     def _rolled_back(self, kept: list[KeptTable]) -> AbstractContextManager[None]:
-        """A transaction for the rehearsal. It is rolled back at its end."""
+        """Open a transaction for the dry run, and roll it back on exit."""

@@ -1,9 +1,9 @@
-"""The node's own connection applies the log, instead of proposing to it. This is the part that both vendors share.
+"""The vendor-neutral part of the node's own connection, which applies the log instead of proposing to it.
 
-A command runs through the ORM. Its changes are captured, and not proposed: certification, fingerprints and the change
-feed must know of them.
+A command runs through the ORM. Its changes are not proposed, but they are still captured, because certification,
+fingerprints and the change feed need them.
 
-The connection's thread runs this. On SQLite, internal() takes the connection's lock.
+This runs in the connection's thread. On SQLite, internal() takes the connection's lock.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from raftlog.state_machine.transactions.certify import Unexplained
 
 
 class BaseApplyPort(TransactionPort):
-    """Works through one connection's transaction."""
+    """Applies entries through one connection's BaseTransaction."""
 
     def __init__(self, transaction: Any) -> None:
         self._transaction = transaction

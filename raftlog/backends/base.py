@@ -1,4 +1,4 @@
-"""Parts that the DatabaseWrappers of both backends share (sqlite3/base.py, postgresql/base.py)."""
+"""The parts of DatabaseWrapper that both backends share (sqlite3/base.py, postgresql/base.py)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ISOLATION_LEVELS: Final = ("serializable", "snapshot")
 
 
 class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
-    """One thread's connection to the replicated database of this host. A mixin for the stock wrapper."""
+    """Mixin for the stock wrapper: one thread's connection to this host's replicated database."""
 
     captures = True
     apply_port_class: Any  # the vendor's ApplyPort
@@ -63,12 +63,12 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
         return self.open_apply_port()
 
     def open_apply_port(self) -> Any:
-        """For applying() and apply_port(): a new port on this connection."""
+        """Create an apply port on this connection, for applying() and apply_port()."""
         self.ensure_connection()
         return self.apply_port_class(self.local_transaction)
 
     def automatic_keys(self, table: str, count: int) -> list[int] | None:
-        """Keys for rows that are about to be inserted; None: the database gives them."""
+        """Return primary keys for rows that are about to be inserted, or None to let the database assign them."""
         self.ensure_connection()
         with self.wrap_database_errors:
             keys: list[int] | None = self.local_transaction.keys.take(table, count)
@@ -77,8 +77,8 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
 
 @cache
 def max_transaction_bytes() -> int:
-    """The limit is read once for each process, since to read all settings takes as long as to open a connection."""
+    """Read the limit once per process, because loading the settings takes as long as opening a connection."""
     try:
         return load_settings().max_transaction_bytes
-    except ImproperlyConfigured:  # the system checks say what is wrong
+    except ImproperlyConfigured:  # the system checks report the error
         return 64 * MIB

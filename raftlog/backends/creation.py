@@ -1,8 +1,8 @@
 """Isolates a project's tests from its cluster.
 
-Transactions and commands are applied at once by the connection that makes them, so tests need no node. RAFTLOG
-describes a single node with a temporary data directory, so that a view or management command under test cannot reach
-the real node, its peers or its files.
+Transactions and commands are applied immediately by the connection that makes them, so tests need no node. RAFTLOG is
+changed to describe a single node with a temporary data directory, so that a view or management command under test
+cannot reach the real node, its peers or its files.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from raftlog.client.propose import limits, proposing_to, set_proposer_factory
 from raftlog.client.transaction_log import InlineLog
 from raftlog.exceptions import NodeUnavailable
 
-# Alias of a test database -> what ends its isolation.
+# Alias of a test database -> the cleanup that ends its isolation.
 _isolated: dict[str, ExitStack] = {}
 
 

@@ -1,4 +1,4 @@
-"""The automatic keys that one connection's transaction took from the process's blocks (rule: key blocks)."""
+"""Tracks the auto-increment keys that a transaction took from the process's reserved ranges (rule: key blocks)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from raftlog.client.key_blocks import KeyBlocks
 
 
 class TakenKeys:
-    """Keeps keys until used(), unused() or collided(). Its thread and lock are those of BaseTransaction."""
+    """Remembers keys until used() or collided() is called. Locking is the same as for BaseTransaction."""
 
     def __init__(self, transaction: Any) -> None:
         self._transaction = transaction
@@ -18,18 +18,18 @@ class TakenKeys:
     def _take_from(self, blocks: KeyBlocks, table: str, count: int, epoch: int) -> list[int]:
         keys = blocks.take(table, count, epoch)
         if keys is None:
-            raise retry_error(f"the reserved automatic keys of {table} are used up")
+            raise retry_error(f"the primary keys reserved for {table} have run out")
         self._taken.append((table, keys, epoch))
         return keys
 
     def used(self) -> None:
-        """The keys are never given again. That holds after a rollback, too.
+        """Consume the keys, even if the transaction was rolled back.
 
-        An object keeps its key then. Its next save() would overwrite another row that had got the same key.
+        A model instance keeps its key after a rollback, so its next save() would overwrite any row that reused the key.
         """
         self._taken.clear()
 
     def collided(self) -> None:
-        """A row with one of the transaction's keys or unique values exists, so these blocks are not trusted."""
+        """Discard the ranges that the keys came from, because an existing row has one of the keys or unique values."""
         while self._taken:
             self._transaction.log.key_blocks.drop(self._taken.pop()[0])

@@ -1,10 +1,8 @@
-"""System check of migrations that break the code from before them (W010, W011).
+"""System checks for migrations that break the previous release of the code (W010, W011).
 
-Hosts get new code one after the other, while a migration changes the database of all hosts at once. So older code goes
-on until its host is restarted. When it reads, it names all columns that it knows. When it inserts, it leaves out
-columns that it does not know.
-
-Checks run on the thread that asks Django for them, usually the main thread of a command.
+Hosts are deployed one after another, but a migration changes the database on all hosts at once, so old code keeps
+running until its host is restarted. That code selects every column it knows, and its INSERTs omit the columns it does
+not know.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ from django.db.models import Field
 
 from raftlog.snapshots.unreplicated import querying
 
-INSTALLED: Final = {"site-packages", "dist-packages"}  # folders of apps that are not the project's own
+INSTALLED: Final = {"site-packages", "dist-packages"}  # directories that contain third-party apps
 
 # Id, message and hint of a system check (raftlog.checks).
 Found = tuple[str, str, str]
@@ -33,17 +31,17 @@ OldModels = dict[tuple[str, str], ModelState]
 
 
 def find_breaking(alias: str) -> list[Found]:
-    """A warning for each operation that older code does not survive, in the project's own unapplied migrations."""
+    """Return a warning for each operation in the project's unapplied migrations that would break older code."""
     applied = _applied(alias)
     try:
         loader = MigrationLoader(None, ignore_no_migrations=True)
         return [message for label in _own_apps(loader) for message in _messages(loader, label, applied)]
     except (BadMigrationError, CircularDependencyError, NodeNotFoundError):
-        return []  # `migrate` and `makemigrations` say what is wrong
+        return []  # `migrate` and `makemigrations` report these errors
 
 
 def _applied(alias: str) -> Applied | None:
-    """The migrations that are applied. None: the database cannot tell, as before the node has made it."""
+    """Return the applied migrations, or None if they are unknown, for example before the database exists."""
     try:
         with querying(alias) as query:
             has_answer = query("SELECT count(*) FROM django_migrations")  # none without a database file
@@ -61,36 +59,36 @@ def _own_apps(loader: MigrationLoader) -> list[str]:
 
 
 def _messages(loader: MigrationLoader, label: str, applied: Applied | None) -> Iterator[Found]:
-    coming = list(_coming(loader, label, applied))
-    if not coming:
+    unapplied = list(_unapplied(loader, label, applied))
+    if not unapplied:
         return
-    old: OldModels = loader.project_state((label, coming[0].name), at_end=False).models
-    for migration in coming:
-        for operation in _on_the_database(migration.operations):
-            if column := _demanded_column(operation, label, old):
+    old: OldModels = loader.project_state((label, unapplied[0].name), at_end=False).models
+    for migration in unapplied:
+        for operation in _database_operations(migration.operations):
+            if column := _required_column(operation, label, old):
                 yield (
                     "W010",
-                    f"{migration} adds {column}, which is NOT NULL and has no db_default: once it is applied, hosts "
-                    "that run the code from before it can insert no such row.",
+                    f"{migration} adds {column}, which is NOT NULL and has no db_default. Once it is applied, hosts "
+                    "that still run the previous code cannot insert rows into that table.",
                     "Give the field a db_default, or null=True.",
                 )
-            if gone := _taken_away(operation, label, old):
+            if gone := _removed_name(operation, label, old):
                 yield (
                     "W011",
-                    f"{migration} takes away {gone}: once it is applied, hosts that run the code from before it can "
-                    "neither read nor write that table.",
-                    "Take it out of the code first, and out of the database with a later release.",
+                    f"{migration} removes or renames {gone}. Once it is applied, hosts that still run the previous "
+                    "code can neither read nor write that table.",
+                    "Remove it from the code first, and from the database in a later release.",
                 )
 
 
-def _coming(loader: MigrationLoader, label: str, applied: Applied | None) -> Iterator[Migration]:
-    """The migrations that are not applied yet, in order; where that is not known, the newest ones."""
+def _unapplied(loader: MigrationLoader, label: str, applied: Applied | None) -> Iterator[Migration]:
+    """Yield the unapplied migrations in order or, if those are unknown, the latest migrations."""
     leaves = loader.graph.leaf_nodes(label)
     if applied is None:
         yield from (loader.graph.nodes[leaf] for leaf in leaves)
         return
     if not any(app == label for app, _ in applied):
-        return  # no code works with its tables yet
+        return  # no deployed code uses its tables yet
     plan = dict.fromkeys(key for leaf in leaves for key in loader.graph.forwards_plan(leaf) if key[0] == label)
     for key in plan:
         migration = loader.graph.nodes[key]
@@ -98,16 +96,16 @@ def _coming(loader: MigrationLoader, label: str, applied: Applied | None) -> Ite
             yield migration
 
 
-def _on_the_database(given: Iterable[Operation]) -> Iterator[Operation]:
+def _database_operations(given: Iterable[Operation]) -> Iterator[Operation]:
     for operation in given:
         if isinstance(operation, operations.SeparateDatabaseAndState):
-            yield from _on_the_database(operation.database_operations)
+            yield from _database_operations(operation.database_operations)
         else:
             yield operation
 
 
-def _demanded_column(operation: Operation, label: str, old: OldModels) -> str:
-    """The column that an INSERT must name from now on, in a table that older code knows; "" for none."""
+def _required_column(operation: Operation, label: str, old: OldModels) -> str:
+    """Return the required column that the operation adds to a table that older code uses, or ""."""
     if not isinstance(operation, operations.AddField) or (label, operation.model_name_lower) not in old:
         return ""
     field: Any = operation.field
@@ -115,8 +113,8 @@ def _demanded_column(operation: Operation, label: str, old: OldModels) -> str:
     return "" if is_optional else f"{operation.model_name}.{operation.name}"
 
 
-def _taken_away(operation: Operation, label: str, old: OldModels) -> str:
-    """The column or table of older code that has another name from now on, or is gone; "" for none."""
+def _removed_name(operation: Operation, label: str, old: OldModels) -> str:
+    """Describe the column or table that older code uses and that the operation renames or removes, or return ""."""
     is_removed = isinstance(operation, (operations.RemoveField, operations.DeleteModel))
     name: str = getattr(operation, "old_name", "") or getattr(operation, "name", "")
     if isinstance(operation, (operations.RemoveField, operations.RenameField)):

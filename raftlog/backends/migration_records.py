@@ -20,7 +20,7 @@ from raftlog.state_machine.port import port_of
 
 
 def record_with_migrations(*, using: str, plan: list[tuple[Migration, bool]] | None = None, **kwargs: Any) -> None:
-    """A receiver of pre_migrate. The plan has the very objects that `migrate` is about to run."""
+    """Receiver of pre_migrate. The plan contains the same objects that `migrate` is about to run."""
     if not port_of(connections[using]).captures:
         return
     for migration, _ in plan or ():

@@ -1,6 +1,6 @@
-"""Changes to Django's own classes that both backends make. Each mixin stands before the stock class of its vendor.
+"""Overrides of Django's classes that both backends use. Each mixin goes before the vendor's stock class.
 
-A compiler and its fields belong to the thread that runs its query.
+A compiler belongs to the thread that runs its query.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from raftlog.state_machine.transactions.table_schema import OWN_TABLES
 
 
 class OwnTablesHidden(BaseDatabaseIntrospection):
-    """Django does not see raftlog's own tables."""
+    """Hides raftlog's own tables from Django's introspection."""
 
     def get_table_list(self, cursor: Any) -> list[Any]:
         return [table for table in super().get_table_list(cursor) if table.name not in OWN_TABLES]
 
 
 class LockingSchemaEditor(BaseDatabaseSchemaEditor):
-    """The cluster's write lock is held while an editor is open, over one transaction or many (rule: schema entries)."""
+    """Holds the cluster's write lock while the editor is open, even across transactions (rule: schema entries)."""
 
     connection: Any
 
@@ -49,14 +49,14 @@ class LockingSchemaEditor(BaseDatabaseSchemaEditor):
 
 
 class InsertsWithKeys(SQLInsertCompiler):
-    """An INSERT without a value for the automatic key gets keys from this process's block (rule: key blocks)."""
+    """Fills in missing auto-increment primary keys from this process's reserved range (rule: key blocks)."""
 
     connection: Any
-    took_keys = False  # whether the last as_sql() took keys from a block
-    _keys: Iterator[int] | None = None  # the keys that no row has got yet; None outside as_sql()
+    took_keys = False  # whether the last as_sql() took reserved keys
+    _keys: Iterator[int] | None = None  # the keys not yet assigned to a row; None outside as_sql()
 
     def as_sql(self) -> Any:  # type: ignore[override]  # as Django's own
-        """During this call the automatic key is one of the query's fields, and pre_save_val() gives it its values."""
+        """Temporarily add the primary key to the query's fields. pre_save_val() supplies its values."""
         query: Any = self.query
         field = query.get_meta().auto_field
         names_keys = field is None or field in query.fields or query.raw
@@ -72,7 +72,7 @@ class InsertsWithKeys(SQLInsertCompiler):
             query.fields, self._keys = fields, None
 
     def automatic_keys(self, count: int) -> list[int] | None:
-        """None: the database gives the keys."""
+        """Return reserved keys, or None to let the database assign them."""
         keys: list[int] | None = self.connection.automatic_keys(self.query.get_meta().db_table, count)
         return keys
 

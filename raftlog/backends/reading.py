@@ -1,11 +1,10 @@
-"""The rows of the database as one snapshot shows them, for scans and for comparison with a peer (rule: fingerprints).
+"""Reads rows from one database snapshot, for scans and for comparison with a peer (rule: fingerprints).
 
-A reader has a read-only connection of its own, so it holds up neither the state machine nor the application.
+A reader has its own read-only connection, so it blocks neither the state machine nor the application. Only one thread
+may use it at a time.
 
-A table whose name ends in COMPUTED stands for the table with the values that this host computes from each row appended
-(state_machine/computed.py). So two hosts compare those values as they compare rows.
-
-Thread-safety: one thread at a time.
+A table name that ends in COMPUTED means the table's rows followed by the values that this host computes from them
+(state_machine/computed.py). This lets two hosts compare those values in the same way as rows.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from raftlog.state_machine.transactions.versions import BaseVersions
 
 
 class BaseSnapshot(ABC):
-    """Implements fingerprints.differences.Snapshot. `schema`: the vendor's Schema."""
+    """Implements fingerprints.differences.Snapshot, using the vendor's Schema."""
 
     def __init__(self, schema: Any, versions: BaseVersions) -> None:
         self._schema = schema
@@ -31,7 +30,7 @@ class BaseSnapshot(ABC):
         return [*self.table_schema(table).columns, *self._computed_for(table)]
 
     def table_schema(self, table: str) -> Any:
-        """None: there is no such table, or it has no rows that are replicated."""
+        """Return the table's schema, or None if the table does not exist or is not replicated."""
         try:
             return self._schema.table(table.removesuffix(COMPUTED))
         except (KeyError, UnsupportedTable):
@@ -60,7 +59,7 @@ class BaseSnapshot(ABC):
         return max(versions.all_rows, versions.schema_changed, self._versions.newest_bucket(buckets))
 
     def answers(self) -> Iterator[tuple[str, Iterator[Sequence[Any]], bool]]:
-        """Each derived table, what it holds, and whether its module finds it whole."""
+        """Yield each virtual table's name, its contents, and whether it passes its module's integrity check."""
         return iter(())
 
     def computing_tables(self) -> list[str]:
@@ -78,18 +77,18 @@ class BaseSnapshot(ABC):
 
     @abstractmethod
     def tables(self) -> list[str]:
-        """The tables that are replicated."""
+        """Return the names of the replicated tables."""
 
     @abstractmethod
     def _computed(self, table_schema: Any) -> dict[str, str]:
-        """A label and the SQL of each value that this host computes from a row."""
+        """Return the label and SQL of each value that this host computes from a row."""
 
     @abstractmethod
     def _images(
         self, table_schema: Any, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
     ) -> Iterable[Sequence[Any]]:
-        """The first `limit` rows by key, each with the values of `computed`. A bound is an operator and a key."""
+        """Return the first `limit` rows by key, with the `computed` values. Each bound is an operator and a key."""
 
     @abstractmethod
     def _image(self, table_schema: Any, key: list[Any]) -> list[Any] | None:
-        """The row with this key; None: there is none."""
+        """Return the row with this key, or None."""

@@ -1,4 +1,4 @@
-"""The kinds of SQL statements. The interceptor.py of each backend decides by the kind what happens to a statement."""
+"""The kinds of SQL statement. Each backend's interceptor.py handles a statement according to its kind."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ class Kind(enum.Enum):
     SAVEPOINT = "savepoint"
     RELEASE = "release"
 
-    # Only on SQLite. EXPLAIN does not run its statement. OTHER: PRAGMA, ANALYZE and unknown words, which the
-    # authorizer judges.
+    # SQLite only. EXPLAIN does not run its statement. OTHER covers PRAGMA, ANALYZE and unknown keywords, which are left
+    # to the authorizer.
     EXPLAIN = "explain"
     OTHER = "other"
 
-    # Only on PostgreSQL. CODE: DO and CALL may do anything. SESSION: SET, LISTEN and NOTIFY concern this connection.
-    # MAINTENANCE: VACUUM, ANALYZE and REINDEX change how this host stores rows. SEVERAL: a text of several statements.
+    # PostgreSQL only. CODE (DO, CALL) can do anything. SESSION (SET, LISTEN, NOTIFY) affects this connection.
+    # MAINTENANCE (VACUUM, ANALYZE, REINDEX) affects how this host stores rows. SEVERAL is a multi-statement string.
     CODE = "code"
     SESSION = "session"
     MAINTENANCE = "maintenance"
     SEVERAL = "several"
 
 
-# The first word of a statement -> its kind. Each backend adds its own words.
+# The first keyword of a statement -> its kind. Each backend adds keywords of its own.
 KINDS: Final = {
     **dict.fromkeys(("INSERT", "UPDATE", "DELETE"), Kind.WRITE),
     **dict.fromkeys(("CREATE", "ALTER", "DROP"), Kind.SCHEMA),

@@ -1,6 +1,6 @@
-"""One connection's transaction, as far as it is the same for both vendors: its states, and its way into the log.
+"""The vendor-neutral part of a connection's transaction: its states, and how it is proposed to the log.
 
-A local transaction is never committed. At its commit it is rolled back, and its changes are proposed as an entry.
+The local transaction is never committed. On commit it is rolled back, and its changes are proposed as an entry.
 """
 
 from __future__ import annotations
@@ -24,36 +24,37 @@ from raftlog.state_machine.transactions.altered import KeptTable
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.write_set import FORMAT, SNAPSHOT, StepBuilder, WriteSet, encode_write_set
 
-MAX_ATTEMPTS: Final = 50  # of a single statement outside a transaction
+MAX_ATTEMPTS: Final = 50  # for a single statement in autocommit mode
 
 
 class State(enum.Enum):
     IDLE = "idle"
-    # Django has begun a transaction, and the database has not heard of it.
+    # Django has begun a transaction, but nothing has been sent to the database yet.
     BEGUN = "begun"
-    # The database has a transaction, and with it a snapshot.
+    # The database has an open transaction, and therefore a snapshot.
     OPEN = "open"
-    # Only on SQLite: the transaction holds the host's write lock, and its changes are captured.
+    # SQLite only: the transaction holds the host's write lock, and its changes are being captured.
     WRITING = "writing"
-    # raftlog or the database has rolled it back. Every statement raises the reason, until the outermost block ends.
+    # Rolled back by raftlog or the database. Every statement raises the reason until the outermost block exits.
     DEAD = "dead"
 
 
 @dataclass
 class Reads:
-    """The reads of a transaction. Rows go by (table, key), with the shape of their table."""
+    """What a transaction has read. `rows` maps (table, key) to the table's schema."""
 
     tables: set[str] = field(default_factory=set)
     rows: dict[tuple[str, tuple[Any, ...]], Any] = field(default_factory=dict)
-    # The part of these reads that a SELECT … FOR UPDATE has locked.
+    # The subset that SELECT … FOR UPDATE has locked.
     locked_tables: set[str] = field(default_factory=set)
     locked_rows: dict[tuple[str, tuple[Any, ...]], Any] = field(default_factory=dict)
 
 
 class BaseTransaction(ABC):
-    """The transaction that is open on one raw connection.
+    """The open transaction of one raw connection.
 
-    The connection's thread changes the fields. On SQLite the watchdog does, too, and both hold the connection's lock.
+    Only the connection's thread changes the attributes, except on SQLite, where the watchdog does too and both hold the
+    connection's lock.
     """
 
     keys: TakenKeys  # set by the vendor's StatementInterceptor
@@ -67,32 +68,32 @@ class BaseTransaction(ABC):
         self.snapshot_isolation = snapshot_isolation
         # set_autocommit(False): the next statement begins a transaction. On SQLite, a read does not.
         self.manual = False
-        # The log is applied through this connection: its transactions are committed, not proposed. See ApplyPort.
+        # This connection applies the log, so its transactions are committed rather than proposed. See ApplyPort.
         self.applies = False
         self.state = State.IDLE
-        # The applied index on which the entry builds. PostgreSQL sets it in begin() and look(), SQLite at the first
-        # write and after a pause. Until then it is an earlier transaction's.
+        # The applied index that the entry is based on. PostgreSQL sets it in begin() and look(), SQLite at the first
+        # write and after a pause. Until then it has the previous transaction's value.
         self.base = 0
-        # Why the state is DEAD; None in every other state.
+        # Why the state is DEAD, or None in any other state.
         self._death: Exception | None = None
 
     @abstractmethod
     def internal(self) -> AbstractContextManager[None]:
-        """Inside, statements are raftlog's own, and nothing checks them."""
+        """Return a context manager in which statements are raftlog's own and bypass all checks."""
 
     @property
     def in_autocommit(self) -> bool:
-        """Whether the next statement stands alone, outside a transaction."""
+        """Whether the next statement runs outside a transaction."""
         return self.state is State.IDLE and not self.manual
 
-    # Death
+    # Aborted transactions
 
     def raise_if_dead(self) -> None:
         if self._death is not None:
             raise type(self._death)(*self._death.args)
 
     def die(self, death: Exception) -> None:
-        """Roll back now. Every statement raises `death` until the outermost block ends."""
+        """Roll back now, and make every statement raise `death` until the outermost block exits."""
         self._abandon()
         self.state = State.DEAD
         self._death = death
@@ -103,10 +104,10 @@ class BaseTransaction(ABC):
         if death is not None:
             raise death
 
-    # A statement in a transaction of its own
+    # Statements in autocommit mode
 
     def alone(self, run: Callable[[], None], sql: str) -> None:
-        """Run a statement in a transaction of its own, and run it again while it conflicts."""
+        """Run a statement in a transaction of its own, and retry it if it conflicts."""
         is_hot = retry.conflicted_lately(sql)
         for attempt in range(1, MAX_ATTEMPTS + 1):
             try:
@@ -122,11 +123,11 @@ class BaseTransaction(ABC):
         """Begin, run and commit. From the second attempt on, the statement takes the cluster's write lock."""
 
     def _may_try_again(self, attempt: int) -> bool:
-        """Called after a conflict. It may wait, so that two transactions do not meet again at once."""
+        """Return whether to retry after a conflict. This may wait, so that the transactions do not collide again."""
         return True
 
     def replay_in_entry(self, run: Callable[[], None], sql: str) -> None:
-        """Run a statement that goes into the entry as such: it needs an exclusive lock (rule: schema entries)."""
+        """Run a statement that is replicated as SQL, which requires an exclusive lock (rule: schema entries)."""
         if not self.in_autocommit:
             self._begin_schema_change()
             run()
@@ -144,25 +145,30 @@ class BaseTransaction(ABC):
             self.cluster.take(is_schema_lock=True)
 
     def lock_schema(self) -> None:
-        """A schema editor opens: take the cluster's write lock for it."""
+        """Take the cluster's write lock for a schema editor."""
         if not self.applies:
             self.cluster.lock_schema()
 
     def unlock_schema(self) -> None:
         self.cluster.unlock_schema()
 
-    # The end
+    # Commit and rollback
 
     def check_end(self, *, has_changes: bool = False) -> None:
-        """The project's code ends a transaction. A command would cut its batch, and a hook's rows have no entry."""
+        """Refuse a COMMIT or ROLLBACK during apply: it would split a command's batch, or commit a hook's rows."""
         if self.applies and (is_applying() if has_changes else runs_command()):
-            raise NotReplicable("make changes inside the command, without COMMIT or ROLLBACK: else hosts would differ")
+            raise NotReplicable(
+                (
+                    "COMMIT and ROLLBACK are not allowed while the log is applied, because hosts would diverge; make "
+                    "changes inside the command, without ending the transaction"
+                )
+            )
 
     def rollback(self) -> None:
         self._abandon()
 
     def _commit_changes(self) -> None:
-        """End the transaction through the log, if it changed anything. Raises what the log says against it."""
+        """Commit through the log if anything changed. Raises an error unless the entry is applied."""
         try:
             write_set, body = self._make_entry()
             self._roll_back_locally()
@@ -200,7 +206,7 @@ class BaseTransaction(ABC):
         return too_large(rows, size, self.max_bytes)
 
     def _dry_run(self, write_set: WriteSet) -> None:
-        """Apply a schema entry as every host will, and take it back. Raises what the log would say against it."""
+        """Apply a schema entry as every host will, then roll it back. Raises the error that the log would cause."""
         kept: list[KeptTable] = []
         try:
             with self.internal():
@@ -214,7 +220,7 @@ class BaseTransaction(ABC):
             raise self._refused(apply_result)
 
     def apply_result_of(self, write_set: WriteSet, body: bytes) -> ApplyResult:
-        """Propose an entry. Without a verdict, this raises TransactionNotProposed or TransactionOutcomeUnknown."""
+        """Propose an entry and return its result. Raises TransactionNotProposed or TransactionOutcomeUnknown."""
         try:
             apply_result = self._commit_entry(write_set, body)
         except NotProposed:
@@ -237,20 +243,20 @@ class BaseTransaction(ABC):
 
     @abstractmethod
     def _gather(self) -> WriteSet | None:
-        """The write set of the open transaction; None: it changed nothing. Raises for what it violates by itself."""
+        """Return the write set, or None if nothing changed. Raises if the transaction itself violates a constraint."""
 
     @abstractmethod
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
-        """Give the entry to the log, after the local rollback."""
+        """Propose the entry. The local transaction has already been rolled back."""
 
     @abstractmethod
     def _roll_back_locally(self) -> None:
-        """Take the changes back from this host's database. The write set lives on."""
+        """Roll back the changes in this host's database. The write set is unaffected."""
 
     @abstractmethod
     def _abandon(self) -> None:
-        """Roll back, release every lock, and be IDLE."""
+        """Roll back, release every lock, and return to IDLE."""
 
     @abstractmethod
     def _reset(self) -> None:
-        """Forget the transaction that has ended, and be IDLE."""
+        """Clear the state of the finished transaction, and return to IDLE."""

@@ -30,7 +30,7 @@ ADDED = ["W010 bazaar.0002_next adds order.paid, which is NOT NULL"]
 
 
 def gone(what):
-    return [f"W011 bazaar.0002_next takes away {what}: once"]
+    return [f"W011 bazaar.0002_next removes or renames {what}. Once"]
 
 
 @pytest.fixture

@@ -106,7 +106,7 @@ DIVERGED = "this node's database has diverged since entry 5: "
             RESTART,
         ),
         (
-            {"problems": ["apply: the write lock … process 12 for 9 s (it is stopped: kill -CONT 12 lets it go on)"]},
+            {"problems": ["apply: the write lock … process 12 for 9 s (it is stopped: kill -CONT 12 resumes it)"]},
             "write_lock_held",
             ["c$ kill -CONT 12"],
         ),

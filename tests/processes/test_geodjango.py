@@ -62,7 +62,7 @@ def test_distances_and_areas_are_alike_on_three_hosts_after_each_has_written(tmp
         settings = cluster["c"].environment["DJANGO_SETTINGS_MODULE"]
         cluster["c"].environment["DJANGO_SETTINGS_MODULE"] = "raftlog.testing.node_settings"  # without SpatiaLite
         cluster.start()
-        with pytest.raises(RaftlogError, match="nothing was proposed: the SQLite of c lacks the module virtual"):
+        with pytest.raises(RaftlogError, match="nothing was proposed, because SQLite on c lacks the module virtual"):
             cluster.migrate()
         cluster["c"].stop()
         cluster["c"].environment["DJANGO_SETTINGS_MODULE"] = settings

@@ -1,10 +1,10 @@
-"""Applies transactions' entries to PostgreSQL: an entry is certified at its index, and then its rows are written.
+"""Applies transaction entries to PostgreSQL: each is certified at its index, and then its rows are written.
 
-Entries are applied with session_replication_role `replica`, so no trigger fires. The effects of the project's own
-triggers were captured where the transaction ran. PostgreSQL's triggers for foreign keys do not fire either: references
-are checked by key, entry by entry, as on SQLite. So the connection's role must be allowed to set that parameter.
+Entries are applied with session_replication_role set to `replica`, so the connection's role must be allowed to set that
+parameter. No triggers fire, because the effects of the project's triggers were captured on the origin. That includes
+PostgreSQL's foreign key triggers, so foreign keys are checked explicitly for each entry, as on SQLite.
 
-The connection's thread runs this, with no lock.
+This runs in the connection's thread, without a lock.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from raftlog.state_machine.transactions.write_set import (
     row_hash,
 )
 
-# For a schema statement: the project's triggers fire, as they did where it ran. Nothing is captured.
+# During a schema statement, the project's triggers fire as they did on the origin, and nothing is captured.
 _AS_WHEN_IT_RAN: Final = "SET LOCAL session_replication_role = origin; SELECT set_config('raftlog.rows', '-', true)"
 _ENTER: Final = "SET LOCAL role = none; SET LOCAL session_replication_role = replica; " + "; ".join(
     f"SET LOCAL {name} = '{value}'" for name, value in CANONICAL.items() if name != "search_path"
@@ -50,7 +50,7 @@ SELECT set_config('search_path', array_to_string(ARRAY(SELECT quote_ident(unnest
 
 
 class TransactionApplier(BaseApplier):
-    """See BaseApplier. This one is PostgreSQL's."""
+    """The BaseApplier for PostgreSQL."""
 
     cursor: psycopg.Cursor
     schema: Schema
@@ -60,14 +60,13 @@ class TransactionApplier(BaseApplier):
         schema = Schema(cursor, project_schema)
         super().__init__(cursor, schema, TableRows(cursor, schema), Versions(cursor, project_schema))
         self.entry_class = _Entry
-        # Whether the transaction has the settings under which entries are applied; None: it may have.
-        # Changes: begun(), enter(), leave(), _Entry.statement().
+        # Whether the settings for applying entries are in effect, or None if that is uncertain.
         self.is_entered: bool | None = False
-        # The search path while is_entered; None: unknown. Changes: enter(), use_path(), undo(), _Entry.statement().
+        # The search path while is_entered, or None if it is unknown.
         self.path: str | None = None
 
     def make_tables(self) -> None:
-        """Make raftlog's own tables. The fingerprints begin with the rows that exist. Outside a transaction."""
+        """Create raftlog's own tables, with fingerprints of any existing rows. Call this outside a transaction."""
         make_tables(self.cursor, lambda: self.versions.make_tables(self._scan))
         self.schema.forget()
 
@@ -83,19 +82,19 @@ class TransactionApplier(BaseApplier):
         self.is_entered = False
 
     def enter(self) -> None:
-        """Set the settings under which entries are applied, until leave()."""
+        """Switch to the settings for applying entries, until leave() is called."""
         if not self.is_entered:
             self.cursor.execute(f"{_ENTER}; SET LOCAL search_path = {quoted(self.schema.project_schema)}".encode())
             self.is_entered, self.path = True, self.schema.default_path
 
     def use_path(self, schemas: str) -> None:
-        """Resolve names in these schemas, as the origin did: indexes and constraints may call functions by name."""
+        """Use the origin's search path, because indexes and constraints may call functions by name."""
         if schemas != self.path:
             self.cursor.execute(_SET_PATH, (schemas,))
             self.path = schemas
 
     def leave(self, settings: Mapping[str, str]) -> None:
-        """Set the connection's own settings again: a command runs under these."""
+        """Restore the connection's own settings, under which commands run."""
         names, values = ["session_replication_role", *settings], ["origin", *settings.values()]
         self.cursor.execute("SELECT set_config(name, value, true) FROM unnest(%s::text[], %s::text[]) AS given "
                             "(name, value)", (names, values))  # fmt: skip
@@ -112,14 +111,14 @@ class TransactionApplier(BaseApplier):
         self.schema.forget()
 
     def apply_result_of(self, error: psycopg.Error) -> ApplyResult:
-        # The server's own message is in its own language, and a verdict is the same on every node.
+        # The server's message is localized, but an apply result must be identical on every node.
         diagnostics = error.diag
         if isinstance(error, (errors.UniqueViolation, errors.ExclusionViolation)):
             reason = f'duplicate key value violates unique constraint "{diagnostics.constraint_name}"'
             return ApplyResult(ApplyStatus.UNIQUE_CONFLICT, reason)
         if isinstance(error, psycopg.IntegrityError):
             violated = diagnostics.constraint_name or f"NOT NULL of column {diagnostics.column_name}"
-            return ApplyResult(ApplyStatus.INTEGRITY, f"table {diagnostics.table_name}: {violated} does not hold")
+            return ApplyResult(ApplyStatus.INTEGRITY, f"table {diagnostics.table_name}: {violated} is violated")
         if is_refusal(error):
             return ApplyResult(ApplyStatus.REFUSED, refusal_words(error))
         raise error
@@ -137,7 +136,7 @@ class TransactionApplier(BaseApplier):
             raise
 
     def next_keys(self, table: str, count: int) -> list[int]:
-        """The next keys of a table's counter, which moves."""
+        """Advance the table's counter by `count`, and return those keys."""
         table_schema = self.schema.table(table)
         first = self.first_free_key(table_schema)
         last = first + count - 1
@@ -152,7 +151,7 @@ class TransactionApplier(BaseApplier):
 
 
 class _References(ForeignKeyCheck):
-    """Asks for all values of one foreign key at once."""
+    """Checks all values of a foreign key in one query."""
 
     _schema: Schema
 
@@ -185,7 +184,7 @@ class _References(ForeignKeyCheck):
 
 
 class _Entry(TransactionEntry):
-    """One entry on its way into a PostgreSQL database."""
+    """One entry that is being applied to a PostgreSQL database."""
 
     applier: TransactionApplier
     schema: Schema
@@ -194,17 +193,17 @@ class _Entry(TransactionEntry):
     reference_check = _References
 
     def run(self) -> ApplyResult:
-        # Where a schema entry ran, PostgreSQL has checked its references, and nothing has changed since its base.
+        # PostgreSQL checked a schema entry's foreign keys on the origin, and nothing has changed since its base.
         self.checks_references = self.checks_references and not self.is_schema
         apply_result = super().run()
-        if self.is_schema:  # else a deferred constraint would fail only at the commit
+        if self.is_schema:  # otherwise a deferred constraint would not fail until the commit
             self.cursor.execute("SET CONSTRAINTS ALL IMMEDIATE")
         return apply_result
 
     def switch_triggers(self, *, on: bool) -> None:
-        """None fires while session_replication_role is `replica`. statement() changes that for itself."""
+        """No triggers fire while session_replication_role is `replica`. statement() changes that temporarily."""
 
-    # The steps
+    # Steps
 
     def insert_rows(self, table_schema: Table, rows: list[list[Any]]) -> None:
         self.cursor.execute(table_schema.insert().encode(), ([table_schema.literal(image) for image in rows],))
@@ -223,7 +222,7 @@ class _Entry(TransactionEntry):
         refers = self.checks_references and not set(changed).isdisjoint(self._positions_in_references(table_schema))
         if table_schema.unique.isdisjoint(changed) and len({tuple(row[:width]) for row in step.rows}) == len(step.rows):
             batches = [step.rows]
-        else:  # row by row, in the order that worked where the transaction ran
+        else:  # row by row, in the order that succeeded on the origin
             batches = [[row] for row in step.rows]
         difference = 0
         for rows in batches:
@@ -257,7 +256,7 @@ class _Entry(TransactionEntry):
         else:
             sql, parameters = table_schema.update_key(changed), table_schema.key_arrays(rows)
         if self.cursor.execute(sql.encode(), [literals, *parameters]).rowcount != len(rows):
-            raise Refused(ApplyStatus.CONFLICT, f"a row of table {table_schema.name} is gone")
+            raise Refused(ApplyStatus.CONFLICT, f"a row of table {table_schema.name} no longer exists")
 
     def delete(self, step: Deletes) -> None:
         name, table_schema = self.table_schema(step.table)
@@ -277,7 +276,7 @@ class _Entry(TransactionEntry):
                 self.references.removed(table_schema, old)
 
     def _old_images(self, table_schema: Table, rows: list[list[Any]]) -> list[tuple[Any, ...]]:
-        """The current rows, in the order of `rows`. Raises Refused where one is gone, or has changed."""
+        """Return the current images in the order of `rows`. Raises Refused if one is missing or has changed."""
         width = len(table_schema.key)
         if table_schema.hidden_key:
             found = self.cursor.execute(
@@ -291,23 +290,23 @@ class _Entry(TransactionEntry):
         for number, row in enumerate(rows, 1):
             image = images.get(number)
             if image is None:
-                words = f"row {row[:width]!r} of table {table_schema.name} is gone"
+                reason = f"row {row[:width]!r} of table {table_schema.name} no longer exists"
                 raise Refused(
-                    ApplyStatus.CONFLICT, words, (table_schema.name, tuple(row[:width])) if row[width] else None
+                    ApplyStatus.CONFLICT, reason, (table_schema.name, tuple(row[:width])) if row[width] else None
                 )
             if self.compares_old and row[width] and row_hash(image) != row[width]:
-                words = f"row {row[:width]!r} of table {table_schema.name} is not as the transaction saw it"
-                raise Refused(ApplyStatus.CONFLICT, words, (table_schema.name, tuple(row[:width])))
+                reason = f"row {row[:width]!r} of table {table_schema.name} differs from what the transaction saw"
+                raise Refused(ApplyStatus.CONFLICT, reason, (table_schema.name, tuple(row[:width])))
             old.append(image)
         return old
 
     def statement(self, step: Statement) -> None:
         self.cursor.execute(_AS_WHEN_IT_RAN)
         set_all(self.cursor, step.settings)
-        self.applier.is_entered = None  # these are not the settings for entries, but undo() brings those back
+        self.applier.is_entered = None  # the settings for entries are off now, but undo() would restore them
         self.cursor.execute(step.sql.encode())
         self.cursor.execute(_ENTER.encode())
-        # The statement's search path stays, because the rows of the tables that it altered may be written again.
+        # Keep the statement's search path, because rows of the tables that it altered may be rewritten.
         self.applier.is_entered, self.applier.path = True, None
         self.cursor.execute("SELECT raftlog.install(), set_config('raftlog.rows', '+', true)")
         self.schema.forget()
@@ -335,9 +334,9 @@ class _Entry(TransactionEntry):
         self.versions.move_sequence(self.table(table).sequence, value or 0)
 
     def counters(self) -> dict[str, int]:
-        return {}  # counters go by the table's name, so a table that is made again keeps its own
+        return {}  # counters are stored by table name, so a rebuilt table keeps its counter
 
-    # Marks, by which later entries are certified
+    # Versions, against which later entries are certified
 
     def captured(self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]) -> bool:
         others = []
@@ -361,7 +360,7 @@ class _Entry(TransactionEntry):
         super().record()
 
     def _check_unique(self, table_schema: Table, positions: tuple[int, ...], keys: set[tuple[Any, ...]]) -> None:
-        """A trigger enforces a deferrable unique constraint, and none fires here."""
+        """Check a deferrable unique constraint, which PostgreSQL enforces with a trigger that does not fire here."""
         sql = table_schema.duplicates(positions)
         parameters = [] if table_schema.hidden_key else table_schema.key_arrays([list(key) for key in sorted(keys)])
         if self.cursor.execute(sql.encode(), parameters).fetchone():

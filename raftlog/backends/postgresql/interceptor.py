@@ -1,6 +1,6 @@
-"""StatementInterceptor decides what happens to each statement of one connection: read, capture, replay or refuse.
+"""Decides how each statement of a connection is handled: as a read, captured, replayed on every host, or refused.
 
-The connection's thread runs this, with no lock.
+This runs in the connection's thread, without a lock.
 
 Rules: order of changes, key blocks, schema entries, host's write lock.
 """
@@ -37,15 +37,13 @@ from raftlog.state_machine.transactions.write_set import SequenceSet, Statement
 
 
 class Call(NamedTuple):
-    """One statement of the application."""
+    """One statement from the application."""
 
     sql: str
     parameters: Any
     info: StatementInfo
     cursor: Any  # the application's
-    send: Callable[
-        [str, Any], object
-    ]  # runs a text with parameters through that cursor, without asking StatementInterceptor
+    send: Callable[[str, Any], object]  # runs SQL on that cursor, bypassing the interceptor
 
 
 class StatementInterceptor(Transaction):
@@ -54,9 +52,9 @@ class StatementInterceptor(Transaction):
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
         self.keys: TransactionKeys = TransactionKeys(self)
-        # The session's own values of settings that differ while entries are applied. Changes: applying().
+        # The session's own values for the settings that are overridden while entries are applied.
         self._own_settings: dict[str, str] = {}
-        # Words that may name settings that the project has made in this session. It only grows.
+        # Words that may be names of settings that the project has changed in this session. The set only grows.
         self._setting_names: set[str] = set()
 
     # Statements
@@ -75,7 +73,7 @@ class StatementInterceptor(Transaction):
             self._handle(Call(sql, parameters, info, cursor, send))
 
     def _leave_entries(self) -> None:
-        """Each statement of a command runs under the connection's own settings. So its savepoints have these, too."""
+        """Restore the connection's own settings before each statement of a command, including its savepoints."""
         if self.applies and self.applier.is_entered is not False and self.state is State.OPEN:
             self.applier.leave(self._own_settings)
 
@@ -102,7 +100,7 @@ class StatementInterceptor(Transaction):
                 self._inside(call)
 
     def _merged(self, sql: str, parameters: Any) -> str:
-        """The text with its parameters in it."""
+        """Return the SQL with its parameters interpolated."""
         return sql if parameters is None else psycopg.ClientCursor(self.connection).mogrify(sql, parameters)
 
     def _text(self, query: str | bytes | psycopg_sql.Composable) -> str:
@@ -132,7 +130,7 @@ class StatementInterceptor(Transaction):
             self._run(call)
 
     def _run_several(self, call: Call) -> None:
-        """Run the statements of one text one by one. At the end the cursor has all results, as without raftlog."""
+        """Run a multi-statement string one statement at a time, leaving all results on the cursor as psycopg does."""
         cursor, results, texts = call.cursor, list[Any](), []
 
         def send(sql: str, parameters: Any) -> None:
@@ -147,14 +145,14 @@ class StatementInterceptor(Transaction):
         cursor._query.query = b";".join(texts)  # what Django logs
 
     def _runs_own_code(self, info: StatementInfo) -> bool:
-        """Whether functions or triggers of the project's own may run. They may change the schema."""
+        """Return whether the statement may run the project's functions or triggers, which could change the schema."""
         if info.kind is not Kind.WRITE and not info.calls:
             return False
         functions, tables = self.schema.code()
         return not info.calls.isdisjoint(functions) or (info.kind is Kind.WRITE and not info.words.isdisjoint(tables))
 
     def _run_code(self, call: Call) -> None:
-        """The rows that the code writes are captured. If it changes the schema, the statement runs on every host."""
+        """Capture the rows that the code writes. If it changes the schema, replay the statement on every host."""
         self._setting_names |= own_names(call.sql, call.parameters)
         ((before, _),) = self.execute_internally(f"SAVEPOINT raftlog_code; {EFFECTS_OF_CODE}")
         with self.schema.apart():
@@ -183,7 +181,7 @@ class StatementInterceptor(Transaction):
             self._note_sequence(name)
         if info.sets_context:
             self.context.set(call.sql, call.parameters, lasts=info.lasts)
-        for name in info.lasting_names or ():  # a second run of the statement may write, or give another value
+        for name in info.lasting_names or ():  # rerunning the statement could write, or set a different value
             (setting,) = self._cursor.execute("SELECT %s::text, current_setting(%s)", (name, name))
             self.context.set("SELECT set_config(%s, %s, false)", setting, lasts=True)
 
@@ -198,12 +196,12 @@ class StatementInterceptor(Transaction):
             self.cluster.before_write(attempt=0, can_conflict=self._draws_keys(info))
 
     def _draws_keys(self, info: StatementInfo) -> bool:
-        """Whether an INSERT may take keys from a sequence. Another host's sequence may give the same ones."""
+        """Return whether an INSERT may take keys from a sequence, which another host's sequence could duplicate."""
         if info.inserts_into is None:
             return True
         table, columns = info.inserts_into
         table_schema = self.schema.find(table)
-        if table_schema is None:  # a view, a partitioned table
+        if table_schema is None:  # a view or a partitioned table
             return True
         return table_schema.is_opaque or bool(
             table_schema.autoincrement and table_schema.autoincrement.lower() not in columns
@@ -219,7 +217,7 @@ class StatementInterceptor(Transaction):
         self._check_size()
 
     def _failed(self, error: psycopg.Error, info: StatementInfo) -> None:
-        """Note a failed statement. Raises a better error, if there is one. request() names conflicts."""
+        """Record a failed statement, and raise a more helpful error if there is one. request() handles conflicts."""
         self._check_size()
         if isinstance(error, psycopg.IntegrityError):
             self.read_set.failed(info)
@@ -250,7 +248,7 @@ class StatementInterceptor(Transaction):
 
     @contextmanager
     def copying(self, query: Any) -> Iterator[None]:
-        """Stands around a COPY. Outside a transaction it runs once, since only the application has its data."""
+        """Wrap a COPY. In autocommit mode it is never retried, because only the application has the data."""
         info = describe(self._text(query))
         if info.refusal:
             raise NotReplicable(info.refusal)
@@ -275,7 +273,7 @@ class StatementInterceptor(Transaction):
                 self.commit()
 
     def _note_sequence(self, name: str) -> None:
-        """A statement has set the sequence of a table's automatic keys. `name`: of the sequence, or of the table."""
+        """Record that a statement set a table's key sequence. `name` is that of the sequence or of the table."""
         found = self._cursor.execute(
             "SELECT CASE c.relkind WHEN 'S' THEN d.refobjid ELSE c.oid END FROM pg_class c "
             "LEFT JOIN pg_depend d ON d.objid = c.oid AND d.deptype IN ('a', 'i') AND d.refobjsubid > 0 "
@@ -289,7 +287,7 @@ class StatementInterceptor(Transaction):
         self.capture.note(SequenceSet(table_schema.name, last if is_called else (last - 1 or None)))
 
     def _replay(self, call: Call) -> None:
-        """Run a statement that every host will run, too."""
+        """Run a statement that every other host will also run."""
         self.raise_if_dead()
         self.ensure_open()
         text = replayable(self._merged(call.sql, call.parameters))
@@ -311,10 +309,10 @@ class StatementInterceptor(Transaction):
         """SAVEPOINT, RELEASE or ROLLBACK TO."""
         kind = call.info.kind
         if self.state is State.DEAD and kind is not Kind.SAVEPOINT:
-            return  # the next statement raises the reason; an error here would be hidden by Django's own
+            return  # the next statement raises the reason; Django's own error would hide one raised here
         self.raise_if_dead()
         if not self.in_autocommit and kind is not Kind.ROLLBACK_TO:
-            self.ensure_open()  # else PostgreSQL says that there is no transaction
+            self.ensure_open()  # otherwise PostgreSQL reports that there is no transaction
         self._try(call)
         self.context.savepoint(kind, savepoint_name(call.sql))
         if kind is Kind.ROLLBACK_TO:
@@ -323,7 +321,7 @@ class StatementInterceptor(Transaction):
     # The apply connection
 
     def applying(self) -> None:
-        """From now on this connection applies the log."""
+        """Switch this connection to applying the log."""
         self.applies = True
         names = (*CANONICAL, "role")
         (values,) = self.execute_internally("SELECT " + ", ".join(f"current_setting('{name}')" for name in names))

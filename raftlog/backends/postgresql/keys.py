@@ -1,10 +1,10 @@
-"""Automatic keys of one connection's transaction: taken from the process's blocks. A rollback gives none back.
+"""Takes auto-increment keys for a transaction from the process's reserved ranges. A rollback does not return them.
 
-A command takes its keys from the replicated counter, alike on every node. The sequence behind a key column serves only
-raw SQL and triggers. Transactions that are rolled back move it, too, so hosts differ in it. A block must not hold a key
-that the sequence gave to an open transaction on this host. Rule: key blocks.
+A command takes its keys from the replicated counter, which is identical on every node. The column's sequence is used
+only by raw SQL and triggers. It differs between hosts, because rolled-back transactions advance it too. A range must
+not contain a key that the sequence gave to an open transaction on this host. Rule: key blocks.
 
-The thread of the connection runs this, and owns all fields.
+Only the connection's thread uses this.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class TransactionKeys(TakenKeys):
     _transaction: Transaction
 
     def take(self, table: str, count: int) -> list[int] | None:
-        """None: PostgreSQL gives the keys. Raises TransactionConflict, and the errors of the log."""
+        """Return keys, or None to let PostgreSQL assign them. Raises TransactionConflict or an error from the log."""
         transaction = self._transaction
         with transaction.internal():
             if transaction.applies:
@@ -50,12 +50,12 @@ class TransactionKeys(TakenKeys):
                 return self._from_the_counter(table, count)
             reserved = self._reserve(blocks, table, count, epoch)
             if reserved is None:
-                return None  # the table is gone: the statement itself will say so
+                return None  # the table no longer exists, which the statement itself will report
             epoch = reserved
         return self._take_from(blocks, table, count, epoch)
 
     def _reserve(self, blocks: KeyBlocks, table: str, count: int, epoch: int) -> int | None:
-        """Reserve keys above those that the sequence gave. Returns the counter's epoch; None: no such table."""
+        """Reserve keys above the sequence's value. Returns the counter's epoch, or None if the table does not exist."""
         drawn = last = self._drawn(table)
         for _ in range(2):  # the first answer shows how far the sequence is ahead of the log
             missing = blocks.missing(table, count, epoch)
@@ -72,21 +72,21 @@ class TransactionKeys(TakenKeys):
         return epoch
 
     def _drawn(self, table: str) -> int:
-        """The last key that the sequence gave to any transaction on this host; 0: none."""
+        """Return the last key that the sequence gave to any transaction on this host, or 0."""
         transaction = self._transaction
         row = transaction.applier.cursor.execute(_DRAWN, (transaction.schema.table(table).sequence,)).fetchone()
         return int(row[0]) if row else 0
 
     def _is_locked(self, table: str) -> bool:
-        """Whether this transaction has altered, emptied or made the table, and so keeps the node from reading it.
+        """Return whether this transaction has altered, truncated or created the table, so the node cannot read it.
 
-        A reservation would then wait for this transaction, and this transaction for the reservation.
+        Reserving keys would then deadlock with this transaction.
         """
         name = self._transaction.schema.sql_name(table)
         return bool(self._transaction.applier.cursor.execute(_IS_LOCKED, (name,)).fetchall())
 
     def _from_the_counter(self, table: str, count: int) -> list[int]:
-        """The next keys, as this transaction sees the table. Its entry moves the counter, which voids all blocks."""
+        """Take the next keys as this transaction sees the table. Its entry sets the counter and voids all ranges."""
         transaction = self._transaction
         drawn = self._drawn(table)
         table_schema = transaction.schema.table(table)
@@ -99,4 +99,4 @@ class TransactionKeys(TakenKeys):
 
     def _takes_keys(self, table: str) -> bool:
         table_schema = self._transaction.schema.find(table)
-        return table_schema is not None and table_schema.takes_keys  # else the statement itself will say what is wrong
+        return table_schema is not None and table_schema.takes_keys  # otherwise the statement itself reports the error

@@ -1,6 +1,6 @@
-"""Changes that the PostgreSQL backend makes to Django's own classes: see raftlog/backends/overrides.py.
+"""The PostgreSQL backend's overrides of Django's classes (see raftlog/backends/overrides.py).
 
-The connection's thread runs these classes, with no lock.
+These run in the connection's thread, without a lock.
 """
 
 from django.db.backends.postgresql import compiler, creation, introspection, operations, schema

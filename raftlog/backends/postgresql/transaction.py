@@ -1,9 +1,9 @@
-"""One connection's transaction on PostgreSQL: from BEGIN to the log (rules: reads before writes, certification).
+"""The life cycle of a transaction on PostgreSQL, from BEGIN to the log (rules: reads before writes, certification).
 
-Transactions run side by side, each in PostgreSQL's REPEATABLE READ. The first statement reads the index of the last
-applied entry, in the same snapshot as all others. No connection of an application ever commits a row.
+Transactions run concurrently, at PostgreSQL's REPEATABLE READ level. The first statement reads the index of the last
+applied entry, in the same snapshot as all later statements. An application's connection never commits a row itself.
 
-Thread-safety: one thread at a time uses the connection, as Django has it.
+As usual in Django, only one thread uses the connection at a time.
 """
 
 from __future__ import annotations
@@ -37,15 +37,15 @@ from raftlog.state_machine.transactions.write_set import StepBuilder, WriteSet
 _BEGIN: Final = f"BEGIN ISOLATION LEVEL REPEATABLE READ READ WRITE; SELECT {START}, marks, tableoid FROM "
 ATTEMPTS: Final = 10  # to read the row of raftlog_appliedindex
 _BEGIN_APPLYING: Final = f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SELECT {START}"
-_AGAIN: Final = "nothing was changed. Run the transaction again"
+_RETRY: Final = "nothing was changed. Retry the transaction"
 
 
 def _conflict_of(error: psycopg.Error) -> TransactionConflict | None:
-    """The conflict that an error means, if another transaction has caused it."""
+    """Convert an error into a conflict if another transaction caused it."""
     if error.sqlstate in ("40001", "40P01"):
-        return TransactionConflict(f"another transaction was in its way ({error.diag.message_primary}); {_AGAIN}")
+        return TransactionConflict(f"it conflicted with another transaction ({error.diag.message_primary}); {_RETRY}")
     if error.sqlstate == "57P01" or (error.sqlstate == "57014" and "timeout" not in str(error)):
-        return TransactionConflict(f"it held up the log, whose entries go first, and was cancelled; {_AGAIN}")
+        return TransactionConflict(f"it was cancelled because it blocked a log entry; {_RETRY}")
     return None
 
 
@@ -68,30 +68,30 @@ class Transaction(BaseTransaction):
         super().__init__(log, max_bytes=max_bytes, snapshot_isolation=snapshot_isolation)
         self.connection = connection
         self._cursor: psycopg.Cursor[Any] = psycopg.Cursor(connection, row_factory=tuple_row)
-        # How many internal() blocks are open. While there is one, the connection lets every statement pass.
+        # The number of open internal() blocks. While any is open, statements bypass the interceptor.
         self.internal_depth = 0
         self.applier = TransactionApplier(self._cursor, schema)
         self.altering = Altering(self.applier)
-        self._own = self.applier.versions.own  # stands before the names of raftlog's tables
+        self._own = self.applier.versions.own  # the prefix for the names of raftlog's tables
         self.schema = self.applier.schema
         self.capture = Capture(self._cursor, self.schema)
         self.read_set = ReadSet(self.schema)
         self._database = database  # its name for known.py
-        # Table -> see key_epoch(). Connections share it. _see() replaces it, and key_epoch() adds to it.
+        # A cache for key_epoch(), shared between connections. _see() replaces it.
         self._key_epochs: dict[str, int] = {}
-        # A statement broke a constraint. collided() sets it, until a rollback to a savepoint or the transaction's end.
+        # Whether a statement has violated a constraint since the transaction began or last rolled back to a savepoint.
         self._has_collided = False
         self.context = Context()
-        self._attempt = 0  # of the statement that StatementInterceptor._run_alone() runs; else 0
-        self.named_cursors = 0  # how many GuardedCursor has opened since _reset(); a rollback would end them
-        # None but for the connection of the state machine. Changes: ApplyPort.cancel_blockers().
+        self._attempt = 0  # the attempt number in StatementInterceptor._run_alone(), otherwise 0
+        self.named_cursors = 0  # how many were opened in this transaction; a rollback would close them
+        # Only the state machine's connection has one. ApplyPort.cancel_blockers() sets it.
         self.unblocker: Unblocker | None = None
 
     # raftlog's own statements
 
     @contextmanager
     def internal(self) -> Iterator[None]:
-        """Inside, statements are raftlog's own, or StatementInterceptor has let them pass."""
+        """Bypass the interceptor, for raftlog's own statements and for those that it has already handled."""
         self.internal_depth += 1
         try:
             yield
@@ -99,7 +99,7 @@ class Transaction(BaseTransaction):
             self.internal_depth -= 1
 
     def execute_internally(self, sql: str) -> Any:
-        """Returns the rows of the last statement in `sql`; None: it gives none."""
+        """Return the rows of the last statement in `sql`, or None if it has no result."""
         with self.internal():
             cursor = self._cursor.execute(sql.encode())
             while cursor.nextset():
@@ -125,7 +125,7 @@ class Transaction(BaseTransaction):
         self.state = State.OPEN
 
     def _begin_in_snapshot(self) -> Any:
-        """Send BEGIN. Returns the marks in raftlog_appliedindex, and the OID of that table."""
+        """Send BEGIN, and return the versions in raftlog_appliedindex and the OID of that table."""
         for _ in range(ATTEMPTS):
             try:
                 rows = self.execute_internally(f"{_BEGIN}{self._own}raftlog_appliedindex")
@@ -133,20 +133,20 @@ class Transaction(BaseTransaction):
                 rows = [(None, None)]
             if rows and rows[0][-2] is not None:
                 return rows[0][-2:]
-            # No row: the query has waited while a snapshot was installed, and cannot see the new table's row.
+            # The query waited while a snapshot was installed, so it cannot see the row in the new table.
             self.execute_internally("ROLLBACK")
             if rows:
                 with self.internal():
                     self.applier.make_tables()
-        raise OperationalError("the row of raftlog_appliedindex is gone: restore the database from a peer or a backup")
+        raise OperationalError(
+            "the row in raftlog_appliedindex is missing; restore the database from a peer or a backup"
+        )
 
     def _see(self, versions: bytes, table: int) -> int:
-        """Use the process's cache for the state with these marks (known.py). Returns the applied index.
+        """Switch to the process's cache for the state with these versions (known.py), and return the applied index.
 
-        `table` is the OID of raftlog_appliedindex. An installed snapshot changes it, and all other OIDs. If the
-        snapshot is another cluster's, blocks of keys are void.
-
-        Rule: installed snapshots.
+        `table` is the OID of raftlog_appliedindex. Installing a snapshot changes it, along with all other OIDs. If the
+        snapshot came from another cluster, reserved keys become invalid (rule: installed snapshots).
         """
         database = known.find(self.log, self._database, table)
         if database is None:
@@ -159,7 +159,7 @@ class Transaction(BaseTransaction):
         return recent.applied
 
     def look(self) -> bool:
-        """Outside a snapshot, take base and shapes from the newest state. False: begin() must make the books first."""
+        """Outside a snapshot, load the latest base and table schemas. Returns False if raftlog's tables are missing."""
         if self.state is State.OPEN:
             return True
         sql = f"SELECT marks, tableoid FROM {self._own}raftlog_appliedindex"
@@ -173,7 +173,7 @@ class Transaction(BaseTransaction):
         return True
 
     def key_epoch(self, table: str, *, has_looked: bool = False) -> int:
-        """Index of the last entry that set back the table's counter of keys. `has_looked` saves a look()."""
+        """Return the index of the last entry that reset the table's key counter. `has_looked` saves a look()."""
         with self.internal():
             if not has_looked and not self.look():
                 return 0
@@ -186,10 +186,10 @@ class Transaction(BaseTransaction):
             self.ensure_open()
             return self.applier.next_keys(table, count)
 
-    # End
+    # Commit and rollback
 
     def commit(self) -> None:
-        """End the transaction: through the log if it changed anything. Raises what the log says against it."""
+        """End the transaction, through the log if it changed anything. Raises an error unless the entry is applied."""
         self.check_end(has_changes=self.capture.has_changes)
         try:
             with self.request():
@@ -226,7 +226,7 @@ class Transaction(BaseTransaction):
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         if not self.log.holds_write_lock:
             return self.log.commit(write_set, body, self.applier)
-        # A connection that applies its own entries must be alone in the database.
+        # A connection that applies its own entries must be the only one that does so.
         self.execute_internally(f"SELECT pg_advisory_lock({ADVISORY_KEY})")
         try:
             return self.log.commit(write_set, body, self.applier)
@@ -250,7 +250,7 @@ class Transaction(BaseTransaction):
         return self.write_set(builder, self.read_set.settle(locks, targets_only=self.snapshot_isolation))
 
     def _roll_back_locally(self) -> None:
-        # A begin() that fails leaves a failed transaction in PostgreSQL, and the state is not OPEN.
+        # A failed begin() leaves a failed transaction in PostgreSQL even though the state is not OPEN.
         if self.state is State.OPEN or self.connection.pgconn.transaction_status == TransactionStatus.INERROR:
             self.execute_internally("ROLLBACK")
             self.state = State.BEGUN
@@ -291,9 +291,9 @@ class Transaction(BaseTransaction):
             self.unblocker.join(1.0)
 
     def renew_snapshot(self) -> None:
-        """Go on from the newest state. The transaction has written nothing, and got the cluster's write lock.
+        """Restart on the latest state, after taking the cluster's write lock and before writing anything.
 
-        Raises TransactionConflict where something that it read has changed since. Rule: reads before writes.
+        Raises TransactionConflict if anything that the transaction has read has changed. Rule: reads before writes.
         """
         ((newest,),) = self.execute_internally("SELECT last_value FROM raftlog.newest")
         if newest <= self.base or self.named_cursors or self.context.is_opaque:
@@ -308,7 +308,7 @@ class Transaction(BaseTransaction):
             with self.internal():
                 check_unchanged_since(self.applier.versions, base, sorted(reads.tables), list(reads.rows), ())
         except Refused as refused:
-            self.die(TransactionConflict(f"{refused}, and now it wants to write; {_AGAIN}"))
+            self.die(TransactionConflict(f"{refused}, before its first write; {_RETRY}"))
             self.raise_if_dead()
         self.read_set.keep(reads)
 
@@ -316,27 +316,27 @@ class Transaction(BaseTransaction):
 
     @contextmanager
     def request(self) -> Iterator[None]:
-        """Stands around every request of the application. An error that another transaction has caused is a conflict.
+        """Wrap a request from the application, and convert errors caused by another transaction into conflicts.
 
-        That holds for raftlog's own statements, too. Inside, every statement passes, as in internal(). Nests.
+        This also covers raftlog's own statements. Like internal(), it is reentrant and bypasses the interceptor.
         """
         try:
             with self.internal():
                 yield
         except psycopg.Error as error:
             is_open = self.state is not State.IDLE or self.manual or self._attempt
-            met = _conflict_of(error) if is_open and not self.applies else None
-            if met is None:
+            conflict = _conflict_of(error) if is_open and not self.applies else None
+            if conflict is None:
                 raise
-            self.die(met)
-            raise met from error
+            self.die(conflict)
+            raise conflict from error
 
     def die(self, death: Exception) -> None:
         super().die(death)
         effects.note_conflict()
 
     def after_rollback_to_savepoint(self) -> None:
-        """Go on only if this snapshot shows the unique value that a statement met."""
+        """Abort if a statement collided with a unique value that this snapshot may not be able to see."""
         self.read_set.rolled_back_to_savepoint()
         if self.capture.has_statements:
             self.schema.forget()
@@ -344,7 +344,7 @@ class Transaction(BaseTransaction):
             self._has_collided = False
             ((newest,),) = self.execute_internally("SELECT last_value FROM raftlog.newest")
             if newest > self.base:
-                self.die(UniqueConflict(f"a concurrent transaction was first with a key or unique value; {_AGAIN}"))
+                self.die(UniqueConflict(f"a concurrent transaction took the same key or unique value; {_RETRY}"))
 
     def collided(self) -> None:
         self._has_collided = True

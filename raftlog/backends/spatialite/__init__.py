@@ -1,1 +1,1 @@
-"""ENGINE = "raftlog.backends.spatialite": GeoDjango on SpatiaLite, whose transactions go through the log."""
+"""ENGINE = "raftlog.backends.spatialite": GeoDjango's SpatiaLite backend, with replicated transactions."""

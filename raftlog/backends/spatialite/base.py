@@ -1,7 +1,7 @@
-"""The SpatiaLite backend of GeoDjango on top of raftlog's for SQLite.
+"""GeoDjango's SpatiaLite backend, combined with raftlog's SQLite backend.
 
-SpatiaLite changes the schema by functions (`SELECT AddGeometryColumn(…)`), so these statements go into the entry. The
-R*Trees behind its spatial indexes are derived tables, which its triggers fill.
+SpatiaLite changes the schema through functions (`SELECT AddGeometryColumn(…)`), so those statements are replicated as
+SQL. The R*Trees behind its spatial indexes are virtual tables, which its triggers fill.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class DatabaseWrapper(base.DatabaseWrapper, stock.DatabaseWrapper):
     ops_class = DatabaseOperations
 
     def prepare_database(self) -> None:
-        """Make SpatiaLite's own tables. The argument 0 keeps its function from beginning a second transaction."""
+        """Create SpatiaLite's metadata tables. The argument 0 stops the function from opening its own transaction."""
         with self.cursor() as cursor:
             cursor.execute("PRAGMA table_info(geometry_columns)")
             if cursor.fetchall():

@@ -1,1 +1,1 @@
-"""ENGINE = "raftlog.backends.sqlite3": SQLite, whose transactions go through the log. Begin with interceptor.py."""
+"""ENGINE = "raftlog.backends.sqlite3": SQLite with replicated transactions. Start reading at interceptor.py."""

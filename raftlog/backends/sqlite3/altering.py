@@ -1,6 +1,6 @@
-"""Finds the tables that schema statements have altered on SQLite: their definition or place in the file has changed.
+"""Finds the tables that schema statements altered on SQLite, by a changed definition or root page.
 
-The authorizer names the tables whose rows such a statement writes.
+The authorizer also reports the tables whose rows such a statement writes.
 """
 
 from __future__ import annotations

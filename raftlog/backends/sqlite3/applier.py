@@ -27,7 +27,7 @@ _UNIQUE_ERRORS: Final = frozenset(
 
 
 class TransactionApplier(BaseApplier):
-    """See BaseApplier. This one is SQLite's."""
+    """The BaseApplier for SQLite."""
 
     entry_class = SqliteEntry
     schema: Schema
@@ -39,7 +39,7 @@ class TransactionApplier(BaseApplier):
         super().__init__(cursor, schema, TableRows(connection, schema), Versions(cursor))
 
     def make_tables(self) -> None:
-        """Make all tables of the marks or none, since other code looks for one only. Outside of a transaction."""
+        """Create the version tables atomically, because other code checks for only one. Call outside a transaction."""
         with self.transaction():
             self.versions.make_tables(lambda: scan(self.connection, self.schema))
 
@@ -72,7 +72,7 @@ class TransactionApplier(BaseApplier):
 
     @contextmanager
     def transaction_for(self, write_set: WriteSet) -> Iterator[None]:
-        """Schema statements need their PRAGMA foreign_keys, which cannot be changed inside a transaction."""
+        """Set PRAGMA foreign_keys for the entry first, because it cannot be changed inside a transaction."""
         (enforced,) = self.cursor.execute("PRAGMA foreign_keys").fetchone()
         wanted, _ = self.enforcement(write_set, enforced)
         if enforced != wanted:  # each change expires every prepared statement of the connection
@@ -85,10 +85,10 @@ class TransactionApplier(BaseApplier):
                 self.cursor.execute(f"PRAGMA foreign_keys = {enforced}")
 
     def enforcement(self, write_set: WriteSet, enforced: int) -> tuple[int, bool]:
-        """The PRAGMA foreign_keys that an entry needs, and whether the entry may share a transaction then.
+        """Return the PRAGMA foreign_keys that an entry needs, and whether the entry can then share a transaction.
 
-        Schema statements need the value under which they ran. For rows SQLite must not act by itself. With plain
-        references it never does.
+        Schema statements need the value that they originally ran under. When rows are applied, SQLite must not take any
+        foreign key action of its own, which it never does for plain foreign keys.
         """
         if write_set.is_schema:
             return int(not write_set.foreign_keys_off), False
@@ -100,7 +100,7 @@ class TransactionApplier(BaseApplier):
 
 
 class TableRows:
-    """Whole tables of one connection's main database."""
+    """Reads and rewrites whole tables in one connection's main database."""
 
     def __init__(self, connection: sqlite3.Connection, schema: Schema) -> None:
         self._connection = connection
@@ -127,7 +127,7 @@ class TableRows:
         return True
 
     def old_rows_may_stay(self, table_schema: Table) -> AbstractContextManager[None]:
-        return nullcontext()  # SQLite has no constraint that holds for new rows only
+        return nullcontext()  # SQLite has no constraints that apply to new rows only
 
     def set_column(self, table_schema: Table, position: int, value: Any) -> None:
         self._cursor().execute(
@@ -138,9 +138,9 @@ class TableRows:
         width = len(table_schema.key)
         self._cursor().executemany(table_schema.update_by_key(columns), ([*row[width:], *row[:width]] for row in rows))
 
-    def replace(self, table_schema: Table, doomed: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]) -> None:
-        """Rows that stay are updated, and never removed, since foreign keys may act on a removal."""
-        old, new = ({table_schema.key_of(image) for image in rows} for rows in (doomed, images))
+    def replace(self, table_schema: Table, removed: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]) -> None:
+        """Update rows whose key remains, because deleting them could trigger foreign key actions."""
+        old, new = ({table_schema.key_of(image) for image in rows} for rows in (removed, images))
         everything = range(len(table_schema.columns))
         cursor = self._cursor()
         cursor.executemany(table_schema.delete_by_key(), old - new)
@@ -152,7 +152,7 @@ class TableRows:
 
 
 def scan(connection: sqlite3.Connection, schema: Schema) -> dict[str, bytes]:
-    """The fingerprint of every table that can be replicated, from its rows."""
+    """Compute the fingerprint of every replicable table from its rows."""
     cursor = connection.cursor(sqlite3.Cursor)
     cursor.row_factory = None
     return {

@@ -1,6 +1,6 @@
-"""The connection that applies the log on SQLite: see raftlog/backends/apply_port.py.
+"""The connection that applies the log on SQLite (see raftlog/backends/apply_port.py).
 
-The thread of the connection runs this, and owns all fields. internal() takes the connection's lock.
+Only the connection's thread uses this. internal() takes the connection's lock.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ NO_LIMIT: Final = 1 << 62  # bytes
 
 
 class _OwnCursor(SQLiteCursorWrapper):
-    """For raftlog's own statements. They are few, so each is converted to SQLite's placeholders once."""
+    """Caches the placeholder conversion of raftlog's own statements, of which there are few."""
 
     @lru_cache(maxsize=64)  # noqa: B019  (one cursor for each node)
     def convert_query(self, query: str, *, param_names: list[str] | None = None) -> str:
@@ -38,13 +38,13 @@ class ApplyPort(BaseApplyPort):
 
     def __init__(self, transaction: Transaction) -> None:
         super().__init__(transaction)
-        self._data_version = -1  # PRAGMA data_version at the last was_changed_elsewhere(); -1: none yet
+        self._data_version = -1  # PRAGMA data_version at the last was_changed_elsewhere(), or -1
         # Whether short_transaction() is open.
         self._is_short = False
         transaction.applies = transaction.authorizer.applies = transaction.write_lock.goes_first = True
-        # The application's host checks the limit. Here, a local setting would decide a verdict.
+        # The origin checks the size limit. Checking it here would let a local setting decide an apply result.
         self._max_bytes, transaction.capture.sink.max_bytes = transaction.capture.sink.max_bytes, NO_LIMIT
-        # For raftlog's own tables. Its statements do not go through StatementInterceptor.
+        # A cursor for raftlog's own tables, which bypasses the StatementInterceptor.
         self._own = transaction.connection.cursor(_OwnCursor)
         self._own.row_factory = None
         with transaction.internal():
@@ -56,7 +56,7 @@ class ApplyPort(BaseApplyPort):
                     transaction.write_lock.release()
 
     def leave(self) -> None:
-        """The connection is an application's again."""
+        """Return the connection to normal application use."""
         transaction = self._transaction
         transaction.applies = transaction.authorizer.applies = transaction.write_lock.goes_first = False
         transaction.capture.sink.max_bytes = self._max_bytes
@@ -107,7 +107,7 @@ class ApplyPort(BaseApplyPort):
     def _apply(self, index: int, write_set: WriteSet, mode: Mode) -> ApplyResult:
         transaction = self._transaction
         if mode is not Mode.ALONE and not transaction.applier.enforcement(write_set, 1)[1]:
-            raise RetryBatch(Mode.ALONE)  # it needs another PRAGMA foreign_keys, which no transaction can change
+            raise RetryBatch(Mode.ALONE)  # PRAGMA foreign_keys cannot change inside a transaction
         if mode is not Mode.ALONE or not write_set.is_schema:
             return transaction.applier.apply(index, write_set, mode)
         transaction.cursor.execute("SAVEPOINT raftlog_triggers")
@@ -120,7 +120,7 @@ class ApplyPort(BaseApplyPort):
         return apply_result
 
     def _drop_triggers(self) -> None:
-        """A schema statement fails where a trigger names something that it drops. So drop all TEMP triggers."""
+        """Drop all TEMP triggers, because a schema statement fails if it drops something that a trigger refers to."""
         transaction = self._transaction
         transaction.capture.drop()
         sql = "SELECT name FROM sqlite_temp_master WHERE type = 'trigger'"
@@ -138,7 +138,7 @@ class ApplyPort(BaseApplyPort):
             transaction.capture.sink.cut(0)
 
     def was_changed_elsewhere(self) -> bool:
-        """Raises DatabaseReplaced where the path now names another file, or none."""
+        """Raises DatabaseReplaced if the database file has been replaced or removed."""
         self._transaction.file.check()
         with self._transaction.internal():
             (version,) = self._transaction.cursor.execute("PRAGMA data_version").fetchone()

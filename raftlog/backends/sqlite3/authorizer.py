@@ -1,7 +1,7 @@
-"""The authorizer: SQLite asks it, when it prepares a statement, whether each action of the statement is allowed.
+"""The authorizer callback, which SQLite consults about each action of a statement that it prepares.
 
-The authorizer refuses statements that would commit rows on this host alone, or give other rows on each node. It also
-notes which tables a statement reads and writes. It is never removed or replaced, since that expires every prepared
+It refuses statements that would commit rows on this host only, or produce different rows on each node, and it records
+the tables that a statement reads and writes. It is never removed or replaced, because that would expire every prepared
 statement. Rule: host's write lock.
 """
 
@@ -19,47 +19,49 @@ from raftlog.state_machine.sqlite.virtual_tables import NONE, VirtualTables
 from raftlog.state_machine.transactions.table_schema import OWN_TABLES, OWN_TRIGGER_PREFIX
 
 _REFUSED_ACTIONS: Final = {
-    sqlite3.SQLITE_ATTACH: "ATTACH: what another file holds is not replicated; use a database alias of its own",
-    sqlite3.SQLITE_DETACH: "DETACH: no database can be attached here, so leave it out",
-    sqlite3.SQLITE_CREATE_TEMP_TABLE: "temporary tables go with the rollback that every commit makes here; use a CTE",
-    sqlite3.SQLITE_CREATE_TEMP_VIEW: "temporary views go with the rollback that every commit makes here; use a CTE",
-    sqlite3.SQLITE_CREATE_TEMP_TRIGGER: "temporary triggers go with the rollback that every commit makes here; do "
-    "their work in the application",
+    sqlite3.SQLITE_ATTACH: "ATTACH is not supported, because other files are not replicated; use a separate database alias",
+    sqlite3.SQLITE_DETACH: "DETACH is not supported, because no database can be attached",
+    sqlite3.SQLITE_CREATE_TEMP_TABLE: "temporary tables are not supported, because every commit rolls back locally; use a CTE",
+    sqlite3.SQLITE_CREATE_TEMP_VIEW: "temporary views are not supported, because every commit rolls back locally; use a CTE",
+    sqlite3.SQLITE_CREATE_TEMP_TRIGGER: (
+        "temporary triggers are not supported, because every commit rolls back locally; move their logic into the "
+        "application"
+    ),
 }
 _REFUSED_TRIGGER: Final = (
-    "triggers would fire again on every node, and this Python cannot switch them off; use Python 3.12 or newer, or do "
-    "their work in the application"
+    "triggers would fire again on every node, and this version of Python cannot disable them; use Python 3.12 "
+    "or newer, or move their logic into the application"
 )
 _ROW_ACTIONS: Final = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
 
 
 class Authorizer:
-    """The callback of one connection. StatementInterceptor sets the fields for each statement, with the connection's lock held.
+    """One connection's callback. Its attributes are set for each statement, with the connection's lock held.
 
-    As a context manager it takes that lock, and allows every action: the statements inside are raftlog's own. Nests.
+    As a reentrant context manager, it takes that lock and allows every action, for raftlog's own statements.
     """
 
     def __init__(self, lock: ConnectionLock) -> None:
-        # Only two methods are kept, since the lock itself refers to the connection. RowSink says why that would harm.
+        # Keep only two methods, because the lock itself refers to the connection. RowSink explains why that matters.
         self._acquire, self._release = lock.acquire, lock.release
-        # Whether a schema may have triggers: the state machine must keep them from firing again.
+        # Triggers are allowed only if the state machine can stop them from firing a second time.
         self.allows_triggers = can_switch_triggers_off()
         self._entered = 0  # how many `with` blocks are open
-        # The application's statement runs in a transaction that is ready to capture its rows.
+        # Whether the application's statement runs in a transaction that is ready to capture its rows.
         self.may_write = False
-        # This connection applies the log, and so it may write raftlog's own tables. Changes: ApplyPort.
+        # Whether this connection applies the log, and may therefore write to raftlog's own tables. ApplyPort sets it.
         self.applies = False
-        # The statement itself goes into the entry, so its rows need no triggers.
+        # Whether the statement is replicated as SQL, in which case its rows need no capture triggers.
         self.is_replayed = False
-        self.preparing: StatementInfo | None = None  # the application's present or last statement
-        # Modules of the transaction's new virtual tables. The callback adds, Transaction._reset() clears.
+        self.preparing: StatementInfo | None = None  # the application's current or most recent statement
+        # The modules of the virtual tables that this transaction created. Transaction._reset() clears it.
         self.modules: set[str] = set()
-        # Tables that have triggers. The callback adds to `missing` each other table that the statement writes to.
+        # The tables that have capture triggers. Any other table that the statement writes to is added to `missing`.
         self.captured: dict[str, int] = {}
         self.missing: set[str] = set()
-        # Tables whose rows nothing captures. SQLite guards its `shadows`: only their modules write to them.
+        # Tables whose rows are not captured. SQLite itself ensures that only their modules write to the `shadows`.
         self.virtual_tables: VirtualTables = NONE
-        # Why the last statement was refused; "": it was not. The callback sets it, and StatementInterceptor clears it.
+        # Why the last statement was refused, or "". The caller clears it before each statement.
         self.refusal = ""
 
     def __enter__(self) -> None:
@@ -87,24 +89,24 @@ class Authorizer:
             return sqlite3.SQLITE_OK
         if action in (sqlite3.SQLITE_SELECT, sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_RECURSIVE):
             return sqlite3.SQLITE_OK
-        words = self._refusal_of(action, first or "", second, info)
+        reason = self._refusal_of(action, first or "", second, info)
         if inner and first and info is not None and action in _ROW_ACTIONS:
             self._note_read_by(inner, first, info)
-        if not words:
+        if not reason:
             is_skipped = action == sqlite3.SQLITE_PRAGMA and pragmas.is_skipped(first or "", second)
             return sqlite3.SQLITE_IGNORE if is_skipped else sqlite3.SQLITE_OK
-        self.refusal = words
+        self.refusal = reason
         return sqlite3.SQLITE_DENY
 
     def _note_read_by(self, inner: str, table: str, info: StatementInfo) -> None:
-        """`inner`: a trigger or a view of the project's schema."""
+        """`inner` is the name of one of the project's triggers or views."""
         is_virtual = table in self.virtual_tables or (inner, table) in self.virtual_tables.own_rows
         if self.allows_triggers and table not in OWN_TABLES and not is_virtual:
             info.trigger_reads.add(table)
 
     def _refusal_of(self, action: int, first: str, second: str | None, info: StatementInfo | None) -> str:
         if action in _ROW_ACTIONS:
-            # A virtual table that is opened describes itself so. A statement cannot: SQLite itself refuses that.
+            # Opening a virtual table reports this action. A statement cannot do it, because SQLite itself refuses.
             is_description = action == sqlite3.SQLITE_UPDATE and first == "sqlite_master"
             return "" if is_description or first in self.virtual_tables.shadows else self._row_refusal(first, info)
         if action in _REFUSED_ACTIONS:
@@ -112,13 +114,13 @@ class Authorizer:
         if action == sqlite3.SQLITE_PRAGMA:
             return pragmas.refusal(first, second)
         if action == sqlite3.SQLITE_TRANSACTION and first != "ROLLBACK":
-            return f"{first} goes through Django's connection (atomic, commit())"
+            return f"{first} must go through Django's connection; use atomic() or commit()"
         if action == sqlite3.SQLITE_SAVEPOINT and not self.may_write:
-            return "savepoints go through Django's cursor, inside a transaction"
+            return "savepoints must go through Django's cursor, inside a transaction"
         if action in (sqlite3.SQLITE_ANALYZE, sqlite3.SQLITE_SAVEPOINT, sqlite3.SQLITE_TRANSACTION):
             return ""
         if info is None or not self._is_schema(info) or not self.may_write:
-            return "schema statements go through Django's cursor"
+            return "schema statements must go through Django's cursor"
         return self._schema_refusal(action, first, second, info)
 
     def _schema_refusal(self, action: int, first: str, second: str | None, info: StatementInfo) -> str:
@@ -132,27 +134,25 @@ class Authorizer:
         return ""
 
     def _is_schema(self, info: StatementInfo) -> bool:
-        """Whether this is a schema statement. A SELECT is one if it calls functions that write."""
+        """Return whether this is a schema statement. That includes a SELECT whose functions write."""
         return self.is_replayed and info.kind is not Kind.WRITE
 
     def _row_refusal(self, table: str, info: StatementInfo | None) -> str:
         if info is None or not self.may_write:
-            return f"rows of {table} are changed through Django's cursor only, which captures them"
+            return f"rows of {table} must be changed through Django's cursor, so that they are replicated"
         if self._is_schema(info):
             info.writes.add(table)
             return ""
         if table in OWN_TABLES:
-            return "" if self.applies else f"{table} belongs to raftlog, which alone writes to it; leave it out"
+            return "" if self.applies else f"{table} belongs to raftlog and cannot be written to directly"
         if table == "sqlite_sequence":
-            return "" if info.sets_sequence else "name sqlite_sequence in the statement that changes it"
+            return "" if info.sets_sequence else "a statement that changes sqlite_sequence must name it directly"
         if table.startswith("sqlite_"):
-            return f"{table} belongs to SQLite, which alone writes to it; leave it out"
+            return f"{table} belongs to SQLite and cannot be written to directly"
         if table in self.virtual_tables:
             return ""
         info.writes.add(table)
         if self.is_replayed or table in self.captured:
             return ""
         self.missing.add(table)
-        return (
-            f"table {table} has no triggers yet"  # no user sees this: StatementInterceptor makes them and runs it again
-        )
+        return f"table {table} has no triggers yet"  # never shown: the Writer installs them and retries

@@ -1,9 +1,9 @@
-"""The SQLite backend for Django: the stock one, whose transactions go through the log.
+"""Django's SQLite backend, extended so that its transactions are replicated through the log.
 
-ENGINE = "raftlog.backends.sqlite3". It has two OPTIONS more than the stock backend:
+ENGINE = "raftlog.backends.sqlite3" accepts two OPTIONS in addition to those of the stock backend:
 
-- "isolation": "serializable" (the default) or "snapshot";
-- "write_lock_timeout": seconds for which one transaction may hold the host's write lock (default 30; None: no limit).
+- "isolation": "serializable" (the default) or "snapshot".
+- "write_lock_timeout": how many seconds a transaction may hold the host's write lock (default 30, None for no limit).
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     introspection_class = overrides.DatabaseIntrospection
     ops_class = overrides.DatabaseOperations
     apply_port_class = ApplyPort
-    # Whether to make a missing database file: only the node does. open_apply_port() sets it, for good.
+    # Whether to create a missing database file, which only the node does. open_apply_port() sets it permanently.
     _makes_file = False
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -69,7 +69,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def connect(self) -> None:
         super().connect()
         wrappers.add(self)
-        # Signal handlers and the option init_command have run. They would run for the next connection, too.
+        # Settings made by signal handlers and init_command do not count, because every connection gets them.
         self.connection.transaction.has_own_settings = False
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> Connection:
@@ -84,22 +84,22 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return new
 
     def _close(self) -> None:
-        """Called by Django's close(). The raw connection stays open if it can serve as a new one: see kept.py."""
+        """Keep the raw connection open for reuse if it is as good as a new one (see kept.py)."""
         transaction: Transaction | None = self.connection and self.connection.transaction
         is_spoiled = self._makes_file or self.in_atomic_block or self.errors_occurred
-        # A test database, whose log holds the write lock, is removed after its close().
+        # A test database, whose log holds the write lock, is deleted after close().
         if transaction is None or is_spoiled or transaction.has_own_settings or transaction.log.holds_write_lock:
             super()._close()  # type: ignore[misc]
             return
         with self.wrap_database_errors:
-            transaction.rest()
+            transaction.prepare_for_reuse()
         kept.keep(self._opened_with, transaction)
 
     def _make_connection(self, *args: Any, **kwargs: Any) -> Connection:
         in_memory = self.is_in_memory_db()
         log = log_for(self.alias)
         path = "" if in_memory or str(self.settings_dict["NAME"]).startswith("file:") else self._path
-        # The stock backend makes a missing file. Here only the node may do that (rule: installed snapshots).
+        # Unlike the stock backend, only the node may create a missing file (rule: installed snapshots).
         if path and (self._makes_file or log.holds_write_lock):
             make_database(path)
         elif path and not is_complete(path):
@@ -124,13 +124,13 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             # In tests, there is no time limit by default.
             if not log.holds_write_lock or self._write_lock_timeout != DEFAULT_WRITE_LOCK_TIMEOUT:
                 transaction.write_lock_timeout = self._write_lock_timeout
-            transaction.is_of_node = self._makes_file
+            transaction.belongs_to_node = self._makes_file
             transactions.add(transaction)
         transaction.database.notice_cluster()
         return connection
 
     def _make_write_lock(self, unshared: str) -> WriteLock:
-        """`unshared`: a name for a database that no other connection can see."""
+        """`unshared` names the lock if no other connection can see the database."""
         name = str(self.settings_dict["NAME"])
         if self.is_in_memory_db():
             return WriteLock(unshared if name == ":memory:" else name, in_memory=True)
@@ -138,7 +138,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     @contextlib.contextmanager
     def host_write_lock(self) -> Iterator[None]:
-        """See BackendPort. The node goes before writers that wait."""
+        """See BackendPort. The node has priority over waiting writers."""
         with contextlib.closing(self._make_write_lock(":memory:")) as write_lock:
             write_lock.goes_first = True
             write_lock.take()
@@ -155,7 +155,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return cursor
 
     def forked(self) -> None:
-        """In a forked child: close the connection that the thread has inherited, unless a transaction is open."""
+        """In a forked child, close the inherited connection unless it has an open transaction."""
         if self.connection is None or self.in_atomic_block or self.is_in_memory_db():
             return
         if self.connection.transaction.state is State.IDLE:
@@ -187,7 +187,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     @contextlib.contextmanager
     def replaying(self) -> Iterator[None]:
-        """Inside, each statement goes into the entry as such (rule: schema entries)."""
+        """Replicate each statement in this block as SQL rather than as rows (rule: schema entries)."""
         self.ensure_connection()
         interceptor: StatementInterceptor = self.connection.interceptor
         interceptor.replays_next = True
@@ -197,7 +197,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             interceptor.replays_next = False
 
     def reserve_automatic_keys(self, table: str, count: int) -> None:
-        """Reserve so many keys, if the transaction may still wait for the log."""
+        """Reserve `count` keys, provided that the transaction can still wait for the log."""
         self.ensure_connection()
         self.connection.interceptor.keys.reserve(table, count)
 

@@ -1,12 +1,12 @@
-"""Capture: records the rows that a transaction changes, for its entry in the log (rule: order of changes).
+"""Records the rows that a transaction changes, for its log entry (rule: order of changes).
 
-TEMP triggers hand each changed row to a function of the connection. A table has no such triggers before the first
-statement that writes to it. The authorizer refuses that statement, StatementInterceptor has the triggers made, and SQLite prepares
-the statement again. So a foreign key's action, an upsert or a view needs no code of its own. A rollback takes back the
-triggers that its transaction made.
+TEMP triggers pass each changed row to an SQL function, so foreign key actions, upserts and views need no special
+handling. The triggers are created on demand: the authorizer refuses the first statement that writes to a table, the
+Writer installs the triggers, and SQLite prepares the statement again. A rollback removes any triggers that its
+transaction created.
 
-This rests on three facts of SQLite. Without recursive_triggers, REPLACE deletes rows that no trigger sees
-(replaced.py). A function takes at most 127 arguments, so a wide row comes in parts. An AFTER trigger sees values as
+This relies on three properties of SQLite. Without recursive_triggers, no trigger sees the rows that REPLACE deletes
+(replaced.py). A function takes at most 127 arguments, so a wide row arrives in parts. An AFTER trigger sees values as
 they are stored.
 """
 
@@ -28,7 +28,7 @@ from raftlog.state_machine.sqlite.schema import Schema, Table
 from raftlog.state_machine.transactions.table_schema import UnsupportedTable, quoted
 from raftlog.state_machine.transactions.write_set import DELETE, INSERT, UPDATE, Assigned, Captured, is_same
 
-# So many changes are measured at a time against the limit on a transaction's size.
+# The transaction size limit is checked each time this many changes have accumulated.
 _MEASURED: Final = 256
 _ON_INSERT, _ON_UPDATE, _ON_DELETE = "raftlog_i", "raftlog_u", "raftlog_d"
 _TRIGGERS_LIKE: Final = "SELECT name FROM sqlite_temp_master WHERE type = 'trigger' AND name GLOB ?"
@@ -37,7 +37,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def table_schema_of(schema: Schema, table: str) -> Table | None:
-    """None for a view, and for a table that is missing or cannot be written. Its statement will say what is wrong."""
+    """Return None for a view or a missing or unsupported table. The statement itself will raise any error."""
     try:
         return schema.table(table)
     except (KeyError, UnsupportedTable):
@@ -45,7 +45,7 @@ def table_schema_of(schema: Schema, table: str) -> Table | None:
 
 
 def trigger_statements(number: int, table_schema: Table) -> Iterator[str]:
-    """CREATE statements for the triggers of one table. The function knows the table by `number`."""
+    """Yield the CREATE statements for a table's triggers. `number` identifies the table to the SQL functions."""
     table = quoted(table_schema.name)
     old = [f"OLD.{quoted(column)}" for column in table_schema.columns]
     new = [f"NEW.{quoted(column)}" for column in table_schema.columns]
@@ -66,7 +66,7 @@ def trigger_statements(number: int, table_schema: Table) -> Iterator[str]:
 
 
 def changed_rows(changes: Iterable[Captured], table_schemas: Mapping[int, Table]) -> Iterator[tuple[Table, Any, Any]]:
-    """The shape, the old image and the new image of each changed row. An image is None where there is no such row."""
+    """Yield the table, old image and new image of each changed row. An insert has no old image, a delete no new one."""
     for change in changes:
         if not isinstance(change, tuple):
             continue
@@ -79,36 +79,34 @@ def changed_rows(changes: Iterable[Captured], table_schemas: Mapping[int, Table]
 class RowSink:
     """Receives rows from the triggers, with the connection's lock held.
 
-    It must not refer to the connection. SQLite keeps the functions, and with them this object, as long as the
-    connection lives. Python's garbage collector cannot see that reference, and would never free such a circle.
+    It must not refer to the connection. SQLite keeps the functions, and therefore this object, alive for as long as the
+    connection. Python's garbage collector cannot see that reference, so it would never free the cycle.
     """
 
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes  # ApplyPort lifts the limit while the connection applies the log.
-        # Whether changed rows are ignored: raftlog itself changes them, or a statement that is replayed does. If
-        # neither this nor `enabled` is set, a changed row is an error. Changes: muting(), StatementInterceptor._replay().
+        # Whether changed rows are ignored, because raftlog itself or a replayed statement is changing them. If neither
+        # this nor `enabled` is set, a changed row is an error.
         self.muted = False
-        # Number of a table's triggers -> the shape of its rows. Changes: Capture, Transaction.pause().
+        # Trigger number -> its table. Capture and Transaction.pause() maintain it.
         self.table_schemas: dict[int, Table] = {}
         self.clear()
 
     def clear(self, *, enabled: bool = False) -> None:
-        self.changes: list[
-            Captured
-        ] = []  # in order, without undone ones; StatementInterceptor, Capture and pause() add, too
-        # Whether changed rows are recorded: a transaction writes. Changes: as `muted`, and Transaction.pause().
+        self.changes: list[Captured] = []  # in order, without those that were undone
+        # Whether changed rows are recorded, which is the case while a transaction is writing.
         self.enabled = enabled
-        # Raised inside a trigger. SQLite hides it behind an error of its own; StatementInterceptor raises it again.
+        # An error raised inside a trigger. SQLite replaces it with its own, so Writer.fail() re-raises it.
         self.error: Exception | None = None
-        # The values of a wide row that have come so far: see on_part().
+        # The values of a wide row received so far (see on_part()).
         self._parts: tuple[Any, ...] = ()
-        # Number of a table's triggers -> the rows that the next written row would replace.
+        # Trigger number -> the rows that the next written row would replace.
         self._met: dict[int, list[tuple[Any, ...]]] = {}
-        # Number of a table's triggers -> the watched columns that its next update sets.
+        # Trigger number -> the watched columns that the next update sets.
         self._assigned: dict[int, set[int]] = {}
-        # How many of `changes` were measured, from the first on.
+        # How many of `changes` have been measured.
         self._measured = 0
-        # The size of all that were measured, also of those that were undone since.
+        # The total size of the measured changes, including any that were undone later.
         self._bytes = 0
 
     def on_row(self, operation: int, table: int, *values: Any) -> None:
@@ -136,7 +134,7 @@ class RowSink:
             self._assigned.setdefault(table, set()).add(position)
 
     def on_writing(self, table: int) -> None:
-        """The next row of the table may be written. The row before it was not, so it replaced nothing."""
+        """Called before each row is written. Any pending matches belong to a skipped row, which replaced nothing."""
         self._met.pop(table, None)
 
     def on_met(self, table: int, *values: Any) -> None:
@@ -148,7 +146,7 @@ class RowSink:
         if not self.muted:
             name = self.table_schemas[table].name
             self.error = NotReplicable(
-                f"a row of {name} was changed outside of a transaction of this backend; use Django's cursor"
+                f"a row of {name} was changed outside a replicated transaction; use Django's cursor"
             )
             raise self.error
 
@@ -161,7 +159,7 @@ class RowSink:
 
     @contextmanager
     def muting(self) -> Iterator[None]:
-        """Inside, changed rows are ignored."""
+        """Ignore changed rows within this block."""
         was_enabled, self.enabled, self.muted = self.enabled, False, True
         try:
             yield
@@ -169,7 +167,7 @@ class RowSink:
             self.enabled, self.muted = was_enabled, False
 
     def cut(self, length: int) -> None:
-        """Forget all but the first `length` changes: SQLite has undone the others."""
+        """Discard all but the first `length` changes, because SQLite has undone the rest."""
         del self.changes[length:]
         self._parts = ()
         self._met.clear()
@@ -178,9 +176,9 @@ class RowSink:
 
 
 class Capture:
-    """The changes of one connection's transaction, in order, and the triggers that record them.
+    """The ordered changes of one connection's transaction, and the triggers that record them.
 
-    `sink.changes` holds (operation, table number, values) and, between them, statements that are replayed. Callers hold
+    `sink.changes` holds (operation, table number, values) tuples, interleaved with replayed statements. Callers hold
     the connection's lock.
     """
 
@@ -189,32 +187,32 @@ class Capture:
         self._cursor.row_factory = None
         self.schema = Schema(connection)
         self.sink = RowSink(max_bytes)
-        self.installed: dict[str, int] = {}  # table -> number of its triggers; 0 for a view, which has none
+        self.installed: dict[str, int] = {}  # table -> trigger number, or 0 for a view, which has none
         self._numbers = itertools.count(1)
-        self._untried: dict[str, int] = {}  # as `installed`, for add_rows()
-        # Whether triggers were made or dropped since the last rolled_back() or committed().
+        self._fast_numbers: dict[str, int] = {}  # like `installed`, but for add_rows()
+        # Whether triggers have been created or dropped since the last rolled_back() or committed().
         self._dirty = False
-        self._version = -1  # the schema_version for which the triggers were made
+        self._version = -1  # the schema_version that the triggers were created for
         connection.create_function("raftlog_capture", -1, self.sink.on_row)
         connection.create_function("raftlog_part", -1, self.sink.on_part)
         connection.create_function("raftlog_writing", 1, self.sink.on_writing)
         connection.create_function("raftlog_sets", 2, self.sink.on_sets)
         connection.create_function("raftlog_met", -1, self.sink.on_met)
-        self._is_recursive: bool | None = None  # PRAGMA recursive_triggers, as set last
-        # Whether install() makes the triggers of replaced.py, too.
+        self._is_recursive: bool | None = None  # the last value set for PRAGMA recursive_triggers
+        # Whether install() also creates the triggers from replaced.py.
         self.sees_replaced = False
-        # Whether only the present transaction needs those: see_replaced() sets it, and the next renew() drops them.
+        # Whether only the current transaction needs those. see_replaced() sets this, and renew() then drops them.
         self._has_replaced = False
 
     def add_rows(self, table_schema: Table, images: Iterable[Sequence[Any]]) -> None:
-        """Record new rows that SQLite has not seen yet. No trigger has the number of their table."""
-        number = self._untried.setdefault(table_schema.name, -1 - len(self._untried))
+        """Record new rows that SQLite has not seen yet, under a table number that no trigger uses."""
+        number = self._fast_numbers.setdefault(table_schema.name, -1 - len(self._fast_numbers))
         self.sink.table_schemas[number] = table_schema
         for image in images:
             self.sink.changes.append((INSERT, number, tuple(image)))
 
     def check_foreign_keys(self) -> None:
-        """Raises IntegrityError. SQLite checks deferred foreign keys at COMMIT, which never comes (rule: apply results)."""
+        """Check deferred foreign keys, which SQLite would check only on COMMIT (rule: apply results)."""
         check = References(self._cursor, self.schema)
         for table_schema, old, new in changed_rows(self.sink.changes, self.sink.table_schemas):
             if not table_schema.foreign_keys and not check.referring_to(table_schema.name):
@@ -224,11 +222,11 @@ class Capture:
                 check.removed(table_schema, old, changed)
             if new is not None:
                 check.written(table_schema, new, changed)
-        if words := check.dangling():
-            raise IntegrityError(f"FOREIGN KEY constraint failed: {words}")
+        if reason := check.dangling():
+            raise IntegrityError(f"FOREIGN KEY constraint failed: {reason}")
 
     def install(self, table: str) -> None:
-        """Make the triggers of a table. Raises UnsupportedTable, KeyError."""
+        """Create a table's triggers. Raises UnsupportedTable or KeyError."""
         if self.schema.is_view(table):  # its INSTEAD OF triggers change rows of tables, which are captured
             self.installed[table] = 0
             return
@@ -257,20 +255,20 @@ class Capture:
             self._cursor.execute(f"PRAGMA recursive_triggers = {'ON' if on else 'OFF'}")
 
     def see_replaced(self) -> None:
-        """The next statement may replace rows."""
+        """Prepare to capture the rows that the next statement replaces."""
         if not self.sees_replaced and self.schema.has_triggers():
             self.drop()
             self.sees_replaced = self._has_replaced = True
 
     def drop(self) -> None:
-        """Drop all triggers, and forget the shapes of tables: the schema has changed, or will now."""
+        """Drop all triggers and forget the table schemas, because the schema has changed or is about to."""
         for number in self.installed.values():
             for (name,) in self._cursor.execute(_TRIGGERS_LIKE, (f"raftlog_*_{number}",)).fetchall():
                 self._cursor.execute(f'DROP TRIGGER IF EXISTS temp."{name}"')
         self.installed = {}
         self.schema.forget()
         self._dirty = True
-        self._set_recursion(on=False)  # the statement may make a trigger, and then fire it
+        self._set_recursion(on=False)  # the statement may create a trigger and then fire it
 
     def sync(self) -> None:
         """Find out which triggers exist after a rollback to a savepoint."""
@@ -280,19 +278,19 @@ class Capture:
         numbers = [int(name.rpartition("_")[2]) for (name,) in names]
         self.installed = {self.sink.table_schemas[number].name: number for number in numbers}
         self.schema.forget()
-        if numbers:  # the rollback may have brought triggers back, but not the settings that drop() has changed
+        if numbers:  # the rollback may have restored triggers, but not the settings that drop() changed
             self._set_recursion(on=not self.schema.has_triggers())
             self.sees_replaced = bool(self._cursor.execute(_TRIGGERS_LIKE, ("raftlog_bi_*",)).fetchall())
 
     def rolled_back(self) -> None:
-        """Make the triggers again that the transaction's rollback took away. Outside a transaction, they stay."""
+        """Recreate the triggers that the rollback removed. They are now outside a transaction, so they persist."""
         if not self._dirty:
             return
         wanted = set(self.installed)
         self.sync()
         self.renew()
         for table in sorted(wanted - set(self.installed)):
-            with suppress(KeyError, UnsupportedTable):  # the transaction had made the table, or made it anew
+            with suppress(KeyError, UnsupportedTable):  # the transaction had created or rebuilt the table
                 self.install(table)
         self._forget_old_schemas()
 
@@ -304,16 +302,17 @@ class Capture:
         }
 
     def committed(self) -> None:
-        """The state machine has committed a transaction: its triggers stay, and fit the schema."""
+        """Note that the state machine has committed a transaction, so its triggers persist and match the schema."""
         if self._dirty:
             self.schema.refresh()
             self._version = self.schema.version
             self._forget_old_schemas()
 
     def renew(self) -> None:
-        """Drop the triggers if the schema has changed since they were made. Outside a transaction, with the write lock.
+        """Drop the triggers if the schema has changed. Call this outside a transaction, holding the write lock.
 
-        Triggers that an earlier transaction made for its REPLACE go, too: not every table can have them.
+        Triggers that an earlier transaction created for a REPLACE are dropped too, because not every table supports
+        them.
         """
         self.schema.refresh()
         has_moved = self._version != self.schema.version
@@ -324,10 +323,10 @@ class Capture:
             self.sees_replaced = self._has_replaced = False
 
     def drop_all(self) -> None:
-        """As drop(), also for tables that another connection has dropped or renamed. Outside a transaction.
+        """Like drop(), but include tables that another connection dropped or renamed. Call outside a transaction.
 
-        DROP TRIGGER does not find the triggers of such a table, and ALTER TABLE fails on them. They would fire again
-        for the next table of that name. A change of temp_store gives this connection an empty temporary schema.
+        DROP TRIGGER cannot find the triggers of such a table, yet ALTER TABLE fails on them, and they would fire for
+        the next table with that name. Changing temp_store gives this connection an empty temporary schema.
         """
         (store,) = self._cursor.execute("PRAGMA temp_store").fetchone()
         for other in (1 if store != 1 else 2, store):

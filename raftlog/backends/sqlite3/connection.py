@@ -1,4 +1,4 @@
-"""Cursors and the raw connection: every statement goes through StatementInterceptor, whichever API the application uses."""
+"""The raw connection and its cursors, which send every statement through the StatementInterceptor."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from raftlog.client.exceptions import NotReplicable
 
 
 class GuardedCursor(sqlite3.Cursor):
-    """A cursor whose statements go through StatementInterceptor, which resets both fields for each statement.
+    """A cursor whose statements go through the StatementInterceptor, which calls clear() before each one.
 
-    The callers of run(), read_ahead() and lose() hold the connection's lock. The other methods take it.
+    Callers of run(), read_ahead() and lose() hold the connection's lock. The fetch methods take it themselves.
     """
 
     connection: Connection
-    # The rest of a result that was read ahead; None: the rows are still in SQLite.
+    # The remaining rows of a result that was read ahead, or None if they are still in SQLite.
     _rows: Iterator[Any] | None = None
-    # Why the rest of the result cannot be fetched; None: it can. lose() sets it.
+    # The error that lose() recorded, if the rest of the result cannot be fetched.
     _loss: Exception | None = None
     # The number of rows that the insert fast path added, or None if SQLite ran the statement.
     _inserted: int | None = None
@@ -42,7 +42,7 @@ class GuardedCursor(sqlite3.Cursor):
         return self
 
     def executescript(self, script: str) -> GuardedCursor:
-        # As the sqlite3 module does: commit the open transaction first. Then each statement stands alone.
+        # Like the sqlite3 module, commit any open transaction first and then run each statement in autocommit mode.
         self.connection.commit()
         statement = ""
         for part in script.split(";"):
@@ -56,7 +56,7 @@ class GuardedCursor(sqlite3.Cursor):
         return self
 
     def run(self, sql: str, parameters: Any) -> None:
-        """Give the statement to SQLite. On its way here, this cursor's last result may have been read ahead."""
+        """Pass the statement to SQLite, discarding any previous result that was read ahead in the meantime."""
         self.clear()
         super().execute(sql, parameters)
 
@@ -69,15 +69,15 @@ class GuardedCursor(sqlite3.Cursor):
         self._rows, self._inserted = zip(keys), len(keys)
 
     def read_ahead(self) -> None:
-        """Fetch the rest of the result, so that its statement pins no snapshot any more."""
+        """Fetch the rest of the result, so that its statement no longer pins a snapshot."""
         if self._rows is None and self._loss is None:
             with contextlib.suppress(sqlite3.ProgrammingError):  # the cursor is closed, and pins nothing
                 self._rows = iter(super().fetchall())
 
     def lose(self, loss: Exception) -> None:
-        """An interrupt has ended the statement. The application must not take its first rows for all rows."""
+        """Make further fetches raise `loss`, so that an interrupted result is not mistaken for a complete one."""
         if self._rows is None:
-            with contextlib.suppress(sqlite3.Error):  # the interrupt: it ends the statement
+            with contextlib.suppress(sqlite3.Error):  # the interrupt, which ends the statement
                 super().fetchone()
             self._loss = loss
 
@@ -118,14 +118,14 @@ class Cursor(SQLiteCursorWrapper, GuardedCursor):  # type: ignore[misc]  # Guard
 
 
 class Connection(sqlite3.Connection):
-    """The raw connection. Its shortcuts make guarded cursors, too."""
+    """The raw connection. Its shortcut methods also use guarded cursors."""
 
     # DatabaseWrapper sets both right after opening the connection.
     interceptor: Any  # a StatementInterceptor
     transaction: Any  # its Transaction
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
-        # raftlog's own cursors, and the application's. Unlike a WeakSet, such a set can be copied by any thread.
+        # raftlog's own cursors and the application's. Unlike a WeakSet, these sets can be copied from any thread.
         self._own: set[weakref.ref[Any]] = set()
         self._given: set[weakref.ref[Any]] = set()
         super().__init__(*arguments, **keywords)
@@ -139,7 +139,7 @@ class Connection(sqlite3.Connection):
     def given_cursors(self) -> Iterator[GuardedCursor]:
         return filter(None, map(call, self._given.copy()))
 
-    # The sqlite3 module's versions of these make their cursor in C, and do not call the cursor() above.
+    # The sqlite3 module's versions of these methods create their cursor in C, without calling cursor() above.
     def execute(self, sql: str, parameters: Any = ()) -> Any:
         return self.cursor().execute(sql, parameters)
 
@@ -154,7 +154,7 @@ class Connection(sqlite3.Connection):
         self.transaction.rollback()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> Literal[False]:
-        # The sqlite3 module's own would end SQLite's transaction, and leave the captured changes for the next commit.
+        # The inherited method would end SQLite's transaction but leave the captured changes for the next commit.
         (self.commit if kind is None else self.rollback)()
         return False
 
@@ -163,11 +163,11 @@ class Connection(sqlite3.Connection):
 
     def blobopen(self, *arguments: Any, readonly: bool = False, **keywords: Any) -> Any:
         if not readonly:
-            raise NotReplicable("blobopen() writes without triggers, so raftlog cannot capture it; use readonly=True")
+            raise NotReplicable("raftlog cannot capture writes through blobopen(); use readonly=True")
         return super().blobopen(*arguments, readonly=True, **keywords)
 
     def reset(self) -> None:
-        """The application has closed the connection. Undo its cursors and settings, for the next user (kept.py)."""
+        """Close the application's cursors and undo its settings, so that the connection can be reused (kept.py)."""
         for cursor in self.given_cursors():
             cursor.close()
         self.row_factory, self.text_factory = None, str
@@ -180,8 +180,8 @@ class Connection(sqlite3.Connection):
             self.transaction.close()
 
     def close_files(self) -> None:
-        """SQLite keeps the files of a closed connection open until its last statement has ended."""
+        """Close all cursors first, because SQLite keeps a connection's files open until its last statement ends."""
         for cursor in filter(None, map(call, self._own | self._given)):
-            sqlite3.Cursor.close(cursor)  # without the lock: in a forked child, its holder does not exist
+            sqlite3.Cursor.close(cursor)  # without the lock, whose holder does not exist in a forked child
         self._own, self._given = set(), set()
         super().close()

@@ -1,9 +1,10 @@
-"""One lock for each connection, held by every use of it, and the deadline of a transaction that writes.
+"""The lock that guards every use of a connection, and the deadline for a writing transaction.
 
-SQLite calls back into Python (authorizer, capture) while it keeps other threads out of the connection. A second thread
-could then wait for the connection with the interpreter's lock, while the first waits for that lock. Both would hang,
-and keep the host's write lock. So a thread uses a connection only with this lock. Without it, a thread may only call
-interrupt(). Rules: host's write lock, one lock.
+SQLite calls back into Python (the authorizer and capture) while it holds the connection's mutex. A second thread could
+then wait for that mutex while holding the GIL, while the first waits for the GIL. Both would hang without releasing the
+host's write lock. A thread must therefore hold this lock for anything other than interrupt().
+
+Rules: host's write lock, one lock.
 """
 
 from __future__ import annotations
@@ -14,14 +15,14 @@ from typing import Any, TypeVar
 
 Result = TypeVar("Result")
 
-# A forking thread holds the gate. Threads pass it to open a connection, and to go back into SQLite.
+# A forking thread holds the gate. Other threads must pass it to open a connection or to re-enter SQLite.
 gate = threading.Lock()
 
 
 class ConnectionLock:
-    """The lock of one connection. Nests. `on_error` sees each error that leaves a `with`, and may raise another."""
+    """A connection's reentrant lock. `on_error` sees each error that leaves a `with` block, and may replace it."""
 
-    # A query takes the lock four times, so `__enter__` is the RLock's own function.
+    # A query takes the lock four times, so `__enter__` is the RLock's own method for speed.
     __slots__ = ("__enter__", "_lock", "_on_error", "acquire", "is_outside", "release")
 
     def __init__(self, on_error: Callable[[BaseException], None]) -> None:
@@ -29,11 +30,11 @@ class ConnectionLock:
         self.__enter__ = self.acquire = self._lock.acquire
         self.release = self._lock.release
         self._on_error = on_error
-        # The holder is not inside SQLite, so other threads may fork. outside() sets it, and clears it under the gate.
+        # The holder is not inside SQLite, so other threads may fork. outside() clears this while holding the gate.
         self.is_outside = False
 
     def outside(self, wait: Callable[..., Result], *arguments: Any, **keywords: Any) -> Result:
-        """Call a function that does not use SQLite. The caller holds this lock, and none of SQLite's own."""
+        """Call a function that does not use SQLite. The caller holds this lock, but none of SQLite's own."""
         self.is_outside = True
         try:
             return wait(*arguments, **keywords)
@@ -50,31 +51,31 @@ class ConnectionLock:
 
 
 class Deadline:
-    """Ends one transaction that has held the host's write lock for too long."""
+    """Aborts a transaction that has held the host's write lock for too long."""
 
     def __init__(self, lock: ConnectionLock, interrupt: Callable[[], None], expire: Callable[[], None]) -> None:
         self._lock = lock
         self._interrupt = interrupt
         self._expire = expire
         # `_is_on` changes only with both locks held, so either is enough to read it. The guard is held during an
-        # interrupt, so that no interrupt comes after end().
+        # interrupt, so that none can arrive after end().
         self._guard = threading.Lock()
         self._is_on = True
-        # passed() has interrupted a statement. Invariant: stays true, also after the end of the transaction.
+        # Whether passed() has interrupted a statement. It stays true after the transaction ends.
         self.has_interrupted = False
 
     def end(self) -> None:
-        """The transaction ends, or has no limit any more. Called with the connection's lock held."""
+        """Cancel the deadline. The caller holds the connection's lock."""
         with self._guard:
             self._is_on = False
 
     def expire_if_passed(self) -> None:
-        """Before the next statement: an interrupt does not reach one that is short. With the connection's lock held."""
+        """Call this before each statement, holding the connection's lock, because an interrupt can miss a short one."""
         if self._is_on and self.has_interrupted:
             self._expire()
 
     def passed(self) -> bool:
-        """The watchdog's thread calls this when the time is over, and again while it returns True."""
+        """Called by the watchdog thread when the time is up, and repeatedly for as long as it returns True."""
         if self._lock.acquire(blocking=False):
             try:
                 if self._is_on:

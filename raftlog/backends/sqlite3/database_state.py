@@ -38,18 +38,16 @@ class DatabaseState:
         self._enforced: bool | None = None  # PRAGMA foreign_keys, or None if unknown
 
     def counted_column(self, table: str) -> str:
-        """The column whose keys come from a counter (AUTOINCREMENT), as Django's automatic keys do; "": none."""
+        """Return the table's AUTOINCREMENT column, which Django uses for an AutoField, or "" if it has none."""
         with self._authorizer:
             table_schema = table_schema_of(self._schema, table)
         return table_schema.autoincrement if table_schema else ""
 
     def notice_cluster(self) -> bool:
-        """Whether an installed snapshot has made this another cluster's database since the last call.
+        """Return whether an installed snapshot has switched the database to another cluster since the last call.
 
-        Blocks of keys are void then, since that cluster's log does not have their reservations. A snapshot moves
-        schema_version, as every schema change does. So this costs one PRAGMA while nothing happens.
-
-        Rule: installed snapshots.
+        Reserved keys are then invalid, because that cluster's log does not contain their reservations. A snapshot
+        changes schema_version, so in the usual case this costs a single PRAGMA (rule: installed snapshots).
         """
         with self._authorizer:
             (version,) = self._cursor.execute("PRAGMA main.schema_version").fetchone()
@@ -61,7 +59,7 @@ class DatabaseState:
         return before not in ("", self._noticed_cluster)
 
     def foreign_keys_enforced(self) -> bool:
-        """PRAGMA foreign_keys, which no transaction can change."""
+        """Return PRAGMA foreign_keys, which cannot change during a transaction."""
         if self._enforced is None:
             with self._authorizer:
                 self._enforced = bool(self._cursor.execute("PRAGMA foreign_keys").fetchone()[0])
@@ -71,7 +69,7 @@ class DatabaseState:
         self._enforced = None
 
     def key_epoch(self, table: str, positions: Recent | None = None) -> int:
-        """Index of the last entry that set back the table's counter of keys. `positions` saves a query."""
+        """Return the index of the last entry that reset the table's key counter. Passing `positions` saves a query."""
         with self._authorizer:
             if not self.tables_exist():
                 return 0
@@ -81,7 +79,7 @@ class DatabaseState:
             return self._epochs[table][1]
 
     def tables_exist(self) -> bool:
-        """Whether the open snapshot has raftlog's tables. They never go away."""
+        """Return whether raftlog's tables exist in the open snapshot. Once created, they are never dropped."""
         if not self._has_tables:
             sql = "SELECT 1 FROM main.sqlite_master WHERE name = 'raftlog_tables'"
             self._has_tables = bool(self._cursor.execute(sql).fetchall())

@@ -39,7 +39,7 @@ class References(ForeignKeyCheck):
         return (suspect for suspect in self._suspects if self._dangles(*suspect))
 
     def before_statement(self) -> None:
-        """Before a schema statement: drop all references that hold, since the statement may rename their tables."""
+        """Discard the references that are valid, because the next schema statement may rename their tables."""
         self._suspects = {suspect: None for suspect in self._suspects if self._dangles(*suspect)}
         self._may_be_renamed = True
 
@@ -55,7 +55,7 @@ class References(ForeignKeyCheck):
 
 
 def has_row(cursor: sqlite3.Cursor, table: str, columns: Sequence[str], values: tuple[Any, ...]) -> bool:
-    """Whether a row has these values."""
+    """Return whether any row has these values."""
     where = " AND ".join(f"{quoted(column)} = ?" for column in columns)
     return bool(cursor.execute(f"SELECT 1 FROM main.{quoted(table)} WHERE {where} LIMIT 1", values).fetchall())
 
@@ -71,7 +71,7 @@ class SqliteEntry(TransactionEntry):
     copies: Copies | None = None
 
     def switch_triggers(self, *, on: bool) -> None:
-        """Switch the schema's own triggers. They are on for statements only. A change expires prepared statements."""
+        """Switching triggers expires the connection's prepared statements, so do it only when necessary."""
         if on and self.copies:
             self.copies.drop()
             switch_triggers(self.cursor.connection, on=True)
@@ -82,7 +82,7 @@ class SqliteEntry(TransactionEntry):
             self.copies.make(self.schema.virtual_tables, self._may_fire)
 
     def _has_triggers(self) -> bool:
-        """Whether triggers would write rows that the entry has."""
+        """Return whether triggers would write rows that the entry already contains."""
         if self.is_schema:
             return self.schema.has_triggers()
         triggered = self.schema.triggered
@@ -134,18 +134,18 @@ class SqliteEntry(TransactionEntry):
         width = len(table_schema.key)
         keys = self.written.setdefault(name, set())
         refers = self.checks_references and bool(self.references.referring_to(name))
-        doomed, images, difference = [], [], 0
+        removed, images, difference = [], [], 0
         for row in step.rows:
             key = row[:width]
             old = self._old_image(table_schema, key, row[width])
             difference -= row_number(old)
-            doomed.append(key)
+            removed.append(key)
             images.append(old)
             if refers:
                 self.references.removed(table_schema, old)
-        self.cursor.executemany(table_schema.delete_by_key(), doomed)
-        keys.update(map(tuple[Any, ...], doomed))
-        self.changes.add(DELETE, table_schema, [tuple(key) for key in doomed])
+        self.cursor.executemany(table_schema.delete_by_key(), removed)
+        keys.update(map(tuple[Any, ...], removed))
+        self.changes.add(DELETE, table_schema, [tuple(key) for key in removed])
         self.values.add(table_schema, images)
         self._fold(name, difference)
 
@@ -153,17 +153,18 @@ class SqliteEntry(TransactionEntry):
         found = self.cursor.execute(table_schema.select_by_key(), key).fetchall()
         if len(found) != 1:
             row = (table_schema.name, tuple(key)) if before else None
-            raise Refused(ApplyStatus.CONFLICT, f"row {key!r} of table {table_schema.name} is gone", row)
+            raise Refused(ApplyStatus.CONFLICT, f"row {key!r} of table {table_schema.name} no longer exists", row)
         if self.compares_old and before and row_hash(found[0]) != before:
-            words = f"row {key!r} of table {table_schema.name} is not as the transaction saw it"
-            raise Refused(ApplyStatus.CONFLICT, words, (table_schema.name, tuple(key)))
+            reason = f"row {key!r} of table {table_schema.name} differs from what the transaction saw"
+            raise Refused(ApplyStatus.CONFLICT, reason, (table_schema.name, tuple(key)))
         image: tuple[Any, ...] = found[0]
         return image
 
     def statement(self, step: Statement) -> None:
         self.references.before_statement()
         with pragmas_set(self.cursor, step.settings):
-            self.cursor.execute(step.sql, step.parameters).fetchall()  # functions of each row may write
+            # Fetch all rows, because their functions may write.
+            self.cursor.execute(step.sql, step.parameters).fetchall()
         self.schema.forget()
         self.references.forget()
 
@@ -180,7 +181,6 @@ class SqliteEntry(TransactionEntry):
             self.set_back.add(step.table)
 
     def first_free_key(self, table_schema: Any) -> int | None:
-        """None: the table has no counter of automatic keys."""
         if not table_schema.autoincrement:
             return None
         sql = f"SELECT max({quoted(table_schema.autoincrement)}) FROM main.{quoted(table_schema.name)}"

@@ -28,13 +28,13 @@ from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.versions import Recent
 from raftlog.state_machine.transactions.write_set import FAST_INSERT, FORMAT, Inserts, Value, WriteSet, encode_write_set
 
-# The checks that Django's own fields bring. They may refuse a row, but they raise no other error.
+# The CHECK constraints of Django's own fields. They can reject a row, but cannot raise any other error.
 _FIELD_CHECKS: Final = re.compile(r'CHECK \(("\w+" >= 0|\(JSON_VALID\("\w+"\) OR "\w+" IS NULL\))\)')
-# ON CONFLICT lets an INSERT pass without its row, or removes another row. Any other CHECK may raise an error.
+# ON CONFLICT lets an INSERT skip its row or remove another one. Any other CHECK could raise an arbitrary error.
 _UNCERTAIN: Final = re.compile(r"\b(ON\s+CONFLICT|CHECK)\b", re.IGNORECASE)
-# These words refuse a row for its own values, as NOT NULL does.
+# Like NOT NULL, these can reject a row because of its own values.
 _REFUSES: Final = re.compile(r"\b(CHECK|STRICT)\b", re.IGNORECASE)
-_DIGITS: Final = 15  # of a decimal number that a float holds exactly
+_DIGITS: Final = 15  # decimal digits that a float represents exactly
 _MAX_KEY: Final = 2**63 - 1
 
 
@@ -52,9 +52,9 @@ class PlainInsert(NamedTuple):
 
 
 def stored(value: Any, affinity: str) -> Value:
-    """The value that a column keeps if `value` is a parameter of an INSERT. Raises Uncertain."""
+    """Return the value that a column stores when `value` is a parameter of an INSERT. Raises Uncertain."""
     if type(value) is Decimal:
-        value = str(value)  # as Django's adapter for sqlite3
+        value = str(value)  # like Django's sqlite3 adapter
     kind = type(value)
     if value is None or kind is bytes:
         return value  # type: ignore[no-any-return]
@@ -71,7 +71,7 @@ def stored(value: Any, affinity: str) -> Value:
 
 
 def _as_number(text: str, affinity: str) -> Value:
-    """Text in a column for numbers: SQLite keeps a date as it is, and makes a number of a decimal."""
+    """In a numeric column, SQLite stores text such as a date unchanged, but converts a decimal to a number."""
     try:
         number = float(text)
     except ValueError:
@@ -82,32 +82,32 @@ def _as_number(text: str, affinity: str) -> Value:
 
 
 class KnownTable(NamedTuple):
-    """A table whose new rows SQLite stores as they are given."""
+    """A table in which SQLite stores new rows exactly as given."""
 
     table_schema: Table
     affinities: list[str]
-    # Columns that no two rows may have alike, group by group, apart from the key.
+    # The columns of each unique index, other than the primary key.
     unique: list[tuple[str, ...]]
     # Columns that must not be NULL.
     required: set[str]
-    # Whether a constraint that raftlog does not read may refuse a row.
+    # Whether a constraint that raftlog does not evaluate could reject a row.
     may_refuse: bool
 
 
 class FastInsert:
-    """Takes new rows of one connection without running them first. take_keys() and add() take its lock."""
+    """Adds rows for one connection without running their INSERT. take_keys() and add() take the connection's lock."""
 
-    # The positions of the log when _look_at() last looked at the schema. It is set once takes() has returned True.
+    # The log positions as of the last _load(), which take_keys() calls before it accepts a table.
     _positions: Recent
 
     def __init__(self, transaction: Transaction, keys: TransactionKeys) -> None:
         self._transaction = transaction
         self._keys = keys
         self.announced: PlainInsert | None = None  # set by the compiler while it executes the statement
-        # The tables at this version of the schema. None: go the ordinary way. Changes: _look_at().
+        # The tables at this schema version. A value of None means that the table cannot use the fast path.
         self._version = -1
         self._tables: dict[str, KnownTable | None] = {}
-        # Table -> keys that no row had, at some moment since `_positions` was read. Changes: _look_at(), _is_free().
+        # Table -> a range of keys that were unused at some point after `_positions` was read.
         self._free: dict[str, range] = {}
 
     def take_keys(self, table: str, count: int) -> list[int] | None:
@@ -131,8 +131,8 @@ class FastInsert:
             return False
         if is_alone and not transaction.file.is_same():
             return False
-        # Rows that wait have a snapshot, and so the schema stays as it is.
-        known = self._tables[table] if transaction.held and table in self._tables else self._look_at(table)
+        # Held rows imply an open snapshot, so the schema cannot have changed.
+        known = self._tables[table] if transaction.held and table in self._tables else self._load(table)
         return known is not None and (is_alone or not known.may_refuse)
 
     def add(self, sql: str, parameters: Sequence[Any]) -> list[int] | None:
@@ -205,7 +205,7 @@ class FastInsert:
         return values in new or values in self._transaction.held or has_row(self._transaction.cursor, *values)
 
     def _is_free(self, table_schema: Table, key: int) -> bool:
-        """Raw SQL may have given a reserved key to a row. Keys ascend, so one query serves many rows."""
+        """Check that raw SQL has not used a reserved key. Keys ascend, so one query covers many rows."""
         if key not in self._free.get(table_schema.name, ()):
             column = quoted(table_schema.autoincrement)
             sql = f"SELECT min({column}) FROM main.{quoted(table_schema.name)} WHERE {column} BETWEEN ? AND ?"
@@ -213,8 +213,8 @@ class FastInsert:
             self._free[table_schema.name] = range(key, _MAX_KEY if taken is None else int(taken))
         return key in self._free[table_schema.name]
 
-    def _look_at(self, table: str) -> KnownTable | None:
-        """Read the applied index, and the schema where it has changed."""
+    def _load(self, table: str) -> KnownTable | None:
+        """Read the applied index, and reload the schema if it has changed."""
         transaction = self._transaction
         schema = transaction.capture.schema
         transaction.read_ahead()  # an open result would hide the new rows from the next query
@@ -224,7 +224,7 @@ class FastInsert:
             transaction.open_snapshot()
             if not transaction.database.tables_exist():
                 return None
-            # The index is read first. So a change of the schema that is not seen here has a higher one.
+            # Read the index first, so that any schema change that is missed here has a higher index.
             self._positions, self._free = transaction.applier.versions.positions(), {}
             schema.refresh()  # Transaction.pause() notices later changes
             if schema.version != self._version:
@@ -235,9 +235,9 @@ class FastInsert:
             return self._tables[table]
 
     def _read(self, table: str) -> KnownTable | None:
-        """None for a table whose rows SQLite may change or drop, or where it is not sure which rows are alike.
+        """Describe the table, or return None if its stored rows or the equality of its values cannot be predicted.
 
-        The same holds for a table with an expression. Its error is no verdict, and would stop apply on every host.
+        Tables with expressions are excluded too, because an error in an expression would stop apply on every host.
         """
         schema = self._transaction.capture.schema
         table_schema = table_schema_of(schema, table)

@@ -1,8 +1,8 @@
-"""The database's file: only the node makes it, and a file that is deleted, renamed or replaced is noticed.
+"""The database file: only the node creates it, and connections detect when it is deleted, renamed or replaced.
 
-SQLite goes on reading and writing a file that has lost its name, and makes an empty one in its place. So applications
-open the file with `mode=rw`, which makes none. Before each transaction they check that the path still names the open
-file. That is one os.stat(), about a microsecond. Rule: installed snapshots.
+SQLite keeps reading and writing a file that has been unlinked, and creates an empty one in its place. Applications
+therefore open the file with `mode=rw`, which never creates it, and check before each transaction that the path still
+refers to the open file. That costs one os.stat(), about a microsecond. Rule: installed snapshots.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from raftlog.client.exceptions import DatabaseReplaced
 
 Raw = TypeVar("Raw", bound=sqlite3.Connection)
 
-ATTEMPTS: Final = 5  # to open a file that is replaced meanwhile
-# While this file stands beside the database, the node is filling the database from the log.
+ATTEMPTS: Final = 5  # to open a file that keeps being replaced
+# While a file with this suffix exists next to the database, the node is rebuilding the database from the log.
 FILLING: Final = "-filling"
 
 
 class DatabaseFile:
-    """The file that one connection has open. Thread-safe. `path`: "" for a database in memory."""
+    """The file that one connection has open. Thread-safe. `path` is "" for an in-memory database."""
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -34,14 +34,14 @@ class DatabaseFile:
         return not self.path or self._found() == self._identity is not None
 
     def check(self) -> None:
-        """Raises DatabaseReplaced where the path now names another file, or none."""
+        """Raise DatabaseReplaced if the file has been replaced or removed."""
         if self.is_same():
             return
-        what = "is gone" if self._found() is None else "was replaced by another one"
+        what = "was removed" if self._found() is None else "was replaced"
         raise DatabaseReplaced(
-            f"the database file {self.path} {what} while it was open; nothing was written to the old one. The node "
-            "builds it again from its log or from its peers: try again. Never move or copy the file under a running "
-            "process"
+            f"the database file {self.path} {what} while it was open, and nothing was written to the old file. The "
+            "node will rebuild it from its log or its peers, so try again. Never move or copy the file while it "
+            "is in use"
         )
 
     def _found(self) -> tuple[int, int] | None:
@@ -53,9 +53,9 @@ class DatabaseFile:
 
 
 def begin_filling(path: str) -> None:
-    """Keep applications from a database file that does not exist yet, until end_filling().
+    """If the database file does not exist yet, keep applications away from it until end_filling().
 
-    The files that an older database has left beside it are removed, since SQLite would take them for the new one's.
+    Files left behind by an earlier database are removed, because SQLite would assume that they belong to the new one.
     """
     in_memory = path.startswith("file:") or os.path.basename(path) == ":memory:"
     if not in_memory and not os.path.exists(path):
@@ -69,12 +69,12 @@ def end_filling(path: str) -> None:
 
 
 def is_complete(path: str) -> bool:
-    """Whether there is a database file, and the node has filled it."""
+    """Return whether the database file exists and the node has finished filling it."""
     return os.path.exists(path) and not os.path.exists(path + FILLING)
 
 
 def opened(path: str, connect: Callable[[str], Raw]) -> tuple[Raw, DatabaseFile]:
-    """Connect to the file at `path`, which must exist. Also returns which file that was. Raises sqlite3.Error."""
+    """Connect to the existing file at `path`, and identify the file that was opened. Raises sqlite3.Error."""
     for _ in range(ATTEMPTS):
         file = DatabaseFile(path)
         connection = connect(f"file:{quote(path)}?mode=rw")
@@ -82,12 +82,12 @@ def opened(path: str, connect: Callable[[str], Raw]) -> tuple[Raw, DatabaseFile]
             return connection, file
         sqlite3.Connection.close(connection)  # it has no StatementInterceptor yet
     raise DatabaseReplaced(
-        f"the database file {path} was replaced {ATTEMPTS} times while it was opened; nothing was done. Try again"
+        f"the database file {path} was replaced {ATTEMPTS} times while it was being opened. Try again"
     )
 
 
 def cluster_id_of(cursor: sqlite3.Cursor) -> str:
-    """The id of the cluster whose log made this database; "": not known yet."""
+    """Return the ID of the cluster whose log produced this database, or "" if it is not known yet."""
     if not cursor.execute("SELECT 1 FROM main.sqlite_master WHERE name = 'raftlog_appliedindex'").fetchall():
         return ""
     found = cursor.execute("SELECT cluster_id FROM main.raftlog_appliedindex").fetchall()

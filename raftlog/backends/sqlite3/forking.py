@@ -1,12 +1,12 @@
-"""A fork waits until no other thread is inside SQLite, or in a transaction that writes.
+"""Delays a fork until no other thread is inside SQLite or in a writing transaction.
 
-SQLite's mutexes, and half of its locks, are in the memory of the process. A fork copies them as they are. The child has
-no thread that would release them, so it would hang, or find the database locked for good. A node that runs in this
-process for a moment is stopped before the fork (node/one_voter.py).
+SQLite's mutexes and part of its lock state live in process memory, which a fork copies unchanged. The child has no
+thread to release them, so it would hang or find the database permanently locked. A node that is running temporarily in
+this process is stopped before the fork (node/one_voter.py).
 
-The operating system's half of the locks stays with the parent. So the child closes its copies of all connections before
-it opens one. Otherwise, once the parent has ended, another process would take the shared memory beside the database for
-unused, and begin it anew under the child.
+The operating system's file locks stay with the parent, so the child closes its copies of all connections before it
+opens one. Otherwise, once the parent exits, another process would consider the database's shared memory file unused and
+reinitialize it while the child is using it.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ from raftlog.runtime import clock, forks
 
 logger = logging.getLogger("raftlog.apply")
 
-LONGEST_WAIT: Final = 30.0  # seconds; as long as one transaction may write by default
-LOOK_INTERVAL: Final = 0.001  # seconds
+LONGEST_WAIT: Final = 30.0  # seconds; the default write_lock_timeout
+POLL_INTERVAL: Final = 0.001  # seconds
 
 # The transactions of all open connections. DatabaseWrapper adds each, with the gate held.
 transactions: weakref.WeakSet[Transaction] = weakref.WeakSet()
-# Django's connections, of all threads. DatabaseWrapper adds itself.
+# The DatabaseWrappers of all threads. Each one adds itself.
 wrappers: weakref.WeakSet[Any] = weakref.WeakSet()
 # One thread forks at a time.
 _forking = threading.Lock()
@@ -41,32 +41,34 @@ _held: list[Transaction] = []
 
 
 def _end_transactions() -> None:
-    """Wait until the other threads have ended their transactions, and keep them from beginning new ones.
+    """Wait for the other threads to finish their transactions, and prevent them from starting new ones.
 
-    The node still runs, and can commit these transactions.
+    The node is still running, so these transactions can commit.
     """
     _forking.acquire()
     if _writes():
         return  # the other threads wait for this one
     own = _own_transactions()
     with gate:
-        others = [transaction for transaction in transactions if not (transaction in own or transaction.is_of_node)]
+        others = [
+            transaction for transaction in transactions if not (transaction in own or transaction.belongs_to_node)
+        ]
     _wait_for_all(others, _take)
 
 
 def _wait_for_all(wanted: Iterable[Transaction], condition: Callable[[Transaction], bool]) -> bool:
-    """Wait until each transaction has met the condition. False: it took too long."""
+    """Wait until each transaction has met the condition. Returns False on timeout."""
     deadline = clock.monotonic() + LONGEST_WAIT
     for transaction in wanted:
         while not condition(transaction):
             if clock.monotonic() > deadline:
                 return False
-            clock.sleep(LOOK_INTERVAL)
+            clock.sleep(POLL_INTERVAL)
     return True
 
 
 def _take(transaction: Transaction) -> bool:
-    """Take a connection until _after_fork(). False: a thread uses it, or its transaction writes."""
+    """Lock a connection until _after_fork(). Returns False if it is in use or has a writing transaction."""
     if not transaction.lock.acquire(blocking=False):
         return False
     if transaction.write_lock.held:
@@ -79,10 +81,10 @@ def _take(transaction: Transaction) -> bool:
 def _before_fork() -> None:
     gate.acquire()
     own = _own_transactions()
-    # A thread that is outside SQLite must pass the gate to go back.
+    # A thread that is outside SQLite must pass the gate to re-enter it.
     if not _wait_for_all(list(transactions), lambda each: each.lock.is_outside or each in own or _take(each)):
         logger.warning(
-            "this process forks while a thread has used the database for %g s: the child may find it locked. "
+            "this process is forking while a thread has been using the database for %g s, so the child may find it locked. "
             "Fork before threads use the database, or use the start method 'spawn'",
             LONGEST_WAIT,
             extra=log_fields("fork_beside_writer"),
@@ -90,7 +92,7 @@ def _before_fork() -> None:
 
 
 def _writes() -> bool:
-    """Whether the forking thread has a transaction that writes."""
+    """Return whether the forking thread has a writing transaction."""
     return any(transaction.write_lock.held for transaction in _own_transactions())
 
 
@@ -117,8 +119,8 @@ def _after_fork_in_child() -> None:
         _forking.release()
     others = set(transactions) - _own_transactions()
     for transaction in others:
-        transaction.connection.close_files()  # the node gets no message
-    for wrapper in wrappers:  # under uWSGI, another thread than the forking one may be the first to notice
+        transaction.connection.close_files()  # without notifying the node
+    for wrapper in wrappers:  # under uWSGI, a thread other than the forking one may notice the fork first
         if getattr(wrapper.connection, "transaction", None) in others:
             wrapper.connection = None
     kept.forked()

@@ -1,8 +1,8 @@
-"""StatementInterceptor decides what happens to each statement of one connection: read, capture, replay or refuse.
+"""Decides how each statement of a connection is handled: as a read, captured, replayed on every host, or refused.
+
+Errors about BEGIN, COMMIT and savepoints use SQLite's own wording, as they do on the stock backend.
 
 Rules: order of changes, key blocks, schema entries, host's write lock.
-
-Errors about BEGIN, COMMIT and savepoints have SQLite's own words, as on Django's backend.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.sqlite.virtual_tables import read_virtual_tables
 
-MAX_STATEMENTS: Final = 4096  # whose descriptions are kept
+MAX_STATEMENTS: Final = 4096  # the size of the StatementInfo cache
 
 
 class StatementInterceptor:
@@ -35,7 +35,7 @@ class StatementInterceptor:
         self.keys = transaction.keys = TransactionKeys(transaction)
         self.fast_insert = FastInsert(transaction, self.keys)
         self._writer = Writer(transaction)
-        # Statements go into the entry as such, as the copy of a table does. Changes: DatabaseWrapper.replaying().
+        # Whether statements are replicated as SQL, as a table copy is. DatabaseWrapper.replaying() sets it.
         self.replays_next = False
         self._statements: dict[str, StatementInfo] = {}  # by text; only the connection's thread uses it
 
@@ -74,7 +74,7 @@ class StatementInterceptor:
         transaction = self.transaction
         transaction.database.forget_pragmas()
         transaction.has_own_settings = True
-        # A SELECT lets SQLite notice a schema that the node has changed. A PRAGMA does not.
+        # Unlike a PRAGMA, a SELECT makes SQLite notice that the node has changed the schema.
         transaction.execute_internally("SELECT 1 FROM main.sqlite_master LIMIT 0")
         if info.sets_temp_store:
             # A change of temp_store silently drops the TEMP triggers, and later writes would not be captured.
@@ -107,7 +107,7 @@ class StatementInterceptor:
         return info
 
     def _read(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
-        """Run a statement that should write nothing. Some do: SpatiaLite's functions change the schema."""
+        """Run a statement that appears not to write. It still may: SpatiaLite's functions change the schema."""
         transaction = self.transaction
         if transaction.applies:
             with transaction.internal():
@@ -115,13 +115,13 @@ class StatementInterceptor:
             return
         if transaction.state is not State.IDLE:
             transaction.raise_if_dead()
-            # A PRAGMA too: inside a transaction `foreign_keys = OFF` must do nothing, as Django expects.
+            # Even for a PRAGMA, because Django expects `foreign_keys = OFF` to have no effect in a transaction.
             transaction.open_snapshot()
         authorizer = transaction.authorizer
         authorizer.preparing = info
         failure = self._failure_of(cursor, sql, parameters)
         if authorizer.refusal and self._learn_virtual_tables():
-            # A module that opens a derived table prepares to write, too. The authorizer did not know this table.
+            # Opening a virtual table also prepares writes, and the authorizer did not know about this table yet.
             failure = self._failure_of(cursor, sql, parameters)
         if authorizer.refusal and info.kind is Kind.READ:
             self._schema(cursor, sql, parameters, info)
@@ -139,7 +139,7 @@ class StatementInterceptor:
         return None
 
     def _learn_virtual_tables(self) -> bool:
-        """Read the derived tables anew for the authorizer. Returns whether they have changed."""
+        """Reload the virtual tables for the authorizer, and return whether they have changed."""
         transaction = self.transaction
         known = transaction.authorizer.virtual_tables
         with transaction.internal():
@@ -149,7 +149,7 @@ class StatementInterceptor:
         return transaction.authorizer.virtual_tables != known
 
     def _schema(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
-        """DDL, and the copies of a schema editor, go into the entry as statements (rule: schema entries)."""
+        """Run DDL or a schema editor's table copy, which is replicated as a statement (rule: schema entries)."""
         transaction = self.transaction
         transaction.raise_if_dead()
         if transaction.applies and transaction.state is State.IDLE:
@@ -160,9 +160,9 @@ class StatementInterceptor:
 
     @contextmanager
     def reading_to_write(self) -> Iterator[None]:
-        """Inside, the transaction reads rows that it will write: a select_for_update() query.
+        """Wrap a select_for_update() query, which reads rows that the transaction intends to write.
 
-        It takes the cluster's write lock first, and its reads are certified at every isolation level.
+        The transaction takes the cluster's write lock first, and these reads are certified at every isolation level.
         """
         transaction = self.transaction
         with transaction.lock:

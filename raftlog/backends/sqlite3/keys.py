@@ -1,4 +1,4 @@
-"""Takes automatic keys from the process's blocks, and reserves more where they run out (rule: key blocks)."""
+"""Takes auto-increment keys from the process's ranges, and reserves more when they run out (rule: key blocks)."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from raftlog.state_machine.transactions.certify import ApplyStatus
 
 
 class TransactionKeys(TakenKeys):
-    """take() and reserve() take the connection's lock. The other methods are called with it."""
+    """take() and reserve() take the connection's lock. Callers of the other methods must hold it."""
 
     _transaction: Transaction
 
     def take(self, table: str, count: int) -> list[int] | None:
-        """None: SQLite gives the keys. Raises TransactionConflict, and the error that ended the transaction."""
+        """Return keys, or None to let SQLite assign them. Raises TransactionConflict, or the reason for an abort."""
         transaction = self._transaction
         with transaction.lock:
             blocks = self._blocks_for(table)
@@ -25,7 +25,7 @@ class TransactionKeys(TakenKeys):
                 return self.take_or_reserve(blocks, table, count, epoch)
             if blocks.missing(table, count, epoch):
                 if not transaction.can_pause():
-                    return None  # a schema entry: nobody else's rows come between
+                    return None  # a schema entry, so no other transaction can insert rows
                 transaction.pause(lambda: self.reserve(table, count))
                 epoch = transaction.database.key_epoch(table)
             return self._take_from(blocks, table, count, epoch)
@@ -39,7 +39,7 @@ class TransactionKeys(TakenKeys):
         return keys
 
     def reserve(self, table: str, count: int) -> None:
-        """Refill the block for so many keys, if the transaction may still wait for the log."""
+        """Make sure that `count` keys are reserved, provided that the transaction can still wait for the log."""
         transaction = self._transaction
         with transaction.lock:
             blocks = self._blocks_for(table)
@@ -49,7 +49,7 @@ class TransactionKeys(TakenKeys):
     def _blocks_for(self, table: str) -> KeyBlocks | None:
         transaction = self._transaction
         transaction.raise_if_dead()
-        # A command draws its keys from the counter, alike on every node.
+        # A command takes its keys from the table's counter, which is identical on every node.
         if transaction.log.key_blocks is None or transaction.applies or not transaction.database.counted_column(table):
             return None
         if not transaction.write_lock.held:
@@ -57,7 +57,7 @@ class TransactionKeys(TakenKeys):
         return transaction.log.key_blocks
 
     def _refill(self, blocks: KeyBlocks, table: str, count: int, epoch: int) -> int:
-        """Wait for the log to reserve the keys that the block lacks. Returns the epoch of the table's counter."""
+        """Reserve the missing keys through the log, and return the epoch of the table's counter."""
         if missing := blocks.missing(table, count, epoch):
             apply_result = self._transaction.log.reserve(table, missing)
             if apply_result.kind is ApplyStatus.APPLIED:

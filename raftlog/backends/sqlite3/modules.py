@@ -1,6 +1,6 @@
-"""Virtual tables need their module on every host. So each member is asked before a new one is proposed.
+"""Checks that every member has the SQLite module for a new virtual table, before the table is proposed.
 
-The caller's thread waits while a pool of threads asks the members.
+The caller blocks while a thread pool queries the members.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ TIMEOUT: Final = 2.0  # seconds
 
 
 def require(settings: Settings, modules: Iterable[str]) -> None:
-    """Raises NotReplicable, which names a host that lacks one of them. A host that does not answer is not named."""
+    """Raise NotReplicable if a host lacks one of the modules. Hosts that do not respond are skipped."""
     try:
         members: dict[str, Any] = fetch_status(settings, timeout=TIMEOUT)["members"]
     except (RaftlogError, OSError):
-        return  # this host's node does not answer, so the proposal will fail and say so
+        return  # the local node is not responding, so the proposal will fail and report that
     with ThreadPoolExecutor(max_workers=min(16, len(members))) as pool:
         answers = pool.map(lambda member: _modules_of(settings, member["address"]), members.values())
     for name, found in zip(members, answers, strict=True):
         if found is not None and (lacking := {module.lower() for module in modules} - found):
             raise NotReplicable(
-                f"nothing was proposed: the SQLite of {name} lacks the module {', '.join(sorted(lacking))}. Install it "
-                f"there, restart that node, and run this again"
+                f"nothing was proposed, because SQLite on {name} lacks the module {', '.join(sorted(lacking))}. "
+                "Install it there, restart that node, and try again"
             )
 
 

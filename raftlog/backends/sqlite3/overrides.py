@@ -1,6 +1,6 @@
-"""Changes that the SQLite backend makes to Django's own classes, beside raftlog/backends/overrides.py.
+"""The SQLite backend's overrides of Django's classes, in addition to those in raftlog/backends/overrides.py.
 
-The connection's thread runs these classes. StatementInterceptor takes the connection's lock for them.
+These run in the connection's thread. The StatementInterceptor takes the connection's lock for them.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ from raftlog.backends.sqlite3.fast_insert import FastInsert, PlainInsert
 
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
 
-_TAKEN: Final = "UNIQUE constraint failed: {}.{}"  # SQLite's error for a key that a row has
-MAX_ATTEMPTS: Final = 3  # of an INSERT that met a row with one of its automatic keys
+_TAKEN: Final = "UNIQUE constraint failed: {}.{}"  # SQLite's error for a duplicate key
+MAX_ATTEMPTS: Final = 3  # for an INSERT whose reserved key is already in use
 
 
 class DatabaseCreation(InlineTestDatabases, creation.DatabaseCreation):
-    """Django copies and removes only the database file, but raftlog's test databases also have files beside it."""
+    """Handles the files next to a test database, because Django copies and removes only the database file itself."""
 
     connection: Any
 
@@ -58,11 +58,11 @@ class DatabaseIntrospection(OwnTablesHidden, introspection.DatabaseIntrospection
 
 
 class DatabaseFeatures(features.DatabaseFeatures):
-    """System checks ask for features before the node has made the database file."""
+    """Answers without the database, because system checks run before the node has created the file."""
 
     @cached_property
     def supports_json_field(self) -> bool:  # type: ignore[override]
-        """The stock backend asks the project's database. Any other database of this SQLite gives the same answer."""
+        """Probe an in-memory database instead of the project's. The answer depends only on the SQLite library."""
         with closing(sqlite3.connect(":memory:")) as library:
             try:
                 library.execute("SELECT JSON('{}')")
@@ -72,7 +72,7 @@ class DatabaseFeatures(features.DatabaseFeatures):
 
 
 class DatabaseOperations(operations.DatabaseOperations):
-    """Compilers of our own, and automatic keys that are reserved for a whole bulk_create()."""
+    """Selects raftlog's compilers, and reserves the keys for a whole bulk_create() in advance."""
 
     connection: Any
     compiler_module = __name__
@@ -94,16 +94,16 @@ class DatabaseOperations(operations.DatabaseOperations):
 
 
 class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
-    """Copies of whole tables travel as statements (rule: schema entries)."""
+    """Replicates the copy of a whole table as a statement instead of as rows (rule: schema entries)."""
 
     connection: Any
-    replayed = re.compile(r'INSERT INTO "new__')  # the stock schema editor remakes a table with this statement
+    replayed = re.compile(r'INSERT INTO "new__')  # the stock schema editor rebuilds a table with this statement
 
     def __exit__(self, *exc_info: Any) -> None:
         try:
             super().__exit__(*exc_info)
         finally:
-            # The stock editor forgets this where its commit fails, and here any commit may conflict.
+            # The stock editor skips this if its commit fails, and here any commit can conflict.
             self.connection.enable_constraint_checking()
 
     def execute(self, sql: Any, params: Any = ()) -> None:
@@ -113,7 +113,7 @@ class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
 
 
 class SQLCompiler(compiler.SQLCompiler):
-    """SQLite has no SELECT … FOR UPDATE, so a select_for_update() query says what its transaction will write."""
+    """SQLite has no SELECT … FOR UPDATE, so this reports select_for_update() queries to the interceptor."""
 
     connection: Any
 
@@ -179,7 +179,7 @@ class SQLInsertCompiler(InsertsWithKeys):
         keys = super().automatic_keys(count)
         if keys is None or query.on_conflict is not OnConflict.IGNORE:
             return keys
-        # With a key that is taken, SQLite would ignore the new row.
+        # SQLite would silently ignore a new row whose key is already in use.
         name = query.get_meta().auto_field.attname
         rows = query.model._base_manager.using(self.using).order_by()
         while taken := set(rows.filter(**{f"{name}__in": keys}).values_list(name, flat=True)):

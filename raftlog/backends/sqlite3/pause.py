@@ -1,8 +1,8 @@
-"""Makes a transaction's changes again, after it gave the host's write lock back.
+"""Redoes a transaction's changes after it has temporarily released the host's write lock.
 
-While a transaction holds the host's write lock, the node cannot apply entries. So such a transaction must not wait for
-the log: neither for a block of automatic keys, nor for the cluster's write lock. `Transaction.pause()` rolls it back,
-waits, and makes its captured changes again on the newer state. It holds the connection's lock all the while.
+The node cannot apply entries while a transaction holds the host's write lock, so such a transaction must not wait for
+the log, whether to reserve keys or to take the cluster's write lock. `Transaction.pause()` instead rolls it back,
+waits, and redoes the captured changes on the newer state, holding the connection's lock throughout.
 
 Rules: key blocks, cluster's write lock.
 """
@@ -29,9 +29,9 @@ def redo(
     savepoints: Sequence[tuple[str, int]],
     schema: Schema,
 ) -> None:
-    """Make the changes again, with each savepoint at its place among them. Raises UniqueConflict.
+    """Redo the changes, and recreate each savepoint at its position among them. Raises UniqueConflict.
 
-    The effects of the schema's own triggers are among the changes, so only the copies for derived tables fire.
+    The changes include the effects of the project's triggers, so only the trigger copies for virtual tables fire.
     """
     has_triggers, copies = schema.has_triggers(), Copies(cursor)
     if has_triggers:
@@ -43,13 +43,13 @@ def redo(
             for change in changes[start:stop]:
                 for sql, parameters in _statements(change, table_schemas):
                     cursor.execute(sql, parameters)
-            copies.drop()  # before the savepoint, or a rollback to it would bring them back
+            copies.drop()  # before the savepoint, or rolling back to it would restore them
             if name is not None:
                 cursor.execute(f"SAVEPOINT {quoted(name)}")
             start = stop
     except sqlite3.IntegrityError as error:
-        taken = "another transaction took the value while the write lock was given back"
-        raise UniqueConflict(f"{error}: {taken}. Run it again") from error
+        taken = "another transaction took the value while the write lock was released"
+        raise UniqueConflict(f"{error}: {taken}. Retry the transaction") from error
     finally:
         if has_triggers:
             copies.drop()

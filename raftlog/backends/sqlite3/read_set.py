@@ -1,4 +1,4 @@
-"""The reads of one transaction: its statements are noted as they run, and worked out only if it writes.
+"""The read set of one transaction. Statements are recorded as they run, but analysed only if the transaction writes.
 
 Rule: certification.
 """
@@ -16,7 +16,7 @@ from raftlog.state_machine.sqlite.schema import Schema, Table
 from raftlog.state_machine.transactions.table_schema import MANY_VALUES, is_replicated
 from raftlog.state_machine.transactions.write_set import Captured
 
-# After so many runs of statements their reads are worked out, so that a long reader needs little memory.
+# Recorded statements are analysed once there are this many, so that a long read transaction needs little memory.
 _KEPT: Final = 512
 
 Rows = dict[tuple[str, tuple[Any, ...]], Any]
@@ -27,12 +27,12 @@ class ReadSet:
 
     def __init__(self, schema: Schema) -> None:
         self._schema = schema
-        # Runs of statements that are still to be worked out: (statement, parameters, whether it is a target, a lock).
+        # Executions not yet analysed: (statement, parameters, whether it is a target, whether it locks).
         self._runs: list[tuple[StatementInfo, Any, bool, bool]] = []
-        # A select_for_update() query is running. Its reads count under snapshot isolation, too. Changes: StatementInterceptor.
+        # Whether a select_for_update() query is running. Its reads count even under snapshot isolation.
         self.locks = False
-        self._reads = Reads()  # all reads that are worked out; a rollback to a savepoint takes none back.
-        # The reads of writing statements and select_for_update() alone: all that counts under snapshot isolation.
+        self._reads = Reads()  # all analysed reads, including those before a rollback to a savepoint
+        # The reads of writing statements and select_for_update(), which are all that snapshot isolation certifies.
         self._targets = Reads()
 
     def __bool__(self) -> bool:
@@ -44,10 +44,10 @@ class ReadSet:
             self.settle()
 
     def settle(self, *, targets_only: bool = False) -> Reads:
-        """All that was read so far; `targets_only`: what counts under snapshot isolation."""
+        """Return everything read so far or, with `targets_only`, what counts under snapshot isolation."""
         runs, self._runs = self._runs, []
         for info, parameters, is_target, is_lock in runs:
-            # At apply such a table would drop a row unseen, if another entry took its unique value. So it is read.
+            # Count these tables as read: apply would silently drop a row if another entry took its unique value.
             resolving = {
                 name
                 for name in info.writes
@@ -67,7 +67,7 @@ class ReadSet:
         return self._targets if targets_only else self._reads
 
     def _lock(self, found: Rows | None, tables: set[str]) -> None:
-        """Rows that were found otherwise than by their keys cannot be named: their table is locked."""
+        """Rows that were not found by key cannot be identified, so their whole table is locked."""
         if found is None or any(key == MANY_VALUES for _, key in found):
             self._targets.locked_tables |= self._replicated(tables)
         else:
@@ -79,14 +79,14 @@ class ReadSet:
         return set(filter(is_replicated, self._schema.virtual_tables.read_with(tables)))
 
     def failed(self, info: StatementInfo) -> None:
-        """A statement met a row that was there already, and so the transaction has read it."""
+        """Record that a statement conflicted with an existing row, which amounts to reading that row."""
         for reads in (self._reads, self._targets):
             reads.tables |= info.reads | info.writes
 
     def undone(self, changes: Iterable[Captured], table_schemas: Mapping[int, Table]) -> None:
-        """A savepoint takes these changes back.
+        """Record the reads implied by changes that are being rolled back to a savepoint.
 
-        The transaction has read that a key or unique value was free, and that foreign keys let the changes pass.
+        The transaction has learned that a key or unique value was free, and that foreign keys allowed the changes.
         """
         tables = self._reads.tables
         for table_schema, old, new in changed_rows(changes, table_schemas):
@@ -100,7 +100,7 @@ class ReadSet:
                 tables.update(key.table for key in self._schema.referring_to(table_schema.name))
 
     def _found_by_key(self, info: StatementInfo, parameters: Any, tables: set[str]) -> Rows | None:
-        """The rows that a run has looked at; None: it may have looked at every row of `tables`."""
+        """Return the rows that an execution examined, or None if it may have examined every row of `tables`."""
         if info.by_column is None or isinstance(parameters, Mapping) or not isinstance(parameters, Sequence):
             return None
         table, equalities = info.by_column
@@ -114,9 +114,9 @@ class ReadSet:
 def _keys_of(
     table_schema: Table, equalities: Sequence[Equality], parameters: Sequence[Any]
 ) -> list[tuple[Any, ...]] | None:
-    """Keys of the rows that meet one of the conditions; else values of a column by which rows are looked up.
+    """Return the primary keys that a condition selects, or else the values of an indexed column (see Lookup).
 
-    See shapes.Lookup. None: the conditions name neither.
+    Returns None if the conditions specify neither.
     """
     key_column = table_schema.columns[table_schema.key[0]] if len(table_schema.key) == 1 else ""
     for equality in equalities:

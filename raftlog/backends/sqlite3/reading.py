@@ -1,6 +1,6 @@
-"""Reads SQLite's rows from one snapshot, to check fingerprints and to compare with a peer (backends/reading.py).
+"""Reads SQLite rows from one snapshot, to check fingerprints and to compare with a peer (backends/reading.py).
 
-One thread at a time uses a reader, with no lock. In WAL mode a reader holds up no writer.
+Only one thread uses a reader at a time, so there is no lock. In WAL mode, a reader does not block writers.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from raftlog.state_machine.sqlite.schema import Schema, Table
 from raftlog.state_machine.sqlite_connection import connect
 from raftlog.state_machine.transactions.table_schema import quoted
 
-PAUSE_STEPS: Final = 100_000  # of SQLite's virtual machine, between two pauses of a long statement
+PAUSE_STEPS: Final = 100_000  # SQLite virtual machine steps between pauses in a long statement
 
 
 class TableReader:
-    """Implements fingerprints.differences.TableReader. Raises sqlite3.Error where the file cannot be read."""
+    """Implements fingerprints.differences.TableReader. Raises sqlite3.Error if the file cannot be read."""
 
     def __init__(self, alias: str, path: Path) -> None:
         self._connection = connect(alias, path, "ro")
@@ -56,8 +56,8 @@ class Snapshot(BaseSnapshot):
         has_tables = "SELECT 1 FROM sqlite_master WHERE name = 'raftlog_tables'"
         if not self._connection.execute(has_tables).fetchall():
             return {}
-        # A table that cannot be replicated has at most the sum of its rows from before it became so. A derived one has
-        # marks, and no sum.
+        # An unsupported table has at most a stale fingerprint from when it was supported. A virtual table has versions
+        # but no fingerprint.
         unsupported = {*self._schema.table_names(), *self._schema.virtual_tables.modules} - set(self.tables())
         return {
             name: versions.fingerprint for name, versions in self._versions.tables().items() if name not in unsupported

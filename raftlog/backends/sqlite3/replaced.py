@@ -1,9 +1,9 @@
-"""Makes triggers that capture the rows that a REPLACE takes away, in a schema with triggers of its own.
+"""Triggers that capture the rows deleted by REPLACE, for schemas that have triggers of their own.
 
-SQLite shows these rows to DELETE triggers only with `recursive_triggers`. That switch also lets the schema's own
-triggers call themselves: the usual one that sets `changed_at` after an UPDATE would never end. So in such a schema the
-switch stays off. Instead, TEMP triggers look for rows with the unique values of the next row, before it is written. If
-it is written, it has replaced them. If it is ignored or refused, they are still there.
+SQLite fires DELETE triggers for these rows only with `recursive_triggers`. That setting also lets the project's
+triggers call themselves, so the common trigger that sets `changed_at` after an UPDATE would never end. In such a schema
+the setting therefore stays off, and TEMP triggers look for rows with the same unique values before each row is written.
+If the row is then written, it has replaced them. If it is ignored or rejected, they still exist.
 
 Capture calls this with the connection's lock held.
 """
@@ -20,19 +20,19 @@ MAX_ARGUMENTS: Final = 127  # of an SQL function
 
 
 def in_parts(values: Sequence[str]) -> list[str]:
-    """Lists of arguments. Each leaves room for two more in a call of an SQL function."""
+    """Split values into argument lists, leaving room for two more arguments in each SQL function call."""
     size = MAX_ARGUMENTS - 2
     return [", ".join(values[start : start + size]) for start in range(0, len(values), size)]
 
 
 def replacing_triggers(cursor: sqlite3.Cursor, number: int, table_schema: TableSchema) -> Iterator[str]:
-    """CREATE statements for the two triggers of one table. The functions know the table by `number`."""
+    """Yield the CREATE statements for a table's two triggers. `number` identifies the table to the SQL functions."""
     *before, last = in_parts([f"raftlog_old.{quoted(column)}" for column in table_schema.columns])
     calls = "".join(f"raftlog_part({part}), " for part in before)
     found = " OR ".join(f"({condition})" for condition in _conflicts(cursor, table_schema))
     itself = " AND ".join(
-        f"raftlog_old.{quoted(table_schema.columns[place])} IS OLD.{quoted(table_schema.columns[place])}"
-        for place in table_schema.key
+        f"raftlog_old.{quoted(table_schema.columns[position])} IS OLD.{quoted(table_schema.columns[position])}"
+        for position in table_schema.key
     )
     for name, event, others in (("raftlog_bi", "INSERT", ""), ("raftlog_bu", "UPDATE", f" AND NOT ({itself})")):
         yield (
@@ -43,10 +43,10 @@ def replacing_triggers(cursor: sqlite3.Cursor, number: int, table_schema: TableS
 
 
 def _conflicts(cursor: sqlite3.Cursor, table_schema: TableSchema) -> Iterator[str]:
-    """A condition for each key and unique index: the new row replaces each row that meets one of them."""
+    """Yield a condition for each key and unique index. The new row replaces every row that satisfies one of them."""
     if len(table_schema.key) == 1:
         key = quoted(table_schema.columns[table_schema.key[0]])
-        # SQLite shows -1 for a rowid that it has not chosen yet.
+        # SQLite reports -1 for a rowid that it has not chosen yet.
         yield f"raftlog_old.{key} = NEW.{key} AND NEW.{key} <> -1"
     indexes = cursor.execute(f"PRAGMA main.index_list({quoted(table_schema.name)})").fetchall()
     for _, index, is_unique, _, is_partial in indexes:
@@ -56,7 +56,10 @@ def _conflicts(cursor: sqlite3.Cursor, table_schema: TableSchema) -> Iterator[st
         keys = [(name, collation) for _, _, name, _, collation, is_key in columns if is_key]
         if is_partial or any(name is None for name, _ in keys):
             raise UnsupportedTable(
-                f"table {table_schema.name!r} has the unique index {index!r} on an expression or on some rows. In a schema "
-                "with triggers, raftlog cannot see the rows that a REPLACE takes away. Use ON CONFLICT … DO UPDATE."
+                f"table {table_schema.name!r} has the partial or expression-based unique index {index!r}. In a schema "
+                "with triggers, raftlog cannot capture the rows that REPLACE deletes from it. Use ON CONFLICT … DO "
+                "UPDATE."
             )
-        yield " AND ".join(f'raftlog_old.{quoted(name)} = NEW.{quoted(name)} COLLATE "{way}"' for name, way in keys)
+        yield " AND ".join(
+            f'raftlog_old.{quoted(name)} = NEW.{quoted(name)} COLLATE "{collation}"' for name, collation in keys
+        )

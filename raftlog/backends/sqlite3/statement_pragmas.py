@@ -17,18 +17,18 @@ _DEFAULTS: Final = {
     "reverse_unordered_selects": "0",
     "case_sensitive_like": "0",
 }
-_QUESTIONS: Final = {"case_sensitive_like": "SELECT 'a' NOT LIKE 'A'"}  # for pragmas that can only be set
+_PROBES: Final = {"case_sensitive_like": "SELECT 'a' NOT LIKE 'A'"}  # for PRAGMAs that cannot be read
 
 
 def read_pragmas(cursor: sqlite3.Cursor) -> dict[str, str]:
-    """The pragmas of _DEFAULTS that have another value on this connection."""
-    found = {name: str(cursor.execute(_QUESTIONS.get(name, f"PRAGMA {name}")).fetchone()[0]) for name in _DEFAULTS}
+    """Return the PRAGMAs in _DEFAULTS that have a non-default value on this connection."""
+    found = {name: str(cursor.execute(_PROBES.get(name, f"PRAGMA {name}")).fetchone()[0]) for name in _DEFAULTS}
     return {name: value for name, value in found.items() if value != _DEFAULTS[name]}
 
 
 @contextmanager
 def pragmas_set(cursor: sqlite3.Cursor, settings: Mapping[str, str]) -> Iterator[None]:
-    """Inside, the pragmas have the values that they had where the statement ran."""
+    """Temporarily set the PRAGMAs to the values that they had on the origin."""
     wanted = _DEFAULTS | {name: value for name, value in settings.items() if name in _DEFAULTS}
     before = _DEFAULTS | read_pragmas(cursor)
     changed = [name for name in _DEFAULTS if wanted[name] != before[name]]

@@ -1,7 +1,7 @@
-"""Describes a statement by its text: its kind, and the tables that it reads.
+"""Analyses the SQL of a statement to find its kind and the tables that it reads.
 
-SQLite asks the authorizer only when it prepares a statement, not on each run of a cached one. So the tables that the
-authorizer names are remembered by the statement's text. A text that was never prepared counts as reading everything.
+SQLite calls the authorizer only when it prepares a statement, not each time it runs a cached one, so the tables that
+the authorizer reports are remembered by SQL text. A statement that was never prepared counts as reading everything.
 
 Rule: certification.
 """
@@ -25,17 +25,17 @@ _KINDS: Final = KINDS | {
     "EXPLAIN": Kind.EXPLAIN,
 }
 
-# Statements, as Django writes them, that look at one table by conditions on its columns, with AND between them. An
-# UPDATE may have any expression without SELECT before its last WHERE: such an expression sees only the row itself.
+# Statements, in the form that Django generates, that filter one table by column conditions joined with AND. An UPDATE
+# may have any expression without SELECT before its last WHERE, because such an expression sees only the row itself.
 _NAME: Final = r'"([^"]+)"'
 _COLUMN: Final = r'"\1"\."[^"]+"'
 _TEST: Final = rf"{_COLUMN}(?: (?:(?:=|<>|<|>|<=|>=) \?|IN \((?:\?, )*\?\)|IS (?:NOT )?NULL|LIKE \? ESCAPE ''))?"
-# Parentheses hold one test only: a row may meet NOT (a = ? AND b = ?) and fail either test.
+# Parentheses may hold only one test, because a row can satisfy NOT (a = ? AND b = ?) and fail either test.
 _TERM: Final = rf"(?:{_TEST}|NOT {_TEST}|(?:NOT )?\({_TEST}\))"
 _TERMS: Final = rf"{_TERM}(?: AND {_TERM})*"
 _WHERE: Final = rf" WHERE ({_TERMS}|\({_TERMS}\))"
 _ORDER: Final = rf"(?: ORDER BY {_COLUMN} (?:ASC|DESC)(?:, {_COLUMN} (?:ASC|DESC))*)?"
-# re.match() compiles these at their first use. That takes some 30 ms, which not every process needs.
+# re.match() compiles these on first use. That takes about 30 ms, which not every process needs to spend.
 _BY_COLUMN: Final = {
     "UPDATE": rf"^UPDATE {_NAME} SET .*{_WHERE}$",
     "DELETE": rf"^DELETE FROM {_NAME}{_WHERE}$",
@@ -55,28 +55,28 @@ class Equality(NamedTuple):
 
 @dataclass(slots=True)
 class StatementInfo:
-    """One text of a statement. The authorizer and virtual_tables.py add to its sets, with the connection's lock held."""
+    """Facts about one SQL text. The authorizer and virtual_tables.py add to the sets under the connection's lock."""
 
     kind: Kind
     has_select: bool  # it names a second table: see _has_second_table()
-    adds_rows_only: bool  # A plain INSERT: no change of an existing row can make it conflict.
-    # The statement looks only at rows of this table that meet these conditions. None: it may look at any row.
+    adds_rows_only: bool  # a plain INSERT, which no change to an existing row can conflict with
+    # The statement examines only rows of this table that satisfy these conditions. If None, it may examine any row.
     by_column: tuple[str, list[Equality]] | None
     reads: set[str] = field(default_factory=set)
     writes: set[str] = field(default_factory=set)
-    # Tables that the project's own triggers read or write, and the derived table that the statement writes to.
+    # Tables that the project's triggers read or write, and the virtual table that the statement writes to.
     trigger_reads: set[str] = field(default_factory=set)
-    prepared: bool = False  # SQLite has asked the authorizer
+    prepared: bool = False  # whether SQLite has called the authorizer
     sets_sequence: bool = False  # it names sqlite_sequence
     sets_temp_store: bool = False  # PRAGMA temp_store or temp_store_directory, with a value
     replaces: bool = False  # REPLACE, OR REPLACE
     target: str = ""  # the table that it writes to, in lower case
-    makes_trigger: bool = False  # Changes: the authorizer
+    makes_trigger: bool = False  # set by the authorizer
     # The table of an INSERT, and the columns for which it has values.
     inserts_into: tuple[str, frozenset[str]] | None = None
 
     def tables_read(self) -> set[str]:
-        """The tables that a run of this statement reads."""
+        """Return the tables that this statement reads when it runs."""
         if not self.prepared:
             return {EVERYTHING}
         if self.kind is not Kind.WRITE:
@@ -90,26 +90,26 @@ class StatementInfo:
 
 
 def describe(sql: str) -> StatementInfo:
-    """Raises ValueError, which says why, for a statement that is never allowed."""
+    """Analyse a statement. Raises ValueError, with the reason, if the statement is never allowed."""
     tokens = sqlite_tokens(sql)
     words = Words(tokens)
-    subcommand = words.main_keyword()
-    word = words[subcommand]
+    verb = words.main_keyword()
+    word = words[verb]
     if word == "VACUUM":
         raise ValueError(
-            "VACUUM gives new rowids to tables without a primary key on this host alone; do without it, since SQLite "
-            "uses free pages again"
+            "VACUUM is not supported, because it would renumber the rows of tables without a primary key on this "
+            "host only; SQLite reuses free pages without it"
         )
     kind = _KINDS.get(word, Kind.OTHER)
     if kind is Kind.ROLLBACK and words.has(("TO",)):
         kind = Kind.ROLLBACK_TO
-    clause = words[subcommand + 2] if words[subcommand + 1] == "OR" else ""
+    clause = words[verb + 2] if words[verb + 1] == "OR" else ""
     if kind is Kind.WRITE and clause in ("FAIL", "ROLLBACK"):
         raise ValueError(
-            f"OR {clause} leaves part of a failed statement behind, or ends the transaction; "
+            f"OR {clause} can keep part of a failed statement or end the transaction; "
             "use OR ABORT, OR IGNORE or OR REPLACE"
         )
-    has_second_table = _has_second_table(words, subcommand)
+    has_second_table = _has_second_table(words, verb)
     has_conflict_clause = clause in ("IGNORE", "REPLACE") or words.has(("ON",), ("CONFLICT",))
     return StatementInfo(
         kind,
@@ -124,15 +124,15 @@ def describe(sql: str) -> StatementInfo:
     )
 
 
-def _has_second_table(words: Words, subcommand: int) -> bool:
-    """Whether a statement names a second table: by SELECT, WITH, UPDATE … FROM or `x IN table`."""
-    if subcommand and words[0] == "WITH":
+def _has_second_table(words: Words, verb: int) -> bool:
+    """Return whether a statement names a second table, through SELECT, WITH, UPDATE … FROM or `x IN table`."""
+    if verb and words[0] == "WITH":
         return True
-    if any(words[place] == "SELECT" for place in range(subcommand + 1, len(words))):
+    if any(words[position] == "SELECT" for position in range(verb + 1, len(words))):
         return True
-    if words[subcommand] == "UPDATE" and words.has(("FROM",)):
+    if words[verb] == "UPDATE" and words.has(("FROM",)):
         return True
-    return any(words[place] == "IN" and words[place + 1] != "(" for place in range(len(words)))
+    return any(words[position] == "IN" and words[position + 1] != "(" for position in range(len(words)))
 
 
 def _by_column(word: str, sql: str, tokens: Sequence[Token]) -> tuple[str, list[Equality]] | None:
@@ -140,7 +140,7 @@ def _by_column(word: str, sql: str, tokens: Sequence[Token]) -> tuple[str, list[
     if match is None or any("?" in token.text for token in tokens if token.kind == TokenKind.NAME):
         return None
     where = match.group(2)
-    # Places count from the end: there may be parameters before the WHERE, too.
+    # Positions count from the end, because there may also be parameters before the WHERE.
     start = -where.count("?")
     found = []
     for term in where.split(" AND "):
@@ -152,5 +152,5 @@ def _by_column(word: str, sql: str, tokens: Sequence[Token]) -> tuple[str, list[
 
 
 def savepoint_name(sql: str) -> str:
-    """The last word of SAVEPOINT, RELEASE and ROLLBACK TO."""
+    """Return the name in a SAVEPOINT, RELEASE or ROLLBACK TO statement."""
     return next(token.text for token in reversed(sqlite_tokens(sql)) if token.text != ";").lower()

@@ -1,9 +1,10 @@
-"""One connection's transaction on SQLite: from BEGIN over the host's write lock to the log.
+"""The life cycle of a transaction on SQLite: BEGIN, taking the host's write lock, and committing through the log.
 
-A transaction begins as a reader. Its first write takes the locks, and goes on only from the state that the reads saw.
+A transaction begins as a reader. Its first write takes the locks, and proceeds only if what it has read is unchanged.
 
-Thread-safety: every use of the connection holds its `lock`. The watchdog's thread needs it, too, to end a
-transaction. Rules: reads before writes, host's write lock.
+Every use of the connection holds its `lock`, including when the watchdog thread aborts a transaction.
+
+Rules: reads before writes, host's write lock.
 """
 
 from __future__ import annotations
@@ -37,14 +38,14 @@ from raftlog.state_machine.transactions.certify import ApplyResult, Refused, che
 from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
 from raftlog.state_machine.transactions.write_set import FOREIGN_KEYS_OFF, Statement, StepBuilder, WriteSet
 
-MAX_HELD: Final = 64  # rows that wait
+MAX_HELD: Final = 64  # rows that the insert fast path may hold back
 
-# A table, some of its columns, and values that only one row may have in them.
+# A table, some of its columns, and values that at most one row may have in those columns.
 UniqueValues = tuple[str, tuple[str, ...], tuple[Any, ...]]
 
 
 class Transaction(BaseTransaction):
-    """See BaseTransaction."""
+    """The state, locks and captured changes of one connection's transaction. See BaseTransaction."""
 
     altering: Altering
     applier: TransactionApplier
@@ -56,13 +57,13 @@ class Transaction(BaseTransaction):
         self.connection = connection
         self.file = file
         self.write_lock = write_lock
-        self.write_lock_timeout: float | None = None  # the option of that name; the wrapper sets it
+        self.write_lock_timeout: float | None = None  # DatabaseWrapper sets this from OPTIONS
         self.lock = ConnectionLock(self.raise_if_expired)
         self.authorizer = Authorizer(self.lock)
         self.capture = Capture(connection, self.max_bytes)
         self.applier = TransactionApplier(connection)
         self.read_set = ReadSet(self.capture.schema)
-        # raftlog's own, for use inside internal().
+        # For raftlog's own statements, inside internal().
         self.cursor = connection.cursor(sqlite3.Cursor)
         self.cursor.row_factory = None
         self.altering = Altering(self.cursor, self.applier, self.capture)
@@ -74,17 +75,16 @@ class Transaction(BaseTransaction):
             lambda each: self.log.connected(each),
         )
         self.savepoints = Savepoints(self.execute_internally)
-        # Keys and unique values of captured rows that SQLite has not seen yet (rule: insert fast path). Changes:
-        # FastInsert.add(), _roll_back_locally().
+        # The keys and unique values of captured rows that SQLite has not seen yet (rule: insert fast path).
+        # FastInsert.add() adds to it, and _roll_back_locally() clears it.
         self.held: set[UniqueValues] = set()
-        # The time limit of the last transaction that began to write. None: it has none, or its interrupt was raised.
+        # The deadline of the last writing transaction, or None if it has none or its interrupt has been raised.
         self._deadline: Deadline | None = None
-        # A schema editor is open: no deadline ends its transactions. Changes: StatementInterceptor.lock_schema(), StatementInterceptor.unlock_schema().
+        # Whether a schema editor is open, in which case transactions have no deadline.
         self.changes_schema = False
-        # The node's own connection. Changes: set by the wrapper that opens it.
-        self.is_of_node = False
-        # The application may have set a PRAGMA since the connection was opened. Changes: DatabaseWrapper.connect(),
-        # StatementInterceptor.execute().
+        # Whether this is the node's own connection. DatabaseWrapper sets it.
+        self.belongs_to_node = False
+        # Whether the application may have set a PRAGMA since DatabaseWrapper.connect().
         self.has_own_settings = True
         connection.set_authorizer(self.authorizer)
         guard_shadows(connection)
@@ -99,13 +99,13 @@ class Transaction(BaseTransaction):
             self.cursor.execute(sql)
 
     def has_lost_its_file(self) -> bool:
-        """Whether its file was replaced, and the idle connection must be opened again (rule: installed snapshots)."""
+        """Return whether the connection is idle and must be reopened on a replaced file (rule: installed snapshots)."""
         return self.state is State.IDLE and not (self.applies or self.manual or self.file.is_same())
 
     # Begin
 
     def open_snapshot(self) -> None:
-        """Let SQLite begin the transaction, as a reader, if it has not."""
+        """Begin a read transaction in SQLite, unless one is already open."""
         if self.state is not State.BEGUN:
             return
         self.file.check()
@@ -114,7 +114,7 @@ class Transaction(BaseTransaction):
         self.savepoints.recreate()
 
     def start_writing(self, *, can_conflict: bool = True, attempt: int = 0) -> None:
-        """The first write: take the write locks, and go on only from the state that the reads saw.
+        """Take the write locks for the first write, and check that what the transaction has read is unchanged.
 
         The arguments are those of TransactionWriteLock.before_write() (rule: cluster's write lock).
         """
@@ -151,7 +151,7 @@ class Transaction(BaseTransaction):
             self._deadline.end()
 
     def read_ahead(self) -> None:
-        """Fetch the rest of every open result: a statement that has not ended pins an old snapshot."""
+        """Fetch the rest of every open result, because an unfinished statement pins an old snapshot."""
         with self.lock:
             for cursor in self.connection.given_cursors():
                 cursor.read_ahead()
@@ -171,9 +171,9 @@ class Transaction(BaseTransaction):
             self.savepoints.recreate()
             self.base = self.applier.applied_index
             if has_read and (self.base < seen or is_another):
-                raise retry_error("another snapshot of the database was installed meanwhile")
+                raise retry_error("another snapshot of the database was installed in the meantime")
             if has_read and self.base != seen:
-                self._check_since(seen, (), "and now it wants to write")
+                self._check_since(seen, (), "before its first write")
 
     def _check_since(self, base: int, changed: Iterable[tuple[TableSchema, Any, Any]], when: str) -> None:
         """Raise TransactionConflict if an entry after `base` changed something that the transaction read or wrote."""
@@ -206,7 +206,7 @@ class Transaction(BaseTransaction):
             self.start_writing()
 
     def lock_schema(self) -> None:
-        """The cluster's write lock comes through the log, so do not wait for it with this host's write lock."""
+        """The cluster's write lock is granted through the log, so never wait for it with the host's write lock held."""
         with self.lock:
             self.changes_schema = True
             self.end_deadline()
@@ -225,7 +225,7 @@ class Transaction(BaseTransaction):
         self.raise_if_dead()
         self.savepoints.check(kind, name)
         if self.in_autocommit:
-            raise NotReplicable("a savepoint outside of a transaction would commit on this host alone; use atomic()")
+            raise NotReplicable("a savepoint outside a transaction would commit on this host only; use atomic()")
         if self.state in (State.IDLE, State.BEGUN):
             self.state = State.BEGUN
         else:
@@ -242,30 +242,30 @@ class Transaction(BaseTransaction):
         with self.internal():
             self.capture.sync()
 
-    # Untried rows
+    # Rows held by the insert fast path
 
     def may_hold(self, count: int) -> bool:
-        """Whether so many new rows may wait for the commit, or for the next other statement."""
+        """Return whether `count` more rows can be held until the commit or the next statement of another kind."""
         if self.manual or self.savepoints.open or self.state not in (State.BEGUN, State.OPEN):
             return False
         return len(self.capture.sink.changes) + count <= MAX_HELD
 
     def run_held(self) -> None:
-        """Another statement follows: run the rows that wait. Raises TransactionConflict as the first write does."""
+        """Insert the held rows so that the next statement sees them. Like a first write, raises TransactionConflict."""
         if self.held:
             self.pause(lambda: None)
 
     # Pause
 
     def can_pause(self) -> bool:
-        """Schema statements are not run twice. They hold an exclusive lock, so no other entry comes between."""
+        """Schema statements are never run twice. They hold an exclusive lock, so no other entry can intervene."""
         return not any(isinstance(change, Statement) for change in self.capture.sink.changes)
 
     def pause(self, work: Callable[[], object]) -> None:
-        """Roll back, call `work` without the host's write lock, and make the captured changes again: see pause.py.
+        """Roll back, call `work` without the host's write lock, and redo the captured changes (see pause.py).
 
-        Raises TransactionConflict where something that the transaction read or wrote has changed meanwhile, and
-        all that `work` raises.
+        Raises TransactionConflict if anything that the transaction read or wrote has changed in the meantime.
+        Exceptions from `work` propagate.
         """
         sink, schema = self.capture.sink, self.capture.schema
         changes, table_schemas, version = sink.changes, dict(sink.table_schemas), schema.version
@@ -281,9 +281,9 @@ class Transaction(BaseTransaction):
             self.start_writing(can_conflict=False)
             with self.internal(), sink.muting():
                 if self.base != base:
-                    self._check_since(base, changed_rows(changes, table_schemas), "while the write lock was given back")
+                    self._check_since(base, changed_rows(changes, table_schemas), "while the write lock was released")
                 if schema.version != version and version != -1:
-                    raise retry_error("the schema changed while the write lock was given back")
+                    raise retry_error("the schema changed while the write lock was released")
                 redo(self.cursor, changes, table_schemas, savepoints, schema)
         except BaseException as error:
             if isinstance(error, TransactionConflict):
@@ -294,10 +294,10 @@ class Transaction(BaseTransaction):
         sink.changes, sink.enabled = changes, True
         self.savepoints.open = savepoints
 
-    # The end
+    # Commit and rollback
 
     def commit(self) -> None:
-        """End the transaction: through the log if it changed anything. Raises what the log says against it."""
+        """End the transaction, through the log if it changed anything. Raises an error unless the entry is applied."""
         with self.lock:
             self.check_end(has_changes=bool(self.capture.sink.changes))
             if self.state is State.DEAD:
@@ -353,7 +353,7 @@ class Transaction(BaseTransaction):
         self.held = set()
         with self.internal():
             if self._deadline is not None and self._deadline.has_interrupted:
-                # After an interrupt, SQLite interrupts each new statement, too, until every open one has ended.
+                # After an interrupt, SQLite also interrupts every new statement until all open ones have ended.
                 for cursor in self.connection.given_cursors():
                     cursor.lose(self._expiry())
             if self.connection.in_transaction:
@@ -380,20 +380,20 @@ class Transaction(BaseTransaction):
         self.read_set = ReadSet(self.capture.schema)
         self.cluster.release()
 
-    def rest(self) -> None:
-        """Django has closed the connection. Another thread may go on with it: see kept.py."""
+    def prepare_for_reuse(self) -> None:
+        """Prepare the connection for reuse by any thread after Django has closed it (see kept.py)."""
         with self.lock:
             self._abandon()
             self.manual = False
             self.connection.reset()
 
     def close(self) -> None:
-        """Close the files, after rest() or rollback(). This does not use the log, which may be gone after a test."""
+        """Close the files, after prepare_for_reuse() or rollback(). This avoids the log, which may no longer exist after a test."""
         self.write_lock.close()
         self.connection.close_files()
 
     def raise_if_expired(self, error: BaseException) -> None:
-        """Raises WriteLockTimeout if `error` is an interrupt that came from the watchdog."""
+        """Raise WriteLockTimeout if `error` is an interrupt from the watchdog."""
         is_interrupt = getattr(error, "sqlite_errorname", "") == "SQLITE_INTERRUPT"
         if not is_interrupt or self._deadline is None or not self._deadline.has_interrupted:
             return
@@ -405,5 +405,5 @@ class Transaction(BaseTransaction):
     def _expiry(self) -> WriteLockTimeout:
         return WriteLockTimeout(
             f"the transaction held the write lock for longer than {self.write_lock_timeout} s and was rolled back; "
-            "do slow work before the first write, or in smaller transactions"
+            "do slow work before the first write, or use smaller transactions"
         )

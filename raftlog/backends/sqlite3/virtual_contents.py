@@ -1,6 +1,6 @@
-"""Reads a derived table (virtual_tables.py) through its module, so that hosts can compare it however each of them stores it.
+"""Reads a virtual table through its module, so that hosts can compare its contents however each one stores them.
 
-The functions have no state, and run in the thread of the caller's connection.
+The functions are stateless and run in the thread of the caller's connection.
 """
 
 from __future__ import annotations
@@ -12,18 +12,18 @@ from typing import Any, Final
 from raftlog.state_machine.sqlite.virtual_tables import VirtualTables
 from raftlog.state_machine.transactions.table_schema import quoted
 
-# Module of a search index -> the module that lists the words of such an index, and its further arguments.
+# Full-text module -> the module that lists the terms in its index, and that module's extra arguments.
 _VOCABULARIES: Final = {"fts5": ("fts5vocab", ", 'instance'"), "fts4": ("fts4aux", ""), "fts3": ("fts4aux", "")}
 _VOCABULARY: Final = "raftlog_words"
 
 
 def keeps_content(virtual_tables: VirtualTables, name: str) -> bool:
-    """Whether the table has content of its own. Some show that of other tables."""
+    """Return whether the table stores content of its own, rather than only presenting that of other tables."""
     return any(shadow.startswith(f"{name}_") for shadow in virtual_tables.shadows)
 
 
 def is_whole(run: Callable[[str], Any], virtual_tables: VirtualTables, name: str) -> bool:
-    """Whether the module finds no damage. On an SQLite before 3.44 only R*Trees can be asked without a write."""
+    """Run the module's integrity check. Before SQLite 3.44, only an R*Tree can be checked without writing."""
     if virtual_tables.modules[name].startswith("rtree"):
         return bool(run(f"SELECT rtreecheck('main', '{name.replace(chr(39), chr(39) * 2)}')").fetchone() == ("ok",))
     found = run(f"PRAGMA main.integrity_check({quoted(name)})").fetchall() if sqlite_version_info >= (3, 44) else []
@@ -31,7 +31,7 @@ def is_whole(run: Callable[[str], Any], virtual_tables: VirtualTables, name: str
 
 
 def answers(run: Callable[[str], Iterable[Any]], virtual_tables: VirtualTables, name: str) -> Iterator[tuple[Any, ...]]:
-    """All rows of a derived table, and all words of its index. `run` runs a statement, and gives its rows."""
+    """Yield all rows of a virtual table and all terms in its index. `run` executes a statement and returns its rows."""
     if not keeps_content(virtual_tables, name):
         return
     vocabulary, more = _VOCABULARIES.get(virtual_tables.modules[name], ("", ""))

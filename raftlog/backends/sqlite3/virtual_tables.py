@@ -1,6 +1,6 @@
-"""A write to a derived table travels as its statement, and every host runs that again (rule: virtual tables).
+"""Replicates a write to a virtual table as a statement, which every host runs (rule: virtual tables).
 
-StatementInterceptor calls this with the connection's lock held.
+The Writer calls this with the connection's lock held.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from raftlog.state_machine.transactions.write_set import VirtualWrite
 _STORED: Final = (type(None), int, float, str, bytes)
 
 
-def travelling(
+def virtual_write(
     cursor: sqlite3.Cursor, virtual_tables: VirtualTables, info: StatementInfo, sql: str, parameters: Any
 ) -> VirtualWrite:
-    """The statement as it travels, with its parameters as SQLite stores them. Raises NotReplicable.
+    """Return the statement as a step, with its parameters converted as SQLite stores them. Raises NotReplicable.
 
-    The statement counts as a read of its table. Else another entry could change which rows it meets, or take its rowid.
-    `cursor`: one of raftlog's own.
+    The statement counts as a read of its table, because otherwise another entry could change which rows it matches, or
+    take its rowid. `cursor` must be one of raftlog's own.
     """
     table = virtual_tables.named(info.target)
     is_named = isinstance(parameters, Mapping)
@@ -34,7 +34,7 @@ def travelling(
         values = cursor.execute(f"SELECT {', '.join('?' * len(values))}", values).fetchone()
     if function := varying(sqlite_tokens(sql), virtual_tables.views, values):
         raise NotReplicable(
-            f"{function} in a statement on {table} gives another value on each host; pass the value as a parameter"
+            f"{function} in a statement on {table} would give a different value on each host; pass the value as a parameter"
         )
     info.trigger_reads.add(table)
     run = dict(zip(parameters, values, strict=True)) if is_named else list(values)

@@ -1,8 +1,8 @@
-"""The host's write lock: one blocking lock for each database file, for all threads of all processes.
+"""The host's write lock: one blocking lock per database file, shared by all threads and processes.
 
-SQLite's own busy handler polls, and unlucky writers wait for seconds. A `flock` blocks in the kernel, which wakes the
-next writer. It ends with its process. The lock file names the holder's pid. The state machine goes before writers that
-wait. A database in memory has a lock in the process instead. Rule: host's write lock.
+SQLite's own busy handler polls, so unlucky writers can wait for seconds. A `flock` blocks in the kernel, which wakes
+the next writer, and is released when its process exits. The lock file contains the holder's PID. The state machine has
+priority over waiting writers. An in-memory database uses an in-process lock instead. Rule: host's write lock.
 """
 
 from __future__ import annotations
@@ -23,33 +23,33 @@ from raftlog.storage.access import open_beside
 
 logger = logging.getLogger("raftlog.apply")
 
-AGAIN_AFTER: Final = 0.02  # seconds
+REPEAT_INTERVAL: Final = 0.02  # seconds
 FIRST_POLL: Final = 0.001  # seconds between a greenlet's attempts to take a lock, doubled up to LAST_POLL
 LAST_POLL: Final = 0.016
-LONG_WAIT: Final = 2.0  # seconds; after a longer wait of the state machine, the node reports a problem
+LONG_WAIT: Final = 2.0  # seconds; the node reports a problem if the state machine waits longer
 
-# Name of a database in memory -> its lock. Changes: by one setdefault(), which needs no lock.
+# Name of an in-memory database -> its lock. It is changed by a single setdefault(), which is atomic.
 _memory_locks: dict[str, threading.Lock] = {}
 
 
 class WriteLock:
-    """One connection's claim on the write lock. One thread at a time uses it. Any thread may call waits_for().
+    """One connection's handle on the write lock. One thread uses it at a time, but any thread may call waits_for().
 
-    Writers queue for the lock `_queue`. Only the first of them waits for the write lock itself, and it lets the state
-    machine pass before. So the state machine waits for one open transaction at most, and for no writer in the queue.
+    Writers line up on `_queue`. Only the first one waits for the write lock itself, and it yields to the state machine.
+    The state machine therefore waits for at most one open transaction, and never for a queued writer.
     """
 
     def __init__(self, database: str, *, in_memory: bool) -> None:
-        # Whether this connection has the write lock. Changes: take(), release(), forked().
+        # Whether this connection holds the write lock.
         self.held = False
-        # This connection is the node's, and goes before all writers that wait. Changes: ApplyPort, host_write_lock().
+        # Whether this is the node's connection, which has priority. ApplyPort and host_write_lock() set it.
         self.goes_first = False
-        # When the state machine began to wait; 0: it does not wait. Changes: _take_first().
+        # When the state machine started waiting, or 0 if it is not waiting.
         self.waiting_since = 0.0
         self._in_memory = in_memory
         self._holds_queue = False  # whether release() must release `_queue`, too
-        # Three files. A writer holds `_queue` until it gives the write lock back, and the others wait for `_queue`. The
-        # state machine holds `_first` while it waits for the write lock, so that no other writer goes before it.
+        # Three lock files. A writer holds `_queue` until it releases the write lock, while other writers wait for it.
+        # The state machine holds `_first` while it waits for the write lock, so that no writer can overtake it.
         self._write_lock, self._queue, self._first = (
             _Lock(f"{database}-write-lock{suffix}", database) for suffix in ("", "-queue", "-first")
         )
@@ -58,10 +58,10 @@ class WriteLock:
         _write_locks.add(self)
 
     def take(self, *, ahead: bool = False) -> None:
-        """Block until this connection has the write lock.
+        """Block until this connection holds the write lock.
 
-        `ahead`: go before the queue. The connection holds the cluster's write lock, and the commits of all writers in
-        the queue would wait for that.
+        `ahead` skips the queue. It is for a connection that holds the cluster's write lock, which the commits of all
+        queued writers would have to wait for.
         """
         if self.held:
             return
@@ -70,12 +70,12 @@ class WriteLock:
         elif self.goes_first:
             self._take_first()
         else:
-            self._take_in_turn(ahead)
+            self._take_queued(ahead)
         if not self._in_memory:
             os.pwrite(self._write_lock.open(), b"%-20d\n" % os.getpid(), 0)
         self.held = True
 
-    def _take_in_turn(self, ahead: bool) -> None:
+    def _take_queued(self, ahead: bool) -> None:
         if not ahead:
             self._queue.take()
         try:
@@ -92,7 +92,7 @@ class WriteLock:
         if self._write_lock.try_take():
             return
         self.waiting_since = clock.monotonic()
-        watchdog.watch(self, LONG_WAIT, self._tell_of_wait)
+        watchdog.watch(self, LONG_WAIT, self._log_long_wait)
         self._first.take()
         self._write_lock.take()
         self._first.release()
@@ -113,28 +113,28 @@ class WriteLock:
             self._queue.release()
 
     def holder_pid(self) -> int:
-        """The process that took a file's write lock last; 0: unknown. It may have given the lock back."""
+        """Return the PID that last took the write lock, or 0 if unknown. It may have released the lock since."""
         text = os.pread(self._write_lock.open(), 20, 0).strip()
         return int(text) if text.isdigit() else 0
 
     def waits_for(self) -> str:
-        """Which process has kept this connection waiting for long, in words; "": none has. Any thread."""
+        """Describe the process that has blocked this connection for a long time, or return "". Thread-safe."""
         since = self.waiting_since
         waited = clock.monotonic() - since
         if not since or waited < LONG_WAIT:
             return ""
         pid = self.holder_pid()
-        stopped = f"it is stopped: kill -CONT {pid} lets it go on, kill -9 {pid} frees the write lock"
-        advice = stopped if is_stopped(pid) else "if its transaction does not end, start that process again"
+        stopped = f"it is stopped: kill -CONT {pid} resumes it, kill -9 {pid} frees the write lock"
+        advice = stopped if is_stopped(pid) else "if its transaction does not end, restart that process"
         return (
-            f"the write lock of this host has been held by process {pid} for {waited:.0f} s, nothing is applied "
+            f"the write lock of this host has been held by process {pid} for {waited:.0f} s, which blocks apply "
             f"({advice})"
         )
 
-    def _tell_of_wait(self) -> bool:
-        if words := self.waits_for():
+    def _log_long_wait(self) -> bool:
+        if reason := self.waits_for():
             logger.error(
-                "%s", words, extra=log_fields("apply_held_up", about=f"process {self.holder_pid()}", reason=words)
+                "%s", reason, extra=log_fields("apply_held_up", about=f"process {self.holder_pid()}", reason=reason)
             )
         return False
 
@@ -148,18 +148,18 @@ class WriteLock:
         self.close()
 
     def forked(self) -> None:
-        """In a forked child, descriptors share their locks with the parent's, so the child only closes them."""
+        """In a forked child, only close the descriptors, because they share their locks with the parent's."""
         self.held = self._holds_queue = False
         self.close()
 
 
 class _Lock:
-    """A file whose lock belongs to one connection. Only a user who may write the database can take it."""
+    """A file lock that belongs to one connection. Only users who can write to the database can take it."""
 
     def __init__(self, path: str, database: str) -> None:
         self._path = path
         self._database = database
-        self._descriptor = -1  # -1: the file is not open. Changes: open(), close().
+        self._descriptor = -1  # -1 while the file is not open
 
     def take(self, *, shared: bool = False) -> None:
         operation = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
@@ -188,8 +188,8 @@ class _Lock:
                 self._descriptor = open_beside(self._path, self._database)
             except PermissionError as error:
                 raise sqlite3.OperationalError(
-                    f"attempt to write a readonly database: {error}. This user may not write {self._database}. To let "
-                    "a group write, chmod g+w the file and its folder, and start the node again"
+                    f"attempt to write a readonly database: {error}. This user cannot write to {self._database}. To "
+                    "allow a group to write, run chmod g+w on the file and its directory, then restart the node"
                 ) from error
         return self._descriptor
 
@@ -200,7 +200,7 @@ class _Lock:
 
 
 def is_stopped(pid: int) -> bool:
-    """Whether a process is stopped (SIGSTOP, a debugger), where the system has /proc to say so."""
+    """Return whether a process is stopped (by SIGSTOP or a debugger). Always False on systems without /proc."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
@@ -209,22 +209,22 @@ def is_stopped(pid: int) -> bool:
 
 
 class Watchdog:
-    """Calls back for each write lock that is held for longer than its limit. One thread for each process.
+    """Runs a callback for each write lock that is held past its limit, using one thread per process.
 
-    A callback must not block. One that returns True is called again, after AGAIN_AFTER.
+    A callback must not block. If it returns True, it is called again after REPEAT_INTERVAL seconds.
     """
 
     def __init__(self) -> None:
         self.start_over()
 
     def start_over(self) -> None:
-        """Begin with no thread and no write locks: also in a forked child, which has neither of the parent's."""
+        """Reset to having no thread and no write locks. A forked child calls this, because it inherits neither."""
         # Protects the fields below. Callbacks run without it.
         self._condition = threading.Condition()
         # Write lock -> its deadline, and the callback.
         self._watched: dict[WriteLock, tuple[float, Callable[[], bool]]] = {}
-        self._thread: threading.Thread | None = None  # the first watch() starts it, and it never ends.
-        # The thread wakes by itself at this time, so do not wake it for a later deadline. inf: it watches nothing.
+        self._thread: threading.Thread | None = None  # started by the first watch(), and never stopped
+        # When the thread will next wake up, or infinity if it is idle. A later deadline does not need to wake it.
         self._wakes_at = float("inf")
 
     def watch(self, write_lock: WriteLock, limit: float, on_expired: Callable[[], bool]) -> None:
@@ -250,7 +250,7 @@ class Watchdog:
             for write_lock, on_expired in expired:
                 if on_expired():
                     with self._condition:
-                        self._watched.setdefault(write_lock, (clock.monotonic() + AGAIN_AFTER, on_expired))
+                        self._watched.setdefault(write_lock, (clock.monotonic() + REPEAT_INTERVAL, on_expired))
 
     def _wait(self) -> list[tuple[WriteLock, Callable[[], bool]]]:
         now = clock.monotonic()

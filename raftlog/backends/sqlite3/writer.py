@@ -18,7 +18,7 @@ from raftlog.backends.sqlite3.connection import GuardedCursor
 from raftlog.backends.sqlite3.statement_pragmas import read_pragmas
 from raftlog.backends.sqlite3.statements import StatementInfo
 from raftlog.backends.sqlite3.transaction import Transaction
-from raftlog.backends.sqlite3.virtual_tables import travelling
+from raftlog.backends.sqlite3.virtual_tables import virtual_write
 from raftlog.backends.statements import Kind
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
@@ -26,7 +26,7 @@ from raftlog.state_machine.sqlite.schema import FILL_OTHERWISE
 from raftlog.state_machine.transactions.table_schema import UnsupportedTable
 from raftlog.state_machine.transactions.write_set import SequenceSet, Statement
 
-MAX_REDONE: Final = 64  # changes that a transaction makes again to get the cluster's write lock
+MAX_REDONE: Final = 64  # the most changes that a transaction redoes to get the cluster's write lock
 
 
 class Writer:
@@ -37,7 +37,7 @@ class Writer:
         self._undone_to = 0  # how many captured changes remain if the running statement fails
 
     def write(self, cursor: GuardedCursor, sql: str, runs: list[Any], info: StatementInfo, *, is_many: bool) -> None:
-        """Run the statement once for each item of `runs`, which are its parameters. `is_many`: by executemany()."""
+        """Run the statement once for each set of parameters in `runs`. `is_many` is true for executemany()."""
         transaction = self._transaction
         transaction.raise_if_dead()
         run = partial(self._captured, cursor, sql, runs, info, is_many)
@@ -52,14 +52,14 @@ class Writer:
         run()
 
     def _wants_cluster_write_lock(self) -> bool:
-        """The transaction has added rows, and now it changes others. Nobody would run it again after a conflict."""
+        """Return whether to pause for the lock, now that the transaction can conflict and would not be retried."""
         transaction = self._transaction
         if transaction.applies or transaction.cluster.is_settled or len(transaction.capture.sink.changes) > MAX_REDONE:
             return False
         return transaction.can_pause() and transaction.cluster.is_wanted(can_conflict=True)
 
     def _draws_keys(self, info: StatementInfo) -> bool:
-        """Whether an INSERT may take keys from a table's own counter. Another host may take the same ones."""
+        """Return whether an INSERT may take keys from the table's own counter, which another host could take too."""
         transaction = self._transaction
         if transaction.applies or transaction.cluster.is_settled:
             return False
@@ -73,10 +73,10 @@ class Writer:
         return bool(key) and key.lower() not in columns
 
     def _captured(self, cursor: GuardedCursor, sql: str, runs: list[Any], info: StatementInfo, is_many: bool) -> None:
-        """Run a writing statement. Changes that SQLite undoes are no longer captured.
+        """Run a writing statement, and discard any captured changes that SQLite undoes.
 
-        SQLite asks the authorizer when it prepares a statement. Where the authorizer finds tables without triggers, it
-        refuses. Then the triggers are made, and the statement runs again.
+        The authorizer refuses a statement that writes to tables without capture triggers. The triggers are then
+        installed and the statement is retried.
         """
         transaction = self._transaction
         authorizer = transaction.authorizer
@@ -122,7 +122,7 @@ class Writer:
         else:
             for parameters in runs:
                 cursor.run(sql, parameters)
-        if cursor.description is not None:  # RETURNING: its rows would go with the rollback
+        if cursor.description is not None:  # the rows of RETURNING would be lost in the rollback
             cursor.read_ahead()
         after = self._sequences() if info.sets_sequence else {}
         for table in sorted(before.keys() | after.keys()):
@@ -130,7 +130,7 @@ class Writer:
                 self._transaction.capture.sink.changes.append(SequenceSet(table, after.get(table)))
 
     def _one_by_one(self, info: StatementInfo, sql: str, runs: list[Any]) -> Iterator[Any]:
-        """Yield the parameters of each run. A run that has written to a derived table becomes a step of the entry."""
+        """Yield each set of parameters. An execution that writes to a virtual table becomes a step of the entry."""
         transaction = self._transaction
         virtual_tables = transaction.capture.schema.virtual_tables
         for parameters in runs:
@@ -139,7 +139,7 @@ class Writer:
             steps = []
             if virtual_tables.named(info.target):
                 with transaction.internal():
-                    steps.append(travelling(transaction.cursor, virtual_tables, info, sql, parameters))
+                    steps.append(virtual_write(transaction.cursor, virtual_tables, info, sql, parameters))
             yield parameters
             transaction.capture.sink.changes += steps
 
@@ -151,7 +151,7 @@ class Writer:
     def replay(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
         transaction = self._transaction
         authorizer = transaction.authorizer
-        if transaction.applies:  # it ends with the command's savepoint, or with the transaction
+        if transaction.applies:  # released with the command's savepoint, or with the transaction
             transaction.savepoint(Kind.SAVEPOINT, "raftlog_statement")
         with transaction.internal():
             settings = read_pragmas(transaction.cursor)
@@ -170,7 +170,7 @@ class Writer:
             transaction.capture.sink.muted = False
             transaction.capture.sink.enabled = transaction.state is State.WRITING
         if info.makes_trigger and (refused := transaction.capture.schema.virtual_tables.refused):
-            reason = f"{min(refused.values())}, so other hosts cannot follow it. {FILL_OTHERWISE}"
+            reason = f"{min(refused.values())}, so it cannot be replicated. {FILL_OTHERWISE}"
             if transaction.applies:  # the transaction holds other entries, too
                 transaction.savepoint(Kind.ROLLBACK_TO, "raftlog_statement")
             else:
@@ -180,12 +180,12 @@ class Writer:
         transaction.capture.sink.changes.append(Statement(sql, list(parameters), settings))
 
     def fail(self, error: sqlite3.Error, info: StatementInfo) -> None:
-        """Raise the right error for a failed statement."""
+        """Raise the appropriate error for a failed statement."""
         transaction = self._transaction
         transaction.raise_if_expired(error)
         if transaction.state is State.WRITING and not transaction.connection.in_transaction:
-            # SQLite rolls back by itself after an interrupt, a full disk, an I/O error.
-            transaction.die(OperationalError(f"the transaction was rolled back by SQLite: {error}. Run it again"))
+            # SQLite rolls back automatically after an interrupt, a full disk or an I/O error.
+            transaction.die(OperationalError(f"the transaction was rolled back by SQLite: {error}. Retry it"))
             raise error
         cause, transaction.capture.sink.error = transaction.capture.sink.error, None
         if cause is not None:

@@ -1,11 +1,10 @@
-"""Foreign keys and other deferred constraints: each entry gets the verdict that it would get alone.
+"""Checks foreign keys and other deferred constraints so that each entry gets the result that it would get alone.
 
-Django's foreign keys are deferred until the commit, and many entries share one. One entry may break a key, and a later
-one may mend it. Alone, the first would fail at its commit. The batches of other nodes differ, and verdicts must not.
+Django's foreign keys are deferred until the commit, which many entries share. One entry could violate a key and a later
+one repair it, whereas alone the first would fail. Batches differ between nodes, but results must not.
 
-PostgreSQL can check early: `SET CONSTRAINTS ALL IMMEDIATE` checks all pending constraints.
-
-SQLite cannot: see state_machine/sqlite/guard.py.
+PostgreSQL can check pending constraints early, with `SET CONSTRAINTS ALL IMMEDIATE`. SQLite cannot, so it needs
+state_machine/sqlite/guard.py.
 """
 
 from __future__ import annotations
@@ -20,26 +19,26 @@ from raftlog.state_machine.sqlite.guard import SqliteGuard
 class Guard(Protocol):
     """Watches the deferred constraints of one connection. Only that connection's thread calls it, without a lock."""
 
-    # Whether entries may share a transaction. Changes: begin().
+    # Whether entries may share a transaction. begin() sets it.
     can_batch: bool
 
     def connected(self) -> None:
-        """After each connect, outside a transaction."""
+        """Called after each connect, outside a transaction."""
 
     def begin(self, *, has_commands: bool = True) -> bool:
-        """At the start of each transaction. False: the guard needs a new connection for it."""
+        """Called at the start of each transaction. Returns False if the guard needs a new connection."""
 
     def forget_entry(self) -> None:
-        """The last entry needs no check_entry(), since certification has checked its references."""
+        """Skip check_entry() for the last entry, because certification has checked its foreign keys."""
 
     def check_entry(self) -> bool:
-        """After each command. True: it may have broken a reference, and only a commit of it alone can tell.
+        """Check a command. Returns True if it may have violated a foreign key, which only its own commit can tell.
 
-        Raises IntegrityError, which is the verdict.
+        Raises IntegrityError, which becomes the command's result.
         """
 
     def has_missed(self) -> bool:
-        """Before the commit: whether an entry changed the schema, and so what the guard would have had to watch."""
+        """Called before the commit. Returns whether an entry changed the schema, leaving the guard out of date."""
 
 
 class PostgresqlGuard:
@@ -48,21 +47,21 @@ class PostgresqlGuard:
     def __init__(self, connection: BaseDatabaseWrapper) -> None:
         self._connection = connection
         self.can_batch = True
-        self._has_commands = True  # whether check_entry() may run in this transaction. Changes: begin()
+        self._has_commands = True  # whether check_entry() may run in this transaction
 
     def connected(self) -> None:
-        # After a crash the node applies the lost entries again, from its own log.
+        # After a crash, the node reapplies any lost entries from its own log.
         self._execute("SET synchronous_commit = off")
 
     def begin(self, *, has_commands: bool = True) -> bool:
-        # check_entry() leaves all constraints deferred. That is wrong for those that are deferrable but immediate at
-        # first, and PostgreSQL cannot restore their default.
+        # check_entry() leaves all constraints deferred. That is wrong for DEFERRABLE INITIALLY IMMEDIATE constraints,
+        # and PostgreSQL cannot restore their default.
         self._has_commands = has_commands
         self.can_batch = not self._has_initially_immediate()
         return True
 
     def forget_entry(self) -> None:
-        """Nothing is noted here: PostgreSQL is asked for each entry."""
+        """There is nothing to forget, because PostgreSQL checks each entry itself."""
 
     def check_entry(self) -> bool:
         self._execute("SET CONSTRAINTS ALL IMMEDIATE; SET CONSTRAINTS ALL DEFERRED")

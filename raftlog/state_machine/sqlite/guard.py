@@ -23,23 +23,23 @@ from raftlog.state_machine.sqlite.schema import Schema, affinity
 from raftlog.state_machine.transactions.table_schema import ForeignKey, quoted
 
 FLAG_FUNCTION: Final = "raftlog_suspect"
-BUSY_TIMEOUT_MS: Final = 5_000  # how long SQLite waits for a lock, before apply calls the database unavailable
+BUSY_TIMEOUT_MS: Final = 5_000  # how long SQLite waits for a lock before apply reports the database unavailable
 _FIRST_TRIGGER: Final = "SELECT 1 FROM sqlite_temp_master WHERE name = 'raftlog_fk0_insert' LIMIT 1"
 
 
 class SqliteGuard:
-    """Has TEMP triggers that notice an entry which may break a reference."""
+    """Uses TEMP triggers to detect entries that may violate a foreign key."""
 
     def __init__(self, connection: BaseDatabaseWrapper) -> None:
         self._connection = connection
         self.can_batch = True
-        # The driver's connection, and the schema_version for which triggers were made last. Changes: connected().
+        # The driver's connection, and the schema_version for which connected() last created the triggers.
         self._raw: sqlite3.Connection
         self._schema_version = -1
-        self._sees_all = True  # whether the schema has no triggers of its own. Changes: connected()
-        self._has_made = False  # whether connected() has made any trigger
-        self._watches = True  # whether connected() makes the triggers. Changes: begin(), if it returns False
-        # Set by the triggers. Changes: raised by _raise_flag(), lowered by begin() and after each entry.
+        self._sees_all = True  # whether the project's schema has no triggers
+        self._has_made = False  # whether connected() has created any trigger
+        self._watches = True  # whether connected() creates the triggers; changed when begin() returns False
+        # Set by the triggers, and cleared by begin() and after each entry.
         self._suspect = False
 
     def connected(self) -> None:
@@ -47,7 +47,7 @@ class SqliteGuard:
         self._raw = raw
         raw.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
         raw.execute("PRAGMA journal_mode = WAL").fetchall()
-        # After a power cut the node applies the lost entries again, from its own log.
+        # After a power failure, the node reapplies any lost entries from its own log.
         raw.execute("PRAGMA synchronous = NORMAL")
         raw.execute("PRAGMA temp_store = MEMORY")
         if not self._watches:
@@ -58,7 +58,7 @@ class SqliteGuard:
         has_triggers = "SELECT EXISTS (SELECT 1 FROM main.sqlite_master WHERE type = 'trigger')"
         is_recursive = not raw.execute(has_triggers).fetchone()[0]
         self._sees_all = is_recursive
-        # Else the rows that REPLACE deletes would not fire DELETE triggers.
+        # Without this, the rows that REPLACE deletes would not fire DELETE triggers.
         raw.execute(f"PRAGMA recursive_triggers = {'ON' if is_recursive else 'OFF'}")
         for number, (key, is_same_affinity) in enumerate(keys):
             for statement in watching_triggers(number, key, is_same_affinity=is_same_affinity):
@@ -70,7 +70,7 @@ class SqliteGuard:
         self.can_batch = self._sees_all or not has_commands
         is_ready = self._read_schema_version() == self._schema_version if self._watches else not has_commands
         if is_ready and has_commands and self.can_batch and self._has_made:
-            # A schema entry drops the triggers, also where its statements change nothing.
+            # A schema entry drops the triggers, even if its statements change nothing.
             is_ready = bool(sqlite3.Cursor(self._raw).execute(_FIRST_TRIGGER).fetchall())
         if not is_ready:
             self._watches = has_commands
@@ -95,9 +95,10 @@ class SqliteGuard:
 
 
 def foreign_keys(raw: sqlite3.Connection) -> list[tuple[ForeignKey, bool]]:
-    """Every foreign key that can be obeyed. SQLite refuses all writes to a child of any other.
+    """Return every valid foreign key. SQLite refuses all writes to the child table of an invalid one.
 
-    True: values of child and parent columns are stored alike, so that equal ones are equal without conversion.
+    Each comes with a flag for whether child and parent columns store values identically, so that they compare without
+    conversion.
     """
     schema = Schema(raw)
     found = []
@@ -111,12 +112,12 @@ def foreign_keys(raw: sqlite3.Connection) -> list[tuple[ForeignKey, bool]]:
 
 
 def _same_storage(one: str, other: str) -> bool:
-    """`one`, `other`: declared types."""
+    """Return whether two declared types store values identically."""
     return affinity(one) == affinity(other) or {affinity(one), affinity(other)} == {"INTEGER", "NUMERIC"}
 
 
 def watching_triggers(number: int, key: ForeignKey, *, is_same_affinity: bool) -> list[str]:
-    """TEMP triggers that raise the flag wherever this key may be broken by a row."""
+    """Return TEMP triggers that raise the flag whenever a row may violate this foreign key."""
     child, parent = f"main.{quoted(key.table)}", f"main.{quoted(key.parent)}"
     pairs = [(quoted(column), quoted(to)) for column, to in zip(key.columns, key.parent_columns, strict=True)]
     flag = f"BEGIN SELECT {FLAG_FUNCTION}(); END"
@@ -125,7 +126,7 @@ def watching_triggers(number: int, key: ForeignKey, *, is_same_affinity: bool) -
     same_parent = " AND ".join(f"{to} = NEW.{column}" for column, to in pairs)
     orphan = f"{has_key} AND NOT EXISTS (SELECT 1 FROM {parent} WHERE {same_parent})"
     still_there = " AND ".join(f"{to} = OLD.{to}" for _, to in pairs)
-    # The other way round the child's affinity would be applied: where it is another, any child counts.
+    # In this direction the child's affinity would apply, so if the affinities differ, any child row counts.
     has_children = " AND ".join(f"OLD.{to} = {column}" for column, to in pairs) if is_same_affinity else "1"
     left_alone = (
         f"NOT EXISTS (SELECT 1 FROM {parent} WHERE {still_there}) "

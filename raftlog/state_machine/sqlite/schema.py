@@ -37,7 +37,7 @@ _ON_CONFLICT: Final = re.compile(r"\bON\s+CONFLICT\s+(FAIL|ROLLBACK)\b", re.IGNO
 _RESOLVES: Final = re.compile(r"\bON\s+CONFLICT\s+(IGNORE|REPLACE)\b", re.IGNORECASE)
 
 
-FILL_OTHERWISE: Final = "Let it use NEW and OLD only, or fill the table from the application."
+FILL_OTHERWISE: Final = "Make the trigger use only NEW and OLD, or fill the table from the application."
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -45,7 +45,7 @@ class Table(TableSchema):
     """A TableSchema with SQLite's statements for its rows."""
 
     def select(self) -> str:
-        """All rows, as they are hashed."""
+        """Return a query for all rows, in the form in which they are hashed."""
         return _select(self.name, self.columns)
 
     def select_by_key(self) -> str:
@@ -63,7 +63,7 @@ class Table(TableSchema):
 
 @lru_cache(maxsize=1024)
 def _select(name: str, columns: tuple[str, ...]) -> str:
-    # The plus makes each column an expression, so that no converter of a connection with detect_types touches it.
+    # The plus makes each column an expression, so that detect_types converters leave it unchanged.
     selected = ", ".join(f"+{quoted(column)} AS c{number}" for number, column in enumerate(columns))
     return f"SELECT {selected} FROM main.{quoted(name)}"
 
@@ -95,7 +95,7 @@ def _insert(name: str, columns: tuple[str, ...]) -> str:
 
 
 def affinity(declared: str) -> str:
-    """How a column converts values: the rules of https://www.sqlite.org/datatype3.html, section 3.1."""
+    """Return a declared type's affinity, following section 3.1 of https://www.sqlite.org/datatype3.html."""
     declared = declared.upper()
     if "INT" in declared:
         return "INTEGER"
@@ -107,7 +107,7 @@ def affinity(declared: str) -> str:
 
 
 def _lookup_type(declared: str, sql: str) -> type | None:
-    # Under a collation, two different texts may be equal.
+    # Under a collation, two different strings may compare equal.
     found = {"INTEGER": int, "TEXT": str}.get(affinity(declared))
     return None if found is str and re.search(r"\bCOLLATE\b", sql, re.IGNORECASE) else found
 
@@ -118,22 +118,22 @@ class Schema:
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._cursor = connection.cursor(sqlite3.Cursor)
         self._cursor.row_factory = None
-        # -1: not known. Everything below was read at this version. Changes: refresh(), forget().
+        # The version at which everything below was read, or -1 if unknown.
         self.version = -1
         self._table_schemas: dict[str, Table] = {}
-        # Parent in lower case -> the foreign keys that refer to it. None: not read yet.
+        # Lowercase parent name -> the foreign keys that refer to it, or None if not read yet.
         self._referring: dict[str, list[ForeignKey]] | None = None
         # Table -> has_plain_references().
         self._plain: dict[str, bool] = {}
-        # None: not read yet.
+        # These are None until they are read.
         self._has_triggers: bool | None = None
         self._triggered: set[str] | None = None
         self._virtual_tables: VirtualTables | None = None
-        # Whether refresh() has nothing to do: from the start of fixed() until its end, or until forget().
+        # True from the start of fixed() until it ends or forget() is called. refresh() then does nothing.
         self._is_fixed = False
 
     def refresh(self) -> bool:
-        """Forget all shapes if the schema has changed. Returns whether it has."""
+        """Clear the cache if the schema has changed, and return whether it has."""
         if self._is_fixed:
             return False
         (version,) = self._rows("PRAGMA main.schema_version")[0]
@@ -145,7 +145,7 @@ class Schema:
 
     @contextlib.contextmanager
     def fixed(self) -> Iterator[None]:
-        """Inside, the schema cannot change. So its version is read once."""
+        """Read the schema version only once, for a block in which the schema cannot change."""
         self.refresh()
         self._is_fixed = True
         try:
@@ -163,7 +163,7 @@ class Schema:
         self._virtual_tables = self._triggered = None
 
     def table(self, name: str) -> Table:
-        """The shape of a table. Raises UnsupportedTable, KeyError where there is none of this name."""
+        """Return a table's schema. Raises UnsupportedTable, or KeyError if the table does not exist."""
         table_schema = self._table_schemas.get(name)
         if table_schema is None:
             table_schema = self._table_schemas[name] = self._load(name)
@@ -176,13 +176,13 @@ class Schema:
 
     @property
     def virtual_tables(self) -> VirtualTables:
-        """Tables that each host keeps by itself."""
+        """The virtual tables, which each host maintains locally."""
         if self._virtual_tables is None:
             self._virtual_tables = read_virtual_tables(self._rows)
         return self._virtual_tables
 
     def has_triggers(self) -> bool:
-        """Whether the schema has triggers of its own, on any table or view."""
+        """Return whether the project has any triggers, on tables or views."""
         if self._has_triggers is None:
             self._has_triggers = bool(self._rows("SELECT 1 FROM main.sqlite_master WHERE type = 'trigger' LIMIT 1"))
         return self._has_triggers
@@ -198,7 +198,7 @@ class Schema:
         return bool(self._rows("SELECT 1 FROM main.sqlite_master WHERE type = 'view' AND name = ?", name))
 
     def supported_tables(self) -> list[Table]:
-        """Shapes of the tables that can be replicated, by name."""
+        """Return the tables that can be replicated, sorted by name."""
         found = []
         for name in self.table_names():
             with contextlib.suppress(UnsupportedTable):  # a write to it raises this error
@@ -206,7 +206,7 @@ class Schema:
         return found
 
     def definitions(self) -> dict[str, str]:
-        """Table -> text and place of the table, of its indexes and of its triggers, joined."""
+        """Map each table to the combined SQL and root pages of the table, its indexes and its triggers."""
         found: dict[str, str] = {}
         rows = self._rows("SELECT tbl_name, name, rootpage, sql FROM main.sqlite_master ORDER BY tbl_name, type, name")
         spelled = {sql: table for _, table, sql in self._rows(TRIGGERS)}
@@ -246,8 +246,8 @@ class Schema:
         columns = tuple(row[1] for row in stored)
         in_key = sorted((row[5], position) for position, row in enumerate(stored) if row[5])
         key = tuple(position for _, position in in_key)
-        # In a table with rowids, SQLite allows NULL as a key, even in many rows. The rowid itself and NOT NULL are
-        # safe.
+        # In a rowid table, SQLite allows NULL as a primary key, even in several rows. A key that is the rowid or is NOT
+        # NULL is safe.
         if any(not stored[position][3] for position in key) and self._has_index_of_key(name):
             key = ()
         hidden_key = not key
@@ -293,21 +293,21 @@ class Schema:
     def _check_supported(self, name: str, sql: str) -> None:
         if name in self.virtual_tables:
             raise UnsupportedTable(
-                f"table {name!r} is a derived one, or part of one: each host keeps its own rows. "
-                "Write to the virtual table itself, or to the tables that fill it."
+                f"table {name!r} is a virtual table or part of one, so each host maintains its own rows. Write to the "
+                "virtual table itself, or to the tables that fill it."
             )
         if reason := self.virtual_tables.refused.get(name):
-            raise UnsupportedTable(f"{reason}, so other hosts cannot follow it. {FILL_OTHERWISE}")
+            raise UnsupportedTable(f"{reason}, so it cannot be replicated. {FILL_OTHERWISE}")
         if match := _ON_CONFLICT.search(sql):
             raise UnsupportedTable(
-                f"table {name!r} declares {match.group(0)}, which leaves part of a failed statement behind. "
+                f"table {name!r} declares {match.group(0)}, which keeps part of a failed statement. "
                 "Declare ON CONFLICT ABORT, IGNORE or REPLACE."
             )
         if not can_switch_triggers_off() and name in self.triggered:
             names = ", ".join(repr(trigger) for trigger, table, _ in self._rows(TRIGGERS) if table == name)
             raise UnsupportedTable(
-                f"table {name!r} has triggers of its own ({names}), which would fire again on every node, and this "
-                "Python cannot switch them off. Use Python 3.12 or newer, or do their work in the application."
+                f"table {name!r} has triggers ({names}) that would fire again on every node, and this version of "
+                "Python cannot disable them. Use Python 3.12 or newer, or move their logic into the application."
             )
 
     def _rowid_name(self, name: str, taken: set[str]) -> str:
@@ -327,9 +327,9 @@ class Schema:
         return frozenset(unique)
 
     def unique_indexes(self, name: str) -> list[tuple[tuple[str, ...], bool]]:
-        """The columns of each unique index, and whether it compares values byte by byte.
+        """Return the columns of each unique index, and whether it compares values byte by byte.
 
-        "" stands for an expression, and for the condition of a partial index.
+        An expression, or the condition of a partial index, is represented by "".
         """
         found = []
         for _, index, is_unique, _, is_partial in self._rows(f"PRAGMA main.index_list({quoted(name)})"):
@@ -347,12 +347,12 @@ class Schema:
         )
 
     def definition(self, name: str) -> str:
-        """The statement that made a table; "" where there is none of this name."""
+        """Return the table's CREATE statement, or "" if the table does not exist."""
         found = self._rows("SELECT sql FROM main.sqlite_master WHERE type = 'table' AND name = ?", name)
         return str(found[0][0]) if found else ""
 
     def declared_types(self, name: str) -> dict[str, str]:
-        """Column -> its declared type; {} where there is no such table."""
+        """Map each column to its declared type. The result is empty if the table does not exist."""
         return {row[1]: row[2] for row in self._rows(f"PRAGMA main.table_xinfo({quoted(name)})")}
 
     def required(self, name: str) -> set[str]:
@@ -360,7 +360,7 @@ class Schema:
         return {row[1] for row in self._rows(f"PRAGMA main.table_xinfo({quoted(name)})") if row[3]}
 
     def foreign_keys(self, name: str) -> list[ForeignKey]:
-        """Foreign keys of this table, also those that cannot be obeyed."""
+        """Return the table's foreign keys, including invalid ones."""
         sql = self.definition(name)
         all_deferred = len(_REFERENCES.findall(sql)) <= len(_DEFERRED.findall(sql))
         parts: dict[int, list[tuple[Any, ...]]] = {}
@@ -375,11 +375,11 @@ class Schema:
         return found
 
     def _referred_to(self, parent: str, columns: list[str | None]) -> tuple[str, tuple[str, ...]]:
-        """The parent's table and columns as they were declared. REFERENCES may use another case."""
+        """Return the parent table and columns as declared, because REFERENCES may use different letter case."""
         own = self._rows("SELECT name FROM main.sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE", parent)
         info = self._rows(f"PRAGMA main.table_xinfo({quoted(parent)})")
         spelled: dict[str, str] = {row[1].lower(): row[1] for row in info}
-        if None in columns:  # REFERENCES parent: its primary key is meant
+        if None in columns:  # REFERENCES without columns means the primary key
             to = [row[1] for row in sorted((row for row in info if row[5]), key=lambda row: row[5])]
         else:
             to = [spelled.get(column.lower(), column) for column in columns if column is not None]

@@ -1,15 +1,14 @@
-"""Derived tables: SQLite's virtual tables, whose content follows from ordinary rows. Each host keeps its own.
+"""SQLite's virtual tables, whose content is derived from ordinary rows and maintained locally by each host.
 
-Full-text search, R*Tree and SpatiaLite make them. SQLite shows their rows to no trigger, so no entry has these rows.
-Two things fill them:
+Full-text search, R*Tree and SpatiaLite use them. Triggers cannot see their rows, so entries do not contain those rows.
+They are filled in two ways (rule: virtual tables):
 
-- Triggers of the schema. Those that write to derived tables only fire wherever a row is applied. Others are off then,
-  since the entry has the ordinary rows that they wrote. So a trigger that does both gets a copy for that time: a TEMP
-  trigger that has only the statements for derived tables.
-- Statements of the application. They travel between the rows, and run on each host (write_set.Derive).
+- By the project's triggers. A trigger that writes only to virtual tables fires wherever a row is applied. Other
+  triggers are disabled during apply, because the entry contains the ordinary rows that they wrote. A trigger that does
+  both is replaced by a TEMP copy that has only its statements for virtual tables.
+- By the application's statements, which are replicated in order with the rows (write_set.VirtualWrite).
 
-A Derived and a Trigger never change once they are made. Copies belong to the thread of their connection.
-Rule: virtual tables.
+VirtualTables and Trigger are immutable. Copies belongs to the thread of its connection.
 """
 
 from __future__ import annotations
@@ -21,26 +20,26 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.state_machine.tokens import Kind, Token, Words, sqlite_tokens
 
-COPY_PREFIX: Final = "raftlog_f_"  # of the copies' names
-# Name, table and text of each trigger, in the order in which SQLite fires them. A trigger's own `tbl_name` is spelled
-# as its author typed it, so the name comes from the table.
+COPY_PREFIX: Final = "raftlog_f_"  # for the names of trigger copies
+# The name, table and SQL of each trigger, in the order in which SQLite fires them. A trigger's own `tbl_name` is
+# spelled as its author typed it, so the name is taken from the table.
 TRIGGERS: Final = (
     "SELECT own.name, its.name, own.sql FROM main.sqlite_master own JOIN main.sqlite_master its "
     "ON its.name = own.tbl_name COLLATE NOCASE AND its.type <> 'trigger' WHERE own.type = 'trigger' "
     "ORDER BY own.rowid DESC"
 )
 
-# Words and functions whose value depends on the host or the connection.
+# Keywords and functions whose value depends on the host or the connection.
 _CLOCK: Final = frozenset({"CURRENT_DATE", "CURRENT_TIME", "CURRENT_TIMESTAMP"})
 _VARYING: Final = frozenset({"CHANGES", "LAST_INSERT_ROWID", "TOTAL_CHANGES", "RANDOM", "RANDOMBLOB", "RAND"})
-# Functions that read the host's clock or time zone, if they get one of these texts or no argument.
-_OF_THE_HOST: Final = frozenset({"now", "localtime", "utc"})
+# The date functions read the host's clock or time zone when they get one of these strings, or no argument.
+_HOST_DEPENDENT: Final = frozenset({"now", "localtime", "utc"})
 _DATES: Final = frozenset({"DATE", "TIME", "DATETIME", "JULIANDAY", "STRFTIME", "UNIXEPOCH"})
 _EVENTS: Final = ("INSERT", "UPDATE", "DELETE")
 
 
 class Copy(NamedTuple):
-    """The part of a trigger that writes to derived tables, as the text of a TEMP trigger."""
+    """The part of a trigger that writes to virtual tables, as the SQL for a TEMP trigger."""
 
     table: str
     event: str  # INSERT, UPDATE or DELETE
@@ -51,18 +50,18 @@ class Copy(NamedTuple):
 
 @dataclass(frozen=True)
 class VirtualTables:
-    """The derived tables of a schema. All names are as SQLite spells them."""
+    """The virtual tables of a schema. All names are spelled as in SQLite's catalog."""
 
-    # Derived table -> the module that keeps it, in lower case.
+    # Virtual table -> its module, in lower case.
     modules: dict[str, str] = field(default_factory=dict)
-    # Ordinary tables in which the modules keep the content of derived ones.
+    # The ordinary tables in which the modules store their content.
     shadows: frozenset[str] = frozenset()
     copies: Sequence[Copy] = ()
-    # Derived table -> tables from which its content comes.
+    # Virtual table -> the tables that its content comes from.
     sources: dict[str, set[str]] = field(default_factory=dict)
-    # (trigger, its table): it sees the row as OLD and NEW, and reads no other row of the table.
+    # (trigger, its table), for triggers that read no row of that table other than OLD and NEW.
     own_rows: frozenset[tuple[str, str]] = frozenset()
-    # Triggers that write to derived tables only.
+    # Triggers that write only to virtual tables.
     pure: frozenset[str] = frozenset()
     # Table -> why its triggers cannot be copied.
     refused: dict[str, str] = field(default_factory=dict)
@@ -73,17 +72,19 @@ class VirtualTables:
         return name in self.modules or name in self.shadows
 
     def named(self, name: str) -> str:
-        """The derived table that a statement calls so; "": there is none."""
+        """Return the virtual table with this lowercase name, or "" if there is none."""
         return next((table for table in self.modules if table.lower() == name), "")
 
     def watched(self, table: str, columns: Sequence[str]) -> frozenset[int] | None:
         """See TableSchema.watched."""
         named = [copy.columns for copy in self.copies if copy.table == table]
-        places = (place for place, column in enumerate(columns) if any(column.lower() in each for each in named))
-        return frozenset(places) if named else None
+        positions = (
+            position for position, column in enumerate(columns) if any(column.lower() in each for each in named)
+        )
+        return frozenset(positions) if named else None
 
     def read_with(self, tables: Iterable[str]) -> set[str]:
-        """These tables. A derived one stands for itself and for its sources."""
+        """Return these tables together with the sources of any virtual tables among them."""
         found: set[str] = set()
         waiting = [name for name in tables if name not in self.shadows]
         while waiting:
@@ -156,23 +157,23 @@ def _with_views(tokens: Sequence[Token], views: Mapping[str, list[Token]]) -> li
 
 
 def varying(tokens: Sequence[Token], views: Mapping[str, list[Token]], parameters: Iterable[Any] = ()) -> str:
-    """The word by which a statement gets another value on each host; "": there is none."""
+    """Return the keyword or function that would give a statement a different value on each host, or ""."""
     tokens = _with_views(tokens, views)
     values = [*parameters, *(token.text for token in tokens if token.kind in (Kind.STRING, Kind.NAME))]
     texts = (value.decode("latin-1") if isinstance(value, bytes) else value for value in values)
-    says_now = any(isinstance(text, str) and text.lower() in _OF_THE_HOST for text in texts)
+    says_now = any(isinstance(text, str) and text.lower() in _HOST_DEPENDENT for text in texts)
     words = Words(tokens)
-    for place, token in enumerate(tokens):
-        called = token.text.upper() if words[place + 1] == "(" else ""
-        arguments = place + (3 if called == "STRFTIME" else 2)  # behind the format
+    for position, token in enumerate(tokens):
+        called = token.text.upper() if words[position + 1] == "(" else ""
+        arguments = position + (3 if called == "STRFTIME" else 2)  # skip the format
         reads_clock = called in _DATES and (says_now or words[arguments] == ")")
-        if words[place] in _CLOCK or called in _VARYING or reads_clock:
+        if words[position] in _CLOCK or called in _VARYING or reads_clock:
             return token.text.lower()
     return ""
 
 
 class Trigger:
-    """One trigger of the schema, by its text in sqlite_master."""
+    """One of the project's triggers, parsed from its SQL in sqlite_master."""
 
     def __init__(self, sql: str, virtual_tables: Iterable[str], views: Mapping[str, list[Token]]) -> None:
         self._sql = sql
@@ -180,64 +181,66 @@ class Trigger:
         self._words = words = Words(sqlite_tokens(sql))
         self._on = words.find(("ON",))
         self._begin = next(
-            place for place in range(self._on, len(words)) if words[place] == "BEGIN" and words[place - 1] != "."
+            position
+            for position in range(self._on, len(words))
+            if words[position] == "BEGIN" and words[position - 1] != "."
         )
-        # The place after the table's name.
-        self._behind = self._on + (4 if words[self._on + 2] == "." else 2)
+        # The position after the table name.
+        self._after_table = self._on + (4 if words[self._on + 2] == "." else 2)
         # CREATE TRIGGER name, then the time and the event, or the event alone.
         self._is_instead = words[3] == "INSTEAD"
         self._is_after = words[3] == "AFTER"
-        self._event = next(place for place in range(3, self._on) if words[place] in _EVENTS)
+        self._event = next(position for position in range(3, self._on) if words[position] in _EVENTS)
         self._names = {name.lower(): name for name in virtual_tables}
-        # Derived tables that it writes to, and the statements that do so.
+        # The virtual tables that it writes to, and the statements that do so.
         self.targets: set[str] = set()
         self._kept: list[Sequence[Token]] = []
-        # Ordinary tables that it has written before the statement that is looked at.
+        # The ordinary tables that it writes to before the statement being analysed.
         self._written: set[str] = set()
-        self._reason = ""  # the first one that _look_at() finds against a copy
+        self._reason = ""  # the first reason that _analyse() finds why it cannot be copied
         statements = list(self._statements())
         for statement in statements:
-            self._look_at(statement)
-        # Whether each statement writes to a derived table.
+            self._analyse(statement)
+        # Whether every statement writes to a virtual table.
         self.is_pure = len(self._kept) == len(statements)
 
     def _statements(self) -> Iterator[Sequence[Token]]:
         start = self._begin + 1
-        for place in range(start, len(self._words)):
-            if self._words[place] == ";":
-                yield self._words.tokens[start:place]
-                start = place + 1
+        for position in range(start, len(self._words)):
+            if self._words[position] == ";":
+                yield self._words.tokens[start:position]
+                start = position + 1
 
-    def _look_at(self, statement: Sequence[Token]) -> None:
+    def _analyse(self, statement: Sequence[Token]) -> None:
         words = Words(statement)
         target = words.write_target()
-        if words.has(("RAISE",)):  # the rows have passed this; but IGNORE ends the trigger, and keeps its row
+        if words.has(("RAISE",)):  # the rows have already passed this, but IGNORE ends the trigger and keeps its row
             if self._is_after and words.has(("IGNORE",)):
                 self._kept.append(statement)
             return
         if target and target not in self._names:
             self._written.add(target)
             return
-        # A SELECT may call a function that writes to the table whose name it gets.
+        # A SELECT may call a function that writes to a table whose name is passed to it.
         names = {target} if target else _texts(statement) & self._names.keys()
         if not names:
             return
         self.targets |= {self._names[name] for name in names}
         self._kept.append(statement)
         if read := self._written & _texts(_with_views(statement, self._views)):
-            self._reason = self._reason or f"reads {min(read)} after it has written there"
+            self._reason = self._reason or f"reads {min(read)} after writing to it"
 
     def names(self, table: str) -> bool:
-        """Whether it names a table after its header."""
-        return table.lower() in _texts(self._words.tokens[self._behind :])
+        """Return whether the trigger mentions the table after its header."""
+        return table.lower() in _texts(self._words.tokens[self._after_table :])
 
     def refusal(self) -> str:
-        """Why hosts could not follow the trigger; "": they can."""
+        """Return the reason why other hosts could not reproduce the trigger's effect, or "" if they can."""
         if not self.targets:
             return ""
         if self._is_instead:
             return f"writes to {min(self.targets)}, and belongs to a view"
-        for part in (self._words.tokens[self._behind : self._begin], *self._kept):  # WHEN, and the statements
+        for part in (self._words.tokens[self._after_table : self._begin], *self._kept):  # WHEN, and the statements
             if function := varying(part, self._views):
                 return f"fills {min(self.targets)}, and uses {function}"
         return f"fills {min(self.targets)}, and {self._reason}" if self._reason else ""
@@ -246,7 +249,7 @@ class Trigger:
         tokens = self._words.tokens
         event = self._words[self._event]
         of = self._sql[tokens[self._event + 1].start : tokens[self._on].start]
-        first = self._behind + (3 if self._words[self._behind] == "FOR" else 0)  # FOR EACH ROW says nothing
+        first = self._after_table + (3 if self._words[self._after_table] == "FOR" else 0)  # FOR EACH ROW has no effect
         when = self._sql[tokens[first].start : tokens[self._begin].start]
         body = "".join(f" {self._sql[part[0].start : part[-1].stop]};" for part in self._kept)
         quoted = table.replace('"', '""')
@@ -255,14 +258,14 @@ class Trigger:
 
 
 class Copies:
-    """The copies of triggers that one connection has now: from make() to drop(), inside a transaction."""
+    """The trigger copies that a connection has between make() and drop(), inside a transaction."""
 
     def __init__(self, cursor: sqlite3.Cursor) -> None:
         self._cursor = cursor
-        self._made = 0  # how many TEMP triggers make() has made since the last drop()
+        self._made = 0  # how many TEMP triggers make() has created since the last drop()
 
     def make(self, virtual_tables: VirtualTables, needed: Callable[[Copy], bool] = lambda copy: True) -> None:
-        """Copies with one head become one trigger, since the order of TEMP triggers depends on how many there are."""
+        """Merge copies with the same head, because the firing order of TEMP triggers depends on how many there are."""
         bodies: dict[str, str] = {}
         for copy in filter(needed, virtual_tables.copies):
             bodies[copy.head] = bodies.get(copy.head, "") + copy.body

@@ -1,16 +1,16 @@
-"""Gives all hosts, after a schema entry, the rows of the host that the entry comes from (rule: the origin's rows).
+"""Ensures that after a schema entry every host has the same rows as the entry's origin (rule: the origin's rows).
 
-A statement may compute values: the time, chance, numbers for old rows. Each host would compute others, and no list of
-functions tells which statements do so. So the origin proceeds in three steps:
+A statement can compute values, such as the current time, random numbers or serial numbers for existing rows. Each host
+would compute different ones, and no list of functions can identify all such statements, so the origin does this:
 
-1. It keeps the rows of the tables that its statements have altered (KeptTable), and rolls back.
-2. It applies the entry in the same way as every host will. That is the rehearsal.
-3. It adds to the entry the sum of each altered table, and the rows or columns that differ between the two runs.
+1. It saves the rows of the tables that its statements altered (KeptTable), and rolls back.
+2. It performs a dry run, applying the entry in the same way as every host will.
+3. It adds each altered table's fingerprint to the entry, with the rows or columns that differ between the two runs.
 
-A host whose table has the same sum does nothing more. Others take the values from the entry. Of a small table the entry
-carries all rows. Of a large one it carries each column that has one value in all rows, and the columns that differ.
+A host whose table has the same fingerprint does nothing more. Other hosts take the values from the entry, which has all
+rows of a small table. For a large table it has the columns that are constant, and the columns that differed.
 
-The backends implement Rows. All of this runs in the thread of their connection, inside its transaction.
+The backends implement Rows. Everything here runs in their connection's thread, inside its transaction.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from raftlog.state_machine.transactions.fingerprint import EMPTY, as_sum, sum_of
 from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.write_set import HASH_BYTES, Altered, is_same
 
-SMALL: Final = 64 << 10  # bytes of rows, up to which a table always travels as a whole
-IN_MEMORY: Final = 4 << 20  # bytes of rows that are kept in memory; more go into a temporary file
-BATCH: Final = 1_000  # rows that are changed by one statement
+SMALL: Final = 64 << 10  # bytes; a table up to this size is always included in full
+IN_MEMORY: Final = 4 << 20  # bytes of rows to keep in memory before using a temporary file
+BATCH: Final = 1_000  # rows per statement
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder().decode
@@ -42,29 +42,29 @@ class Rows(Protocol):
     """The tables of one database, inside the open transaction."""
 
     def table_schema_of(self, name: str) -> TableSchema | None:
-        """None where there is no such table."""
+        """Return the table's schema, or None if the table does not exist."""
 
     def images(self, table_schema: Any, *, in_order: bool = False) -> Iterator[Image]:
-        """All rows; `in_order`: of their keys."""
+        """Yield all rows, sorted by key if `in_order` is true."""
 
     def keeps_sum(self, table_schema: Any) -> bool:
-        """Whether the table's rows come from entries alone, so that a sum of them is kept."""
+        """Return whether the table's rows come only from entries, so that it has a fingerprint."""
 
     def old_rows_may_stay(self, table_schema: Any) -> AbstractContextManager[None]:
-        """Inside, rows can be written again that break a constraint which holds for new rows only."""
+        """Temporarily allow rewriting rows that violate a constraint that applies only to new rows."""
 
     def set_column(self, table_schema: Any, position: int, value: Any) -> None:
-        """All rows get this value."""
+        """Set a column to the same value in all rows."""
 
     def set_columns(self, table_schema: Any, columns: Sequence[int], rows: Sequence[Sequence[Any]]) -> None:
-        """`rows`: the key, then the new value of each column. None of these is part of a key or unique."""
+        """Update non-unique columns. Each item of `rows` is a key followed by the new value of each column."""
 
-    def replace(self, table_schema: Any, doomed: Sequence[Image], images: Sequence[Image]) -> None:
-        """Remove rows, and then add rows. Foreign keys do not act on that."""
+    def replace(self, table_schema: Any, removed: Sequence[Image], images: Sequence[Image]) -> None:
+        """Delete rows and then insert rows, without triggering foreign key actions."""
 
 
 class KeptTable:
-    """The rows of one table as they are now. No field changes later. The caller must close() it."""
+    """An immutable copy of one table's current rows. The caller must close() it."""
 
     def __init__(self, rows: Rows, name: str) -> None:
         self.name = name
@@ -95,20 +95,20 @@ class KeptTable:
         while header := self._file.read(4):
             yield _decode(self._file.read(int.from_bytes(header, "big")))
 
-    def altered(self, rehearsed: Rows | None) -> Altered:
-        """The part of the entry about this table.
+    def altered(self, dry_run: Rows | None) -> Altered:
+        """Return the part of the entry that describes this table.
 
-        `rehearsed`: the database after the rehearsal. None: there was none yet, so nothing can be compared.
+        `dry_run` is the database after the dry run, or None if there has been none and nothing can be compared.
         """
         if self.sum == EMPTY or self._table_schema is None:
             return Altered(self.name, self.sum)
         if self.size <= SMALL:
             return self._whole()
-        if rehearsed is None:
+        if dry_run is None:
             return Altered(self.name, self.sum)
         table_schema = self._table_schema
-        other = rehearsed.table_schema_of(self.name)
-        columns = self._differing(table_schema, rehearsed.images(other, in_order=True)) if other is not None else None
+        other = dry_run.table_schema_of(self.name)
+        columns = self._differing(table_schema, dry_run.images(other, in_order=True)) if other is not None else None
         if columns is None or not table_schema.unique.isdisjoint(columns):
             return self._whole()
         rows = (
@@ -122,10 +122,10 @@ class KeptTable:
     def _whole(self) -> Altered:
         return Altered(self.name, self.sum, [], [], list(self.images()), True)
 
-    def _differing(self, table_schema: TableSchema, rehearsed: Iterable[Image]) -> list[int] | None:
-        """The columns in which rows of one key differ; None where there are other keys."""
+    def _differing(self, table_schema: TableSchema, dry_run: Iterable[Image]) -> list[int] | None:
+        """Return the columns in which rows with the same key differ, or None if the keys themselves differ."""
         columns: set[int] = set()
-        for mine, other in zip_longest(self.images(), rehearsed):
+        for mine, other in zip_longest(self.images(), dry_run):
             if mine is None or other is None:
                 return None
             if list(mine) != list(other):
@@ -136,12 +136,12 @@ class KeptTable:
 
 
 def needs_dry_run(kept: Iterable[KeptTable], *, applies_inline: bool) -> bool:
-    """Whether the origin rehearses the entry. A log that applies inline needs that for large tables only."""
+    """Return whether the origin needs a dry run. A log that applies inline needs one only for large tables."""
     return not applies_inline or any(table.size > SMALL for table in kept)
 
 
 def adopt(rows: Rows, altered: Altered) -> bytes:
-    """Give a table the rows of the origin. Returns its sum then, which differs from the entry's if that failed."""
+    """Give a table the origin's rows. Returns its new fingerprint, which differs from the entry's on failure."""
     table_schema = rows.table_schema_of(altered.table)
     if table_schema is None:
         return EMPTY
@@ -162,11 +162,11 @@ def _replace(rows: Rows, table_schema: TableSchema, wanted: list[list[Any]]) -> 
     missing: dict[bytes, list[Image]] = {}
     for given in wanted:
         missing.setdefault(_encode(given), []).append(given)
-    doomed: list[Image] = []
+    removed: list[Image] = []
     for image in rows.images(table_schema):
-        alike = missing.get(_encode(image))
-        if alike:
-            alike.pop()
+        identical = missing.get(_encode(image))
+        if identical:
+            identical.pop()
         else:
-            doomed.append(image)
-    rows.replace(table_schema, doomed, [image for alike in missing.values() for image in alike])
+            removed.append(image)
+    rows.replace(table_schema, removed, [image for identical in missing.values() for image in identical])

@@ -1,10 +1,9 @@
-"""Applies transactions and schema changes to a database: certified at their index, then row by row, in order.
+"""Applies transactions and schema changes to a database: certifies each at its index, then writes its rows in order.
 
-`TransactionApplier.apply` runs inside the caller's open transaction, which may hold other entries. Its verdict depends
-only on the database as earlier entries left it, and on no setting. An entry with another verdict than APPLIED changes
-nothing.
+`BaseApplier.apply` runs inside the caller's open transaction, which may contain other entries. The result depends only
+on the state that earlier entries left, never on a setting. An entry whose result is not APPLIED changes nothing.
 
-An applier has no lock. Only the thread that has its connection uses it.
+An applier has no lock, and is used only by its connection's thread.
 """
 
 from __future__ import annotations
@@ -24,15 +23,15 @@ from raftlog.state_machine.transactions.write_set import FAST_INSERT, FORMAT, Ca
 
 
 class BaseApplier(ABC):
-    """Applies transaction and schema entries to one database, through one connection. Both vendors share this."""
+    """Applies transaction and schema entries through one connection. Each backend has a subclass."""
 
     entry_class: type[TransactionEntry]
 
     def __init__(self, cursor: Any, schema: Any, rows: Any, versions: BaseVersions) -> None:
         self.cursor, self.connection = cursor, cursor.connection
         self.schema, self.rows, self.versions = schema, rows, versions
-        # About the last entry: see TransactionPort.take_effects() and unexplained().
-        # apply() sets both. record_captured() sets `effects`, and the backend's port empties it.
+        # These describe the last entry (see TransactionPort.take_effects() and unexplained()). apply() sets both.
+        # record_captured() also sets `effects`, and the backend's port clears it.
         self.effects: tuple[bytes, list[Group]] = b"", []
         self.unexplained: Unexplained | None = None
 
@@ -41,9 +40,9 @@ class BaseApplier(ABC):
         return self.versions.positions().applied
 
     def apply(self, index: int, write_set: WriteSet, mode: Mode = Mode.ALONE) -> ApplyResult:
-        """Certify and apply the entry at `index`. The caller has begun the transaction, and closes the marks.
+        """Certify and apply the entry at `index`. The caller begins the transaction and closes the versions.
 
-        Raises InvalidEntry before any change. After RetryBatch, or an error of the driver, the caller rolls back.
+        InvalidEntry is raised before any change. After RetryBatch or a driver error, the caller must roll back.
         """
         self.versions.open()
         self.prepare()
@@ -63,7 +62,7 @@ class BaseApplier(ABC):
                 raise RetryBatch(Mode.GUARDED) from error
             if apply_result.kind is ApplyStatus.REFUSED:
                 self.unexplained = Unexplained("", None, str(error), is_refusal=True)
-            # A CHECK or a missing value may refuse a row that was not tried.
+            # A row from the insert fast path may legitimately violate a CHECK or NOT NULL constraint.
             elif apply_result.kind is not ApplyStatus.INTEGRITY or not write_set.flags & FAST_INSERT:
                 self.unexplained = entry.unexplained(apply_result.reason, getattr(error, "row", None))
         else:
@@ -75,7 +74,7 @@ class BaseApplier(ABC):
     def record_captured(
         self, index: int, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]
     ) -> None:
-        """Set marks and fingerprints for the rows that a command has changed through this connection."""
+        """Update versions and fingerprints for the rows that a command has changed through this connection."""
         self.versions.open()
         entry = self.entry_class(self, index, WriteSet(FORMAT, 0, 0, [], [], [], []))
         has_statements = entry.captured(changes, table_schemas)
@@ -100,7 +99,7 @@ class BaseApplier(ABC):
 
     @abstractmethod
     def prepare(self) -> None:
-        """Before an entry: bring the connection's settings and `schema` up to date."""
+        """Bring the connection's settings and `schema` up to date before an entry."""
 
     @abstractmethod
     def undo(self) -> None:
@@ -108,8 +107,8 @@ class BaseApplier(ABC):
 
     @abstractmethod
     def apply_result_of(self, error: Any) -> ApplyResult:
-        """The verdict that every node draws from this error of the driver. Raises an error that is no verdict."""
+        """Convert a driver error into the result that every node reaches, or re-raise it if it is not deterministic."""
 
     @abstractmethod
     def transaction_for(self, write_set: WriteSet) -> AbstractContextManager[None]:
-        """A transaction for this entry alone."""
+        """Open a transaction for this entry alone."""

@@ -1,12 +1,13 @@
-"""Certification: does a transaction still hold at its place in the log? Every node decides alike.
+"""Certification decides, identically on every node, whether a transaction is still valid at its position in the log.
 
-It compares two kinds of evidence. Marks tell which entry last changed a table or a row (versions.py). Hashes of the rows,
-as the transaction saw them, guard against a database that has diverged.
+This is optimistic concurrency control, with two kinds of evidence. Versions record which entry last changed a table or
+row (versions.py). Hashes of the rows as the transaction saw them guard against a database that has diverged.
 
-Foreign keys are checked by key, entry by entry. SQLite's own check waits for the commit of the whole batch. It would
-give an entry a verdict that depends on its neighbours.
+Foreign keys are checked explicitly for each entry. SQLite's own check waits for the commit of the whole batch, which
+would make an entry's result depend on its neighbours.
 
-All of this runs in the connection's thread, inside its transaction.
+Everything here runs in the connection's thread, inside its transaction.
+
 Rules: apply results, reads before writes, certification.
 """
 
@@ -28,18 +29,18 @@ _apply_result_decoder = msgspec.msgpack.Decoder(tuple[int, str, int, int])
 
 
 class ApplyStatus(enum.IntEnum):
-    """How an entry ended, alike on every node."""
+    """The outcome of applying an entry, which is identical on every node."""
 
     APPLIED = 0
     CONFLICT = 1
     UNIQUE_CONFLICT = 2
     INTEGRITY = 3
-    # The database rejected a statement or a row; `reason` begins with the name of Django's class of the exception.
+    # The database rejected a statement or row. `reason` starts with the name of Django's exception class.
     REFUSED = 4
 
 
 class ApplyResult(NamedTuple):
-    """`reason` is for people: it names table and key. `first_key`, `key_epoch`: of a block that was reserved."""
+    """`reason` is a message that names the table and key. `first_key` and `key_epoch` describe a reserved range."""
 
     kind: ApplyStatus
     reason: str = ""
@@ -51,7 +52,7 @@ APPLIED: Final = ApplyResult(ApplyStatus.APPLIED)
 
 
 def encode_apply_result(apply_result: ApplyResult) -> bytes:
-    """The verdict as the result of an entry, which its session keeps for a repeat."""
+    """Encode the result for the client session, which stores it in case the entry is repeated."""
     return _encode((int(apply_result.kind), *apply_result[1:]))
 
 
@@ -74,7 +75,7 @@ class Unexplained(NamedTuple):
 
 
 class Refused(Exception):
-    """Ends an entry with a verdict. The applier catches it. `row`: (table, key) of a row that has changed."""
+    """Ends an entry with a result; the applier catches it. `row` is the (table, key) of a row that has changed."""
 
     def __init__(self, kind: ApplyStatus, reason: str, row: tuple[str, tuple[Any, ...]] | None = None) -> None:
         self.apply_result = ApplyResult(kind, reason)
@@ -115,31 +116,31 @@ def _by_table(rows: Iterable[tuple[str, tuple[Any, ...]]]) -> dict[str, list[tup
 
 
 class ForeignKeyCheck(ABC):
-    """Collects the references that an entry may have broken, and checks them at its end. One entry owns it.
+    """Collects the foreign key references that one entry may have broken, and checks them when the entry ends.
 
-    A reference dangles if a child has its values and no parent does. Both a written child and a removed parent are a
-    reason to check.
+    A reference dangles if a child row has its values but no parent row does. It needs checking whenever a child is
+    written or a parent is removed.
     """
 
     def __init__(self, cursor: Any, schema: BaseSchema) -> None:
         self._cursor = cursor
         self._schema = schema
-        # The references to check, in the order of the changes. Changes: _suspect(), before_statement().
+        # The references to check, in the order of the changes.
         self._suspects: dict[tuple[ForeignKey, tuple[Any, ...]], None] = {}
-        self._referring: dict[str, list[ForeignKey]] = {}  # answers of referring_to(), until forget()
+        self._referring: dict[str, list[ForeignKey]] = {}  # a cache for referring_to(), until forget()
 
     def forget(self) -> None:
         self._referring.clear()
 
     def written(self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
-        """A row now has this image; `changed`: the positions that differ from before (None: it is new)."""
+        """Record a row's new image. `changed` lists the updated positions, or is None for an insert."""
         for key in table_schema.foreign_keys:
             positions = [table_schema.positions[column] for column in key.columns]
             if changed is None or not set(positions).isdisjoint(changed):
                 self._suspect(key, [image[position] for position in positions])
 
     def removed(self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
-        """A row had this image; `changed`: the positions in which it differs now (None: it is gone)."""
+        """Record a row's old image. `changed` lists the updated positions, or is None for a delete."""
         for key in self.referring_to(table_schema.name):
             positions = [
                 table_schema.positions[column] for column in key.parent_columns if column in table_schema.positions
@@ -171,13 +172,13 @@ class ForeignKeyCheck(ABC):
         """Query the database for the suspected references that dangle."""
 
 
-def tables_met(schema: BaseSchema, tables: Iterable[str]) -> set[str]:
-    """These tables, those that they refer to, and those that refer to them, in lower case."""
+def related_tables(schema: BaseSchema, tables: Iterable[str]) -> set[str]:
+    """Return the lowercase names of these tables and of all tables linked to them by a foreign key."""
     written = {name.lower() for name in tables}
-    met = set(written)
+    related = set(written)
     for name in schema.table_names():
         for key in schema.referring_to(name):
             both = {key.table.lower(), key.parent.lower()}
             if written & both:
-                met |= both
-    return met
+                related |= both
+    return related

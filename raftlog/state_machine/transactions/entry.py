@@ -1,9 +1,9 @@
-"""One transaction or schema change on its way into a SQLite database: certified, then applied step by step.
+"""Certifies one transaction or schema change and applies it step by step (rule: order of changes).
 
-An applier makes one for each entry, in its own thread, and undoes the changes if run() raises. A subclass serves
-PostgreSQL (backends/postgresql/apply.py). Rule: order of changes.
+An applier creates a TransactionEntry for each entry, and undoes the changes if run() raises. Each backend has a
+subclass that provides the SQL.
 
-A Refused names no remedy: it becomes a verdict, from which the origin's backend makes the application's error.
+A Refused message suggests no fix, because it becomes an apply result from which the origin builds the final error.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from raftlog.state_machine.transactions.certify import (
     Refused,
     Unexplained,
     check_unchanged_since,
-    tables_met,
+    related_tables,
 )
 from raftlog.state_machine.transactions.fingerprint import EMPTY, as_sum, row_number, sum_of
 from raftlog.state_machine.transactions.table_schema import BaseSchema, TableSchema
@@ -53,13 +53,13 @@ from raftlog.state_machine.transactions.write_set import (
 )
 
 _LAST_KEY: Final = 2**63 - 1
-# Kind of step -> the method that applies it.
+# Step type -> the method that applies it. Only SQLite has write_virtual(), and only PostgreSQL has search_path().
 _STEPS: Final[dict[type, str]] = {Inserts: "insert", Updates: "update", Deletes: "delete", Statement: "statement"}
 _STEPS.update({VirtualWrite: "write_virtual", SequenceSet: "sequence", Reserve: "reserve", SearchPath: "search_path"})
 
 
 class TransactionEntry(ABC):
-    """One entry on its way into the database. Only its own methods change it. `applier`: a BaseApplier."""
+    """One entry that a BaseApplier is applying. Only its own methods change its attributes."""
 
     reference_check: type[ForeignKeyCheck]
 
@@ -73,23 +73,23 @@ class TransactionEntry(ABC):
         self.cursor = applier.cursor
         self.references = self.reference_check(self.cursor, self.schema)
         self.checks_references = not write_set.foreign_keys_off
-        # Table -> by how much the entry moves its fingerprint. Table -> keys of the rows that it wrote.
+        # For each table, the change in its fingerprint and the keys of the rows written.
         self.differences: dict[str, int] = {}
         self.written: dict[str, set[tuple[Any, ...]]] = {}
         self.values = WrittenValues()
-        # The result, unless a step raises Refused. Changes: reserve(), which adds the keys.
+        # The result, unless a step raises Refused. reserve() adds the reserved keys to it.
         self.apply_result = APPLIED
-        # Tables whose counter of automatic keys was set back. Changes: sequence().
+        # Tables whose auto-increment counter sequence() has lowered.
         self.set_back: set[str] = set()
-        # Table -> its fingerprint, for altered tables, computed from all rows. Changes: record_schema().
+        # Altered table -> its fingerprint, which record_schema() computes from all rows.
         self.counted: dict[str, bytes] = {}
-        # Altered tables that do not have the rows of the origin, although the entry carries them. Changes: the same.
+        # Altered tables whose rows still differ from the origin's after record_schema().
         self.unlike_origin: list[str] = []
-        # Whether certify() let the entry pass, so that a later refusal is about the rows.
+        # Whether the entry passed certify(), in which case any later refusal is caused by its rows.
         self.is_certified = False
         self.changes = Gatherer()  # for the change feed
-        # Whether old rows must be as the transaction saw them. In a schema entry, rows may differ until they are
-        # compared with those of the origin. There certify() has seen that nothing else has changed since its base.
+        # Whether old rows must match what the transaction saw. In a schema entry they may differ until they are
+        # compared with the origin's, and certify() has already checked that nothing has changed since its base.
         self.compares_old = not self.is_schema
 
     def run(self) -> ApplyResult:
@@ -100,11 +100,11 @@ class TransactionEntry(ABC):
             for step in self.write_set.steps:
                 self.switch_triggers(on=isinstance(step, Statement))
                 getattr(self, _STEPS[type(step)])(step)
-            if self.checks_references and (words := self.references.dangling()):
-                raise Refused(ApplyStatus.INTEGRITY if self.is_schema else ApplyStatus.CONFLICT, words)
+            if self.checks_references and (reason := self.references.dangling()):
+                raise Refused(ApplyStatus.INTEGRITY if self.is_schema else ApplyStatus.CONFLICT, reason)
             self.record()
             if self.is_schema:
-                self.switch_triggers(on=False)  # the rows of the origin include the changes of its triggers
+                self.switch_triggers(on=False)  # the origin's rows already include the effects of its triggers
                 self.record_schema(counters)
         finally:
             self.switch_triggers(on=True)
@@ -119,7 +119,7 @@ class TransactionEntry(ABC):
     def certify(self) -> None:
         write_set, base = self.write_set, self.write_set.base
         if base >= self.index:
-            raise InvalidEntry(f"entry {self.index} says that it is based on entry {base}. Report this as a bug")
+            raise InvalidEntry(f"entry {self.index} claims to be based on entry {base}. Report this as a bug")
         recent = self.versions.positions()
         if max(recent.last_data, recent.last_schema) <= base:
             return  # nothing has changed since its base
@@ -138,16 +138,16 @@ class TransactionEntry(ABC):
         try:
             return self.schema.table(name)
         except KeyError:
-            raise Refused(ApplyStatus.CONFLICT, f"table {name} is gone") from None
+            raise Refused(ApplyStatus.CONFLICT, f"table {name} no longer exists") from None
 
     def table_schema(self, number: int) -> tuple[str, Any]:
         name, digest = self.write_set.tables[number]
         table_schema = self.table(name)
         if table_schema.digest != digest:
-            raise Refused(ApplyStatus.CONFLICT, f"table {name} has other columns than when the transaction ran")
+            raise Refused(ApplyStatus.CONFLICT, f"table {name} has changed columns since the transaction ran")
         return name, table_schema
 
-    # The steps
+    # Steps
 
     def insert(self, step: Inserts) -> None:
         name, table_schema = self.table_schema(step.table)
@@ -186,7 +186,7 @@ class TransactionEntry(ABC):
         """Run a schema statement under the settings that it had on the origin."""
 
     def _note_virtual_write(self, step: VirtualWrite) -> None:
-        """Note that a derived table has changed, for those who read it."""
+        """Record that a virtual table has changed, so that transactions that read it are certified correctly."""
         self.written.setdefault(step.table, set())
         self._fold(step.table, 0)
 
@@ -197,9 +197,9 @@ class TransactionEntry(ABC):
     def reserve(self, step: Reserve) -> None:
         first = self.first_free_key(self.table(step.table))
         if first is None:
-            raise Refused(ApplyStatus.CONFLICT, f"table {step.table} has no counter of automatic keys")
+            raise Refused(ApplyStatus.CONFLICT, f"table {step.table} has no auto-increment counter")
         if first + step.count >= _LAST_KEY:
-            raise Refused(ApplyStatus.INTEGRITY, f"table {step.table} has no {step.count} automatic keys left")
+            raise Refused(ApplyStatus.INTEGRITY, f"table {step.table} has fewer than {step.count} keys left")
         self.set_counter(step.table, first + step.count - 1)
         self.apply_result = ApplyResult(ApplyStatus.APPLIED, "", first, self.versions.table(step.table).key_epoch)
 
@@ -220,7 +220,7 @@ class TransactionEntry(ABC):
         """Set the table's counter. None removes it."""
 
     def captured(self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]) -> bool:
-        """Note what a command has changed. Returns whether it may have changed the schema too."""
+        """Record a command's changes. Returns whether it may also have changed the schema."""
         has_statements = False
         for change in changes:
             if isinstance(change, (Statement, SequenceSet)):
@@ -245,20 +245,20 @@ class TransactionEntry(ABC):
         self.values.add(table_schema, (values,))
         self._fold(table_schema.name, row_number(values) * (1 if operation == INSERT else -1))
 
-    # Marks for later entries
+    # Versions, against which later entries are certified
 
     def _fold(self, name: str, difference: int) -> None:
         self.differences[name] = self.differences.get(name, 0) + difference
 
     def record(self) -> None:
-        """Set the marks of the rows that the entry has written or locked."""
+        """Update the versions of the rows that the entry has written or locked."""
         for name in self.set_back:
             self.versions.set_table(name, self.versions.table(name)._replace(key_epoch=self.index))
         for name, difference in self.differences.items():
             many = len(self.written[name]) > MAX_VERSIONED_ROWS
             self.versions.fold(name, self.index, difference, all_rows=many)
         if not self.written and all(isinstance(step, Reserve) for step in self.write_set.steps):
-            return  # it only moved a counter, on which no verdict depends
+            return  # it only advanced a counter, which certification ignores
         buckets: set[int] = set()
         for name, keys in self.written.items():
             if len(keys) <= MAX_VERSIONED_ROWS or name not in self.differences:
@@ -274,9 +274,9 @@ class TransactionEntry(ABC):
         recent.last_data = self.index
 
     def record_schema(self, counters: dict[str, int]) -> None:
-        """Mark each table that the entry's statements altered, and give it the rows of the origin.
+        """Update the versions of each table that the entry's statements altered, and give it the origin's rows.
 
-        A table that was made anew keeps its counter of automatic keys. SQLite would set it to the highest key in use.
+        A rebuilt table keeps its auto-increment counter, which SQLite would otherwise reset to the highest key in use.
         """
         self.schema.forget()
         rows, names = self.applier.rows, set(self.schema.table_names())
@@ -300,7 +300,7 @@ class TransactionEntry(ABC):
         self.versions.open().last_schema = self.index
 
     def finish(self) -> tuple[bytes, list[Group]]:
-        """Nothing refuses the entry any more. Returns its effects: see TransactionPort.take_effects()."""
+        """Complete an accepted entry and return its effects (see TransactionPort.take_effects())."""
         self.versions.end_entry()
         moved = {name: as_sum(moved) for name, moved in self.differences.items()}
         return encode_differences(moved | self.counted), self.changes.finish(self.counted)
@@ -308,20 +308,20 @@ class TransactionEntry(ABC):
     # Refusals that no entry explains
 
     def other_rows(self) -> Unexplained | None:
-        """Names the altered tables that do not hold the rows of the origin. None: all do."""
+        """Report the altered tables whose rows differ from the origin's, or return None if there are none."""
         if not self.unlike_origin:
             return None
         tables = ", ".join(self.unlike_origin)
-        return Unexplained(tables, None, f"the rows of {tables} are not those of where it ran", is_refusal=True)
+        return Unexplained(tables, None, f"the rows of {tables} differ from those on the origin", is_refusal=True)
 
     def unexplained(self, reason: str, row: tuple[str, tuple[Any, ...]] | None) -> Unexplained | None:
-        """The refusal, if no entry since the base has changed the tables of this one. None: an entry explains it."""
+        """Report the refusal, or return None if an entry since the base changed these tables and so explains it."""
         base = self.write_set.base
         if not self.is_certified or not base:
             return None
-        if row is None:  # else the mark of this row says that no entry has changed it
+        if row is None:  # otherwise the row's version already shows that no entry changed it
             versions = {name.lower(): found for name, found in self.versions.tables().items()}
-            for name in tables_met(self.schema, (name for name, _ in self.write_set.tables)):
+            for name in related_tables(self.schema, (name for name, _ in self.write_set.tables)):
                 found = versions.get(name, NO_VERSIONS)
                 if max(found.changed, found.schema_changed) > base:
                     return None

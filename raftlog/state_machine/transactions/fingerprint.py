@@ -1,7 +1,7 @@
-"""The fingerprint of a table: one number for all its rows, whatever their order (rule: fingerprints).
+"""A table's fingerprint is one number that summarizes all its rows, in any order (rule: fingerprints).
 
-It is the sum of the hashes of the rows, modulo 2**128. Apply keeps the sum current: it subtracts the hash of an old
-row, and adds that of a new one. A scan of all rows proves it. The functions have no state, and take no lock.
+It is the sum of the row hashes, modulo 2**128. Apply keeps it current by subtracting the hash of each old row and
+adding that of each new one, and a full scan verifies it. The functions are stateless.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ EMPTY: Final = bytes(HASH_BYTES)
 
 
 def row_number(row: Sequence[Any]) -> int:
-    """The hash of a row, as the number that it adds to its table's sum."""
+    """Return a row's hash as the number that it adds to its table's fingerprint."""
     return int.from_bytes(row_hash(row), "big")
 
 
 def as_sum(total: int) -> bytes:
-    """A sum of row numbers as it is kept and compared."""
+    """Convert a sum of row numbers to the form in which it is stored and compared."""
     return (total % MODULUS).to_bytes(HASH_BYTES, "big")
 
 

@@ -1,10 +1,8 @@
-"""The shape of a table, as capture and certification need it: columns, key, unique columns, foreign keys.
+"""Describes a table for capture and certification: its columns, key, unique columns and foreign keys.
 
-It is read from SQLite's pragmas, inside any open transaction, and cached until `PRAGMA schema_version` changes. A
-Schema belongs to one connection, and to its thread.
+Each vendor reads these descriptions from its own catalog, and subclasses TableSchema to add its SQL.
 
-The *image* of a row is the list of its stored columns in declared order, without generated columns. A table without a
-primary key is addressed by its rowid, which then stands first in the image.
+The *image* of a row is the list of its stored columns in declared order, without generated columns.
 """
 
 from __future__ import annotations
@@ -13,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, Protocol
 
-# raftlog's own tables, which each node makes for itself. Tables of its batteries (raftlog_locks_…) are replicated.
+# raftlog's own tables, which each node creates locally. The tables of contrib apps (raftlog_locks_…) are replicated.
 NODE_LOCAL_TABLES: Final = ("raftlog_change", "raftlog_changefeed")  # their content differs between nodes
 OWN_TABLES: Final = (
     "raftlog_appliedindex",
@@ -25,7 +23,7 @@ OWN_TABLES: Final = (
     *NODE_LOCAL_TABLES,
 )
 OWN_TABLES_SQL: Final = ", ".join(f"'{name}'" for name in OWN_TABLES)
-# The names of raftlog's own triggers begin with it.
+# The prefix for the names of raftlog's own triggers.
 OWN_TRIGGER_PREFIX: Final = "raftlog_"
 
 
@@ -34,7 +32,7 @@ def quoted(name: str) -> str:
 
 
 def is_replicated(table: str) -> bool:
-    """Whether the rows of this table travel in write sets. Those of SQLite's and raftlog's own tables do not."""
+    """Return whether the table's rows are replicated in write sets. SQLite's and raftlog's own tables are not."""
     return table not in OWN_TABLES and not table.startswith("sqlite_")
 
 
@@ -44,57 +42,58 @@ class UnsupportedTable(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ForeignKey:
-    """`table`(columns) refers to `parent`(parent_columns). Names as SQLite spells them."""
+    """`table`(columns) refers to `parent`(parent_columns). Names are spelled as in the database's catalog."""
 
     table: str
     columns: tuple[str, ...]
     parent: str
     parent_columns: tuple[str, ...]
-    # Deferred and without an action, as Django makes them. SQLite only checks such a key at the commit.
+    # Deferred and without an action, as Django creates them. Such a key is checked only on commit.
     is_plain: bool
 
 
-# A key that no row has. It stands for all values of all lookups: an entry that changed many rows marks it alone.
+# A key that no row has, meaning all values of all lookups. An entry that changes many rows versions only this key.
 MANY_VALUES: Final[tuple[Any, ...]] = ()
 
 
 class Lookup(NamedTuple):
-    """A column that begins an index: rows are found by `column = value`, and certified by the pair (column, value).
+    """The first column of an index. Queries for `column = value` are certified by the pair (column, value).
 
-    Each write marks the pairs of the old and of the new row. So a search without a result is certified too.
-    `type`: for values of this type, equal values are the same value. A search by another type reads the whole table.
+    Each write updates the versions of both the old and the new pair, so a query with no results is certified too.
+    Values of `type` are equal only if they are identical. A query with any other type counts as reading the whole
+    table.
     """
 
     column: str
     position: int
     type: type
-    first_bucket: int  # of its integers
+    first_bucket: int  # the bucket for the integer 0
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class TableSchema:
-    """One table. A position is an index into `columns`, which is the order of an image."""
+    """One table. A position is an index into `columns`, which is also the order of a row image."""
 
     name: str
     columns: tuple[str, ...]
     key: tuple[int, ...]
-    # The key is the rowid of a table without a primary key.
+    # The table has no primary key, so rows are addressed by rowid (SQLite) or by their whole image (PostgreSQL).
     hidden_key: bool
-    # Columns of the key, of unique indexes, and all columns where an index is partial or on an expression.
+    # The columns of the key and of unique indexes, or all columns if such an index is partial or on an expression.
     unique: frozenset[int]
     foreign_keys: tuple[ForeignKey, ...]
-    # Name of the automatic key's column ("" without AUTOINCREMENT).
+    # The name of the auto-increment column, or "" if there is none.
     autoincrement: str
-    # As Lookup.type, for the column of the key. None: the key has more columns, or another type.
+    # Like Lookup.type, but for the key column. None if the key is composite or has another type.
     lookup_type: type | None
-    # A digest of names, declared types and key. Two nodes with one digest understand an image alike.
+    # A digest of the names, declared types and key. Nodes with the same digest interpret an image identically.
     digest: bytes
     positions: dict[str, int] = field(repr=False)
-    # Without the column of a key that has one column, since its rows are certified by key.
+    # Excludes a single-column key, because those queries are certified by key.
     lookups: tuple[Lookup, ...]
-    # Columns that a trigger of a derived table names in UPDATE OF (virtual_tables.py). None: the table has no such triggers.
+    # The UPDATE OF columns of triggers that fill a virtual table, or None if the table has no such triggers.
     watched: frozenset[int] | None = field(default=None, kw_only=True)
-    resolves: bool = field(default=False, kw_only=True)  # a constraint drops rows where others would raise an error
+    resolves: bool = field(default=False, kw_only=True)  # a constraint has ON CONFLICT IGNORE or REPLACE
 
     def key_of(self, image: Sequence[object]) -> tuple[object, ...]:
         key = self.key

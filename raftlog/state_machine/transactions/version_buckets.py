@@ -1,6 +1,6 @@
-"""Slots: into which of 65,536 marks a row falls, or a value by which rows are looked up. Every node computes the same.
+"""Maps each row or lookup value to one of 65,536 version buckets, identically on every node.
 
-The functions have no state, so any thread may call them. Rule: certification.
+The functions are stateless, so any thread may call them. Rule: certification.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def buckets_of(table: str, keys: Iterable[tuple[Any, ...]]) -> set[int]:
-    """The slots of rows of one table, by a CRC-32 of its name and the key.
+    """Return the buckets of rows in one table, based on a CRC-32 of the table name and the key.
 
-    Keys that differ only in a last integer get neighbouring slots. So new rows in a sequence touch few pages.
+    Keys that differ only in a final integer get adjacent buckets, so consecutive new rows touch few pages.
     """
     start = crc32(table.encode())
     return {
@@ -30,5 +30,5 @@ def buckets_of(table: str, keys: Iterable[tuple[Any, ...]]) -> set[int]:
 
 
 def first_bucket(table: str, key: tuple[Any, ...]) -> int:
-    """For keys that consist of `key` and an integer: the slot of the integer 0, before the modulo."""
+    """For keys that consist of `key` followed by an integer, return the bucket for 0, before the modulo."""
     return crc32(_encode(key), crc32(table.encode()))

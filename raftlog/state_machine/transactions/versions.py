@@ -1,11 +1,11 @@
-"""Marks: which entry was the last to change a table, or a row. Certification compares them.
+"""Row and table versions: the index of the entry that last changed each one, which certification compares.
 
-They are part of the books in the replicated database (applied.py). So they survive a restart and travel with a snapshot.
-A table has a mark for its rows and one for its schema. Rows share 65,536 marks, which are called slots: a hash of table
-and key decides into which slot a row falls (slots.py). Two rows in one slot can cause a needless conflict. That happens
-about once in 65,536 concurrent pairs.
+Versions are part of the apply metadata in the replicated database (applied.py), so they survive a restart and are
+included in snapshots. A table has one version for its rows and one for its schema. Rows share 65,536 version buckets,
+chosen by a hash of the table and key (version_buckets.py). Two rows in the same bucket cause a false conflict, which
+happens about once in 65,536 concurrent pairs.
 
-A value by which rows are looked up (shapes.Lookup) falls into a slot too, as a pair of column and value.
+A value by which rows are looked up (table_schema.Lookup) also has a bucket, chosen by its column and value.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from raftlog.state_machine.transactions.fingerprint import EMPTY, add
 from raftlog.state_machine.transactions.table_schema import MANY_VALUES, TableSchema
 from raftlog.state_machine.transactions.version_buckets import BUCKETS, buckets_of
 
-# A write set with more rows of one table than this marks the whole table.
+# If a write set has more rows of one table than this, it updates the version of the whole table instead.
 MAX_VERSIONED_ROWS: Final = 4_096
-# A write set with more old and new rows of one table than this marks one slot for all values of the table's lookups.
+# If a write set has more old and new images of one table than this, one bucket stands for all its lookup values.
 MAX_VERSIONED_IMAGES: Final = 64
-# The books' row holds at most so many slots, about 1 KB, before they go into the checkpoint. A table counts as ten.
+# The metadata row holds this many buckets (about 1 KB) before they move to the checkpoint. A table counts as ten.
 MAX_RECENT: Final = 120
 
 _CHECKPOINT: Final = (
@@ -36,12 +36,12 @@ _CHECKPOINT: Final = (
 
 
 class TableVersions(NamedTuple):
-    """The marks of one table. The numbers are indices of entries; 0: there was none."""
+    """The versions of one table. Each number is the index of an entry, or 0 if there has been none."""
 
     changed: int
     schema_changed: int
-    all_rows: int  # the last one that changed or locked too many rows to mark each
-    key_epoch: int  # the last one that made reserved automatic keys void
+    all_rows: int  # the last entry that changed or locked too many rows to version individually
+    key_epoch: int  # the last entry that invalidated reserved keys
     fingerprint: bytes
 
 
@@ -49,13 +49,13 @@ NO_VERSIONS: Final = TableVersions(0, 0, 0, 0, EMPTY)
 
 
 class Recent(msgspec.Struct, array_like=True):
-    """The marks in the books' row. The numbers are indices of entries. Changes: Marks, and callers of Marks.open()."""
+    """The versions in the metadata row, as entry indexes. BaseVersions and the callers of its open() change them."""
 
-    applied: int = 0  # the last one that was applied, by a node or inline
-    last_data: int = 0  # the last one that changed rows
-    last_schema: int = 0  # the last one that changed the schema
+    applied: int = 0  # the last entry applied, by a node or inline
+    last_data: int = 0  # the last entry that changed rows
+    last_schema: int = 0  # the last entry that changed the schema
     last_key_epoch: int = 0  # the highest key_epoch of all tables
-    # Marks that were set since the checkpoint.
+    # The versions set since the last checkpoint.
     tables: dict[str, TableVersions] = {}
     buckets: dict[int, int] = {}
 
@@ -65,12 +65,13 @@ decode_recent = msgspec.msgpack.Decoder(Recent).decode
 
 
 class BaseVersions(ABC):
-    """The marks of a SQLite database, through one cursor, in its thread and inside the caller's transaction.
+    """Reads and writes versions through one cursor, in its thread and inside the caller's transaction.
 
-    A reader asks the database each time. A transaction that applies entries keeps the marks in memory, from open() to
-    close(). That is safe, since one connection at a time applies entries. After a rollback the caller calls forget().
+    A reader queries the database each time. A transaction that applies entries keeps the versions in memory from open()
+    to close(), which is safe because only one connection applies entries at a time. Call forget() after a rollback.
 
-    A reader outside a transaction asks the row first. So a checkpoint meanwhile gives it newer marks, never older ones.
+    A reader outside a transaction reads the metadata row first, so a concurrent checkpoint can only make the versions
+    that it sees newer.
     """
 
     vendor: str
@@ -82,14 +83,14 @@ class BaseVersions(ABC):
         self.forget()
 
     def forget(self) -> None:
-        """Drop all marks that are kept in memory."""
-        # The recent marks that this transaction will write. None: it has applied nothing. Changes: open(), restore().
+        """Discard all versions held in memory."""
+        # The recent versions that this transaction will write, or None if it has applied nothing.
         self._open: Recent | None = None
-        # Marks for close() to write: newer than the checkpoint, and older than the recent ones. Changes: end_entry().
+        # The versions that close() adds to the checkpoint. They are newer than it, but older than the recent ones.
         self._due = Recent()
 
     def make_tables(self, fingerprints: Callable[[], Mapping[str, bytes]]) -> None:
-        """Make the tables where they are missing. `fingerprints` then gives the sums of the rows that are there."""
+        """Create any missing tables. If they are new, `fingerprints` is called for the rows that already exist."""
         for statement in (*ROW, *_CHECKPOINT):
             self._cursor.execute(statement.format(**DIALECTS[self.vendor]))
         sql = f"UPDATE {self.own}raftlog_appliedindex SET marks = {self.placeholder} WHERE marks IS NULL"
@@ -98,7 +99,7 @@ class BaseVersions(ABC):
                 "raftlog_tables", [(name, 0, 0, 0, 0, of) for name, of in fingerprints().items() if of != EMPTY]
             )
 
-    # Questions
+    # Queries
 
     def positions(self) -> Recent:
         return self._open or decode_recent(self._rows("SELECT marks FROM {}raftlog_appliedindex")[0][0])
@@ -117,8 +118,8 @@ class BaseVersions(ABC):
         } | newer
 
     def newest_bucket(self, buckets: Sequence[int]) -> int:
-        """Index of the last entry that wrote a row in any of these slots (0: none)."""
-        for newer in (self.positions().buckets, self._due.buckets):  # each has only newer marks than the next place
+        """Return the index of the last entry that wrote a row in any of these buckets, or 0."""
+        for newer in (self.positions().buckets, self._due.buckets):  # newest first
             if found := newer.keys() & buckets:
                 return max(newer[bucket] for bucket in found)
         return self._stored_bucket(buckets) or 0
@@ -126,7 +127,7 @@ class BaseVersions(ABC):
     # Changes
 
     def open(self) -> Recent:
-        """The recent marks, for this transaction to change."""
+        """Return the recent versions, for this transaction to change."""
         self._open = self._open or self.positions()
         return self._open
 
@@ -136,7 +137,7 @@ class BaseVersions(ABC):
         recent.last_key_epoch = max(recent.last_key_epoch, versions.key_epoch)
 
     def fold(self, name: str, index: int, difference: int, *, all_rows: bool) -> None:
-        """Entry `index` changed rows of `name`, and its fingerprint by `difference`."""
+        """Record that entry `index` changed rows of table `name`, and changed its fingerprint by `difference`."""
         _, schema_changed, earlier, key_epoch, fingerprint = self.table(name)
         versions = TableVersions(
             index, schema_changed, index if all_rows else earlier, key_epoch, add(fingerprint, difference)
@@ -144,7 +145,7 @@ class BaseVersions(ABC):
         self.open().tables[name] = versions
 
     def savepoint(self) -> Recent:
-        """A copy of the recent marks, which restore() puts back if the entry is undone."""
+        """Return a copy of the recent versions, for restore() to use if the entry is undone."""
         recent = self.open()
         return msgspec.structs.replace(recent, tables=dict(recent.tables), buckets=dict(recent.buckets))
 
@@ -152,7 +153,7 @@ class BaseVersions(ABC):
         self._open = saved
 
     def end_entry(self) -> None:
-        """Nothing can undo the entry alone any more. If it has overfilled the row, all recent marks leave the row."""
+        """Finish an entry. If the metadata row is now too large, move all recent versions to the checkpoint."""
         recent = self.open()
         if len(recent.buckets) + 10 * len(recent.tables) > MAX_RECENT:
             self._due.tables |= recent.tables
@@ -160,7 +161,7 @@ class BaseVersions(ABC):
             recent.tables, recent.buckets = {}, {}
 
     def close(self, index: int) -> bytes:
-        """Entry `index` ends the transaction. Writes the checkpoint if it is due. Returns the marks for the row."""
+        """End the transaction at entry `index`. Writes any due checkpoint, and returns the versions for the row."""
         recent, due = self.open(), self._due
         if due.tables or due.buckets:
             self._store("raftlog_tables", [(name, *versions) for name, versions in due.tables.items()])
@@ -170,7 +171,7 @@ class BaseVersions(ABC):
         return _encode(recent)
 
     def write(self, encoded: bytes) -> None:
-        """Write what close() gave, where no node writes the whole row."""
+        """Store the result of close(), for callers that have no node to write the whole metadata row."""
         self._cursor.execute(f"UPDATE {self.own}raftlog_appliedindex SET marks = {self.placeholder}", [encoded])
 
     # Statements
@@ -188,14 +189,14 @@ class BaseVersions(ABC):
 
 
 class WrittenValues:
-    """The slots of the values that an entry has written into columns with an index (shapes.Lookup). add() fills it."""
+    """Collects the buckets of the values that an entry has written to indexed columns (table_schema.Lookup)."""
 
     def __init__(self) -> None:
         self.buckets: set[int] = set()
         self._images: dict[str, int] = {}  # table -> images so far
 
     def add(self, table_schema: TableSchema, images: Sequence[Sequence[Any]]) -> None:
-        """`images`: old and new rows. A search for one of their values had another result before the entry."""
+        """Add old and new row images. The entry changes the result of a query for any of their values."""
         if not table_schema.lookups:
             return
         count = self._images[table_schema.name] = self._images.get(table_schema.name, 0) + len(images)
@@ -207,5 +208,5 @@ class WrittenValues:
                 value = image[position]
                 if type(value) is int:
                     self.buckets.add((first_bucket + value) % BUCKETS)
-                elif value is not None:  # no search finds NULL
+                elif value is not None:  # an equality never matches NULL
                     self.buckets |= buckets_of(table_schema.name, [(column, value)])

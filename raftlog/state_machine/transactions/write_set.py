@@ -1,11 +1,11 @@
-"""The body of a transaction's entry: its changes, row by row, and the state on which it is based.
+"""The body of a transaction's entry: its row changes, and the state that it is based on.
 
-A write set is msgpack, arrays without field names. Its `steps` keep the order of capture. So two unique values that
-were swapped through NULL can be swapped again. Neighbouring changes of one kind on one table share a step. So a bulk
-insert costs little more than its values.
+A write set is encoded as msgpack arrays without field names. Its `steps` preserve the order of capture, so that, for
+example, two unique values that were swapped through NULL can be swapped again. Consecutive changes of the same kind to
+the same table share a step, so a bulk insert costs little more than its values.
 
-The hash of a row is BLAKE2b with 16 bytes over the msgpack array of its image. Integers have their shortest form, and
-floats have 64 bits. Test vectors: tests/state_machine/transactions/test_write_set.py.
+A row's hash is the 16-byte BLAKE2b of its image as a msgpack array, with integers in their shortest form and 64-bit
+floats. Test vectors are in tests/state_machine/transactions/test_write_set.py.
 
 Rules: bounded messages, certification, order of changes.
 """
@@ -26,7 +26,7 @@ HASH_BYTES: Final = 16
 
 # Flags of a write set
 FOREIGN_KEYS_OFF: Final = 1  # ran under PRAGMA foreign_keys = OFF: no foreign key is checked
-SNAPSHOT: Final = 2  # ran under snapshot isolation; for people who read the log
+SNAPSHOT: Final = 2  # ran under snapshot isolation; informational only
 FAST_INSERT: Final = 4  # did not run before it was proposed, so a database may refuse it (rule: insert fast path)
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -42,7 +42,7 @@ def row_hash(image: Sequence[Any]) -> bytes:
 
 
 class RowChange(NamedTuple):
-    """`values`: the new image for an insert, the old one for a delete, both for an update."""
+    """`values` is the new image for an insert, the old image for a delete, and both for an update."""
 
     operation: int
     table: int
@@ -50,7 +50,7 @@ class RowChange(NamedTuple):
 
 
 class Assigned(tuple[Any, ...]):
-    """Both images of an update that has set some of TableSchema.watched, perhaps to the values that they had."""
+    """Both images of an update that set some of TableSchema.watched, possibly to their existing values."""
 
     columns: set[int]  # the watched positions that the update has set. Capture sets it once
 
@@ -61,7 +61,7 @@ DELETE: Final = 2
 
 
 class Statement(msgspec.Struct, array_like=True, frozen=True, tag=3):
-    """A schema statement, or the copy of a table by a schema editor. Every node runs it."""
+    """A schema statement, or a schema editor's copy of a table. Every node runs it."""
 
     sql: str
     parameters: list[Any]
@@ -70,26 +70,26 @@ class Statement(msgspec.Struct, array_like=True, frozen=True, tag=3):
 
 
 class SequenceSet(msgspec.Struct, array_like=True, frozen=True, tag=4):
-    """A statement set the counter of automatic keys. None: it removed the counter's row."""
+    """Sets a table's auto-increment counter. A value of None removes the counter's row."""
 
     table: str
     value: int | None
 
 
 class Reserve(msgspec.Struct, array_like=True, frozen=True, tag=5):
-    """Reserves a block of `count` automatic keys for a process (client/key_blocks.py)."""
+    """Reserves a range of `count` auto-increment keys for a process (client/key_blocks.py)."""
 
     table: str
     count: int
 
 
 class VirtualWrite(msgspec.Struct, array_like=True, tag=6):
-    """A statement that writes to a derived table (virtual_tables.py). Every node runs it, once with each item of `runs`."""
+    """A statement that writes to a virtual table. Every node runs it once for each item of `runs`."""
 
     table: str
     sql: str
     runs: list[Any]  # parameters
-    settings: dict[str, str] = {}  # as those of a Statement
+    settings: dict[str, str] = {}  # as in Statement
 
 
 class SearchPath(msgspec.Struct, array_like=True, frozen=True, tag=7):
@@ -112,7 +112,7 @@ class Inserts(msgspec.Struct, array_like=True, tag=0):
 
 
 class Updates(msgspec.Struct, array_like=True, tag=1):
-    """Each row: old key, hash of the old row (empty: this write set made it), new values of `columns`."""
+    """Each row has the old key, the old row's hash (empty if this write set wrote it) and the values of `columns`."""
 
     table: int
     columns: list[int]
@@ -120,7 +120,7 @@ class Updates(msgspec.Struct, array_like=True, tag=1):
 
 
 class Deletes(msgspec.Struct, array_like=True, tag=2):
-    """Each row: key, hash of the old row (empty: this write set made it)."""
+    """Each row has the key and the old row's hash (empty if this write set wrote it)."""
 
     table: int
     rows: list[list[Any]]
@@ -130,7 +130,7 @@ Step = Inserts | Updates | Deletes | Statement | SequenceSet | Reserve | Virtual
 
 
 class Altered(msgspec.Struct, array_like=True, frozen=True):
-    """The rows that an altered table has on the origin (altered.py). A host with another `sum` takes them."""
+    """The rows of an altered table on the origin (altered.py). A host whose `sum` differs adopts them."""
 
     table: str
     # The sum of the row hashes.
@@ -140,27 +140,27 @@ class Altered(msgspec.Struct, array_like=True, frozen=True):
     # Positions of columns, and their values in `rows`, each of which begins with its key.
     columns: list[int] = []
     rows: list[list[Any]] = []
-    # `rows` are images, and the table has no others.
+    # Whether `rows` contains the complete images of all rows in the table.
     is_whole: bool = False
 
 
 class WriteSet(msgspec.Struct, array_like=True):
-    """One transaction. `base`: the applied index of the state that it saw."""
+    """One transaction. `base` is the applied index of the state that it saw."""
 
     format: int
     base: int
     flags: int
-    tables: list[tuple[str, bytes]]  # name, digest of its shape
+    tables: list[tuple[str, bytes]]  # name and schema digest
     steps: list[Step]
-    # Tables of which more was read than rows by key. The marks of the tables certify them.
+    # Tables that were read other than by key. They are certified by their table versions.
     read_tables: list[str]
-    # Rows that were read by key, even if there was none: (position in tables, *key). A search by another column is
-    # (position, column, value) and (position,), see shapes.Lookup.
+    # Rows that were read by key, whether or not they existed, as (position in tables, *key). A query by another column
+    # is stored as (position, column, value) and (position,). See table_schema.Lookup.
     read_rows: list[list[Any]]
-    # The tables that its statements altered, made or dropped.
+    # The tables that its statements altered, created or dropped.
     altered: list[Altered] = []
-    # Tables and rows that select_for_update() found under snapshot isolation, in the same form. They count as written.
-    # So of two transactions that lock a row only one is applied.
+    # The tables and rows that select_for_update() read under snapshot isolation, in the same form. They count as
+    # written, so only one of two transactions that lock the same row is applied.
     locked_tables: list[str] = []
     locked_rows: list[list[Any]] = []
 
@@ -186,7 +186,7 @@ def encode_write_set(write_set: WriteSet) -> bytes:
 
 
 def decode_write_set(body: bytes) -> WriteSet:
-    """Raises InvalidEntry if the bytes are no write set of this version."""
+    """Raises InvalidEntry unless the bytes are a write set in this version's format."""
     try:
         write_set = _write_set_decoder.decode(body)
     except msgspec.MsgspecError as error:
@@ -203,33 +203,33 @@ def decode_write_set(body: bytes) -> WriteSet:
 
 
 def reservation(table: str, count: int) -> bytes:
-    """The body of an entry that reserves keys. It has no base, so it never conflicts."""
+    """Return the body of an entry that reserves keys. It has no base, so it never conflicts."""
     return encode_write_set(WriteSet(FORMAT, 0, 0, [], [Reserve(table, count)], [], []))
 
 
 def is_same(left: Value, right: Value) -> bool:
-    """Whether SQLite stores both alike. 1, 1.0, '1' and b'1' are four values, and 0.0 and -0.0 are two."""
+    """Return whether two values are stored identically. 1, 1.0, '1' and b'1' all differ, as do 0.0 and -0.0."""
     if type(left) is not type(right) or left != right:
         return False
     return left != 0 or type(left) is not float or repr(left) == repr(right)
 
 
 def columns_to_set(table_schema: TableSchema, values: Sequence[Any]) -> tuple[int, ...]:
-    """The columns by which an update is made again: the changed ones, and those that fire the same triggers."""
+    """Return the columns to set when redoing an update: the changed ones, and any needed to fire the same triggers."""
     width = len(table_schema.columns)
     changed = {position for position in range(width) if not is_same(values[position], values[width + position])}
     if isinstance(values, Assigned):
         changed |= values.columns
-    if not changed and table_schema.watched is not None:  # `UPDATE … SET a = a` is how an index is filled again
+    if not changed and table_schema.watched is not None:  # `UPDATE … SET a = a` is used to refill an index
         changed = {max(set(range(width)) - table_schema.watched, default=0)}
     return tuple(sorted(changed))
 
 
 class StepBuilder:
-    """Turns captured changes into steps. It groups neighbours, hashes old rows, and merges updates.
+    """Turns captured changes into steps by grouping consecutive changes, hashing old rows and merging updates.
 
-    An update is merged into an earlier change of the same row, unless it changes a column of a key or of a unique
-    index. There the order of the changes counts (rule: order of changes). The thread that commits makes and uses it.
+    An update is merged into an earlier change of the same row unless it changes a key or unique column, where order
+    matters (rule: order of changes). Only the committing thread uses a builder.
     """
 
     def __init__(self, table_schemas: Mapping[int, TableSchema]) -> None:
@@ -241,12 +241,12 @@ class StepBuilder:
         self._mergeable: dict[tuple[Any, ...], tuple[tuple[int, ...] | None, list[Any]]] = {}
         # (table, key) of each row that this write set has changed. Its next change needs no hash of the old row.
         self._touched: set[tuple[Any, ...]] = set()
-        self.changes_anything = False  # False: all updates set the values that were there, so no entry is needed
+        self.changes_anything = False  # False if every update set existing values, so no entry is needed
 
     def add_all(self, captured: Iterable[Captured]) -> None:
         for change in captured:
             if isinstance(change, (Statement, SequenceSet, SearchPath)):
-                # Changes are not merged across a schema statement. Rows that this write set made still need no hash.
+                # Never merge across a schema statement. Rows that this write set wrote still need no hash.
                 self._mergeable.clear()
                 self.steps.append(change)
                 self.changes_anything |= not isinstance(change, SearchPath)
@@ -267,7 +267,7 @@ class StepBuilder:
                 self._mergeable.clear()
 
     def _write_virtual(self, change: VirtualWrite) -> None:
-        """The statement may read rows of this write set. So they must be as they were when it ran."""
+        """Stop merging here, because the statement may read rows of this write set as they were when it ran."""
         self._mergeable.clear()
         self.changes_anything = True
         last = self.steps[-1] if self.steps else None
@@ -275,7 +275,7 @@ class StepBuilder:
             last.runs += change.runs
             return
         self.steps.append(VirtualWrite(change.table, change.sql, list(change.runs), change.settings))
-        if (change.table, b"") not in self.tables:  # certification looks whether its schema has changed
+        if (change.table, b"") not in self.tables:  # certification checks whether its schema has changed
             self.tables.append((change.table, b""))
 
     def table(self, number: int) -> int:
@@ -285,7 +285,7 @@ class StepBuilder:
         return position
 
     def table_of(self, table_schema: TableSchema) -> int:
-        """Position of a table in `tables`, added where it is not there yet."""
+        """Return the position of a table in `tables`, adding it if necessary."""
         described = (table_schema.name, table_schema.digest)
         if described not in self.tables:
             self.tables.append(described)

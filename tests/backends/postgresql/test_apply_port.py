@@ -52,7 +52,7 @@ def test_apply_wins_over_a_local_transaction_that_blocks_it(host, waits):
     def work(applier, port):
         applier.run("UPDATE worded SET n = n + 10")
 
-    with pytest.raises(TransactionConflict, match="entries go first"), transaction.atomic(host.name):  # noqa: PT012 (one block)
+    with pytest.raises(TransactionConflict, match="blocked a log entry"), transaction.atomic(host.name):  # noqa: PT012 (one block)
         host.run("UPDATE worded SET n = 5 WHERE word = 'a'")
         done, thread = applying_in_a_thread(host, work)
         if waits == "in a statement":

@@ -309,7 +309,7 @@ def test_who_gets_the_write_lock_goes_on_from_where_the_log_is(cluster, monkeypa
         assert outcome == "applied"
         assert two.run("SELECT n FROM worded") == [(12,)]
     else:
-        assert "and now it wants to write" in outcome
+        assert "before its first write" in outcome
     cluster.assert_equal()
 
 

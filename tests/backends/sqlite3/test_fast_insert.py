@@ -366,7 +366,7 @@ def test_a_conflict_after_a_pause_is_noted_even_if_it_is_caught(cluster):
         one.catch_up()
         Sort.objects.using(one.name).count()  # a pause runs the row that waits
 
-    with Effects() as effects, pytest.raises(TransactionConflict, match="while the write lock was given back"):
+    with Effects() as effects, pytest.raises(TransactionConflict, match="while the write lock was released"):
         work()
     assert effects.has_conflicted
 

@@ -100,7 +100,7 @@ def test_an_idle_connection_goes_over_to_the_file_that_replaced_its_own(host):
 @pytest.mark.parametrize("moment", ["before its first statement", "after reading", "before its commit"])
 def test_a_transaction_over_a_file_that_changed_is_refused(host, change, moment):
     entries = len(host.cluster.entries)
-    told = r"0\.sqlite3 (is gone|was replaced)"
+    told = r"0\.sqlite3 was (removed|replaced)"
     with pytest.raises(DatabaseReplaced, match=told), transaction.atomic(host.name):  # noqa: PT012 (one block)
         if moment == "after reading":
             host.run("SELECT word FROM worded")
@@ -156,7 +156,7 @@ def test_without_a_node_the_error_says_how_to_start_it(tmp_path, monkeypatch):
 def test_a_node_whose_file_is_gone_makes_it_anew_and_goes_on_from_there(machine, path, change, is_noticed):
     machine.apply(batch([configuration()], 1))
     change(path)
-    with pytest.raises(DatabaseReplaced, match="is gone"):
+    with pytest.raises(DatabaseReplaced, match="was removed"):
         machine.apply(batch([configuration()], 2)) if is_noticed == "at an entry" else machine.notice_other_writers()
     assert not path.exists()
     machine.reopen()
