@@ -20,7 +20,7 @@ from raftlog.state_machine.transactions.write_set import decode_write_set
 class ApplyPort(BaseApplyPort):
     """See BaseApplyPort."""
 
-    _interceptor: StatementInterceptor
+    _transaction: StatementInterceptor
 
     def __init__(self, interceptor: StatementInterceptor) -> None:
         super().__init__(interceptor)
@@ -41,7 +41,7 @@ class ApplyPort(BaseApplyPort):
 
     def cancel_blockers(self) -> None:
         """From now on, local transactions that block this connection are cancelled."""
-        interceptor = self._interceptor
+        interceptor = self._transaction
         interceptor.connection.prepare_threshold = 2
         with interceptor.internal():
             interceptor._cursor.execute("SET statement_timeout = 0; SET lock_timeout = 0; SET transaction_timeout = 0"
@@ -52,12 +52,12 @@ class ApplyPort(BaseApplyPort):
 
     def leave(self) -> None:
         """Return the connection to application use."""
-        self._interceptor.applies = False
-        self._interceptor.applier.versions.forget()
-        self._interceptor.execute_internally(READ_ONLY)
+        self._transaction.applies = False
+        self._transaction.applier.versions.forget()
+        self._transaction.execute_internally(READ_ONLY)
 
     def apply(self, index: int, body: bytes, mode: Mode) -> ApplyResult:
-        interceptor, write_set = self._interceptor, decode_write_set(body)
+        interceptor, write_set = self._transaction, decode_write_set(body)
         if write_set.is_schema and mode is not Mode.ALONE:
             raise RetryBatch(Mode.ALONE)  # a failed batch is retried from the start
         with interceptor.internal():
@@ -65,7 +65,7 @@ class ApplyPort(BaseApplyPort):
             return interceptor.applier.apply(index, write_set, mode)
 
     def record(self, index: int) -> None:
-        interceptor = self._interceptor
+        interceptor = self._transaction
         interceptor.applier.effects = b"", []
         with interceptor.internal():
             if interceptor.context.has_settings():  # the command's role or time zone must not leak into later work
@@ -79,14 +79,14 @@ class ApplyPort(BaseApplyPort):
 
     def was_changed_elsewhere(self) -> bool:
         """Detect writes by a superuser who disabled triggers. The raftlog_watch trigger fires regardless."""
-        (edits,) = self._interceptor.execute_internally("SELECT last_value, is_called FROM raftlog.edits")
+        (edits,) = self._transaction.execute_internally("SELECT last_value, is_called FROM raftlog.edits")
         before, self._edits = self._edits, edits
         return bool(edits != before)
 
     def void_reserved_keys(self, index: int) -> None:
-        self._interceptor.ensure_open()
+        self._transaction.ensure_open()
         super().void_reserved_keys(index)
 
     def close_versions(self, index: int) -> bytes:
-        self._interceptor.ensure_open()
+        self._transaction.ensure_open()
         return super().close_versions(index)
