@@ -158,10 +158,8 @@ class BaseTransaction(ABC):
         """Refuse a COMMIT or ROLLBACK during apply: it would split a command's batch, or commit a hook's rows."""
         if self.applies and (is_applying() if has_changes else runs_command()):
             raise NotReplicable(
-                (
-                    "COMMIT and ROLLBACK are not allowed while the log is applied, because hosts would diverge; make "
-                    "changes inside the command, without ending the transaction"
-                )
+                "COMMIT and ROLLBACK are not allowed while the log is applied, because hosts would diverge; make "
+                "changes inside the command, without ending the transaction"
             )
 
     def rollback(self) -> None:

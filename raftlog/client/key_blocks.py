@@ -51,13 +51,6 @@ class KeyBlocks:
             keys = self._of(table, epoch).keys
             return [keys.popleft() for _ in range(count)] if len(keys) >= count else None
 
-    def release(self, table: str, keys: list[int], epoch: int) -> None:
-        """The caller has not used these keys. The next take() gives them out."""
-        with self._lock:
-            blocks = self._tables.get(table)
-            if blocks is not None and blocks.epoch == epoch:
-                blocks.add(keys)
-
     def add(self, table: str, first: int, count: int, epoch: int) -> None:
         """Add the keys of a reservation that was applied."""
         with self._lock:

@@ -19,13 +19,12 @@ from raftlog.state_machine.sqlite.virtual_tables import NONE, VirtualTables
 from raftlog.state_machine.transactions.table_schema import OWN_TABLES, OWN_TRIGGER_PREFIX
 
 _REFUSED_ACTIONS: Final = {
-    sqlite3.SQLITE_ATTACH: "ATTACH is not supported, because other files are not replicated; use a separate database alias",
+    sqlite3.SQLITE_ATTACH: "ATTACH is refused, because other files are not replicated; use a database alias",
     sqlite3.SQLITE_DETACH: "DETACH is not supported, because no database can be attached",
-    sqlite3.SQLITE_CREATE_TEMP_TABLE: "temporary tables are not supported, because every commit rolls back locally; use a CTE",
-    sqlite3.SQLITE_CREATE_TEMP_VIEW: "temporary views are not supported, because every commit rolls back locally; use a CTE",
+    sqlite3.SQLITE_CREATE_TEMP_TABLE: "temporary tables are lost in the local rollback on commit; use a CTE",
+    sqlite3.SQLITE_CREATE_TEMP_VIEW: "temporary views are lost in the local rollback on commit; use a CTE",
     sqlite3.SQLITE_CREATE_TEMP_TRIGGER: (
-        "temporary triggers are not supported, because every commit rolls back locally; move their logic into the "
-        "application"
+        "temporary triggers are lost in the local rollback on commit; move their logic into the application"
     ),
 }
 _REFUSED_TRIGGER: Final = (

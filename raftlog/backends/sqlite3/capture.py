@@ -59,8 +59,9 @@ def trigger_statements(number: int, table_schema: Table) -> Iterator[str]:
         calls += f"SELECT raftlog_capture({operation}, {number}, {last});"
         yield f'CREATE TEMP TRIGGER "{name}_{number}" AFTER {event} ON main.{table} FOR EACH ROW BEGIN {calls} END'
     for position in table_schema.watched or ():
+        column = quoted(table_schema.columns[position])
         yield (
-            f'CREATE TEMP TRIGGER "raftlog_s{position}_{number}" BEFORE UPDATE OF {quoted(table_schema.columns[position])} '
+            f'CREATE TEMP TRIGGER "raftlog_s{position}_{number}" BEFORE UPDATE OF {column} '
             f"ON main.{table} FOR EACH ROW BEGIN SELECT raftlog_sets({number}, {position}); END"
         )
 

@@ -84,7 +84,7 @@ def _before_fork() -> None:
     # A thread that is outside SQLite must pass the gate to re-enter it.
     if not _wait_for_all(list(transactions), lambda each: each.lock.is_outside or each in own or _take(each)):
         logger.warning(
-            "this process is forking while a thread has been using the database for %g s, so the child may find it locked. "
+            "forking while a thread has been using the database for %g s, so the child process may find it locked. "
             "Fork before threads use the database, or use the start method 'spawn'",
             LONGEST_WAIT,
             extra=log_fields("fork_beside_writer"),

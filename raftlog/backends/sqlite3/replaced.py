@@ -34,11 +34,12 @@ def replacing_triggers(cursor: sqlite3.Cursor, number: int, table_schema: TableS
         f"raftlog_old.{quoted(table_schema.columns[position])} IS OLD.{quoted(table_schema.columns[position])}"
         for position in table_schema.key
     )
+    table = quoted(table_schema.name)
     for name, event, others in (("raftlog_bi", "INSERT", ""), ("raftlog_bu", "UPDATE", f" AND NOT ({itself})")):
         yield (
-            f'CREATE TEMP TRIGGER "{name}_{number}" BEFORE {event} ON main.{quoted(table_schema.name)} FOR EACH ROW BEGIN '
+            f'CREATE TEMP TRIGGER "{name}_{number}" BEFORE {event} ON main.{table} FOR EACH ROW BEGIN '
             f"SELECT raftlog_writing({number}); SELECT {calls}raftlog_met({number}, {last}) "
-            f"FROM main.{quoted(table_schema.name)} AS raftlog_old WHERE ({found}){others}; END"
+            f"FROM main.{table} AS raftlog_old WHERE ({found}){others}; END"
         )
 
 

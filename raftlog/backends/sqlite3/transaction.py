@@ -388,7 +388,7 @@ class Transaction(BaseTransaction):
             self.connection.reset()
 
     def close(self) -> None:
-        """Close the files, after prepare_for_reuse() or rollback(). This avoids the log, which may no longer exist after a test."""
+        """Close the files of an idle connection. This avoids the log, which may no longer exist after a test."""
         self.write_lock.close()
         self.connection.close_files()
 

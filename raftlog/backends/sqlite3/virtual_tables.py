@@ -34,7 +34,7 @@ def virtual_write(
         values = cursor.execute(f"SELECT {', '.join('?' * len(values))}", values).fetchone()
     if function := varying(sqlite_tokens(sql), virtual_tables.views, values):
         raise NotReplicable(
-            f"{function} in a statement on {table} would give a different value on each host; pass the value as a parameter"
+            f"{function} in a statement on {table} would differ between hosts; pass its value as a parameter"
         )
     info.trigger_reads.add(table)
     run = dict(zip(parameters, values, strict=True)) if is_named else list(values)

@@ -1,4 +1,4 @@
-"""create() proposes its row as it is. An uncertain row goes the ordinary way, and ends as on the stock backend."""
+"""create() proposes a predictable row directly. Any other row runs as usual, as on the stock backend."""
 
 import sqlite3
 import uuid
