@@ -146,14 +146,14 @@ def test_what_the_database_holds_is_named(make_database, monkeypatch):
     assert look() == []
     raw = database.local_transaction
     with raw.internal():
-        raw._cursor.execute("CREATE TRIGGER audit AFTER INSERT ON plain BEGIN SELECT 1; END")
-        raw._cursor.execute("CREATE VIRTUAL TABLE words USING fts5(body)")
+        raw.cursor.execute("CREATE TRIGGER audit AFTER INSERT ON plain BEGIN SELECT 1; END")
+        raw.cursor.execute("CREATE VIRTUAL TABLE words USING fts5(body)")
         assert look() == []
-        raw._cursor.execute("CREATE TRIGGER now AFTER INSERT ON pair BEGIN INSERT INTO words VALUES (random()); END")
+        raw.cursor.execute("CREATE TRIGGER now AFTER INSERT ON pair BEGIN INSERT INTO words VALUES (random()); END")
     [message] = look()
     assert (message.id, "'now' of pair fills words, and uses random" in message.msg) == ("raftlog.E019", True)
     with raw.internal():
-        raw._cursor.execute("DROP TRIGGER now")
+        raw.cursor.execute("DROP TRIGGER now")
     monkeypatch.setattr(checks, "cannot_replay_virtual", lambda: "needs Python 3.12")
     [message] = look()
     assert (message.id, "virtual table words, which needs Python" in message.msg) == ("raftlog.E019", True)
