@@ -25,7 +25,8 @@ def begins(cluster_id, *, recovered_from):
 
 def key_epoch():
     connection.ensure_connection()
-    return connection.local_transaction.database.key_epoch(TABLE)
+    local = connection.local_transaction
+    return (local.database if connection.vendor == "sqlite" else local).key_epoch(TABLE)
 
 
 def test_a_new_cluster_in_the_log_makes_reserved_keys_void(replicated):

@@ -315,7 +315,7 @@ class WriteLockLog:
         self.events.append("commit")
         if self.apply_results:
             return ApplyResult(self.apply_results.pop(0), "a conflict that the test made")
-        local = applier.local_transaction
+        local = applier.connection.transaction
         with local.internal(), local.capture.sink.muting():  # a node would apply on its own connection
             return self.log.commit(write_set, body, applier)
 
