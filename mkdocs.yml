@@ -7,6 +7,22 @@ theme:
   name: mkdocs
   color_mode: auto
   user_color_mode_toggle: true
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [.]
+          options:
+            heading_level: 3
+            show_root_heading: true
+            show_root_full_path: false
+            show_source: false
+            separate_signature: true
+            members_order: source
+            docstring_section_style: list
+            docstring_options:
+              warn_missing_types: false
 nav:
   - Home: index.md
   - Getting started:
@@ -34,6 +50,7 @@ nav:
       - Leader election: howto/leader.md
       - Sequences: howto/sequences.md
   - Reference:
+      - Python API: reference/api.md
       - Settings: reference/settings.md
       - Management commands: reference/management.md
       - Errors: reference/exceptions.md

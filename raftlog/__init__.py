@@ -1,71 +1,128 @@
-"""raftlog replicates a Django project's database to several servers. These are its public names.
+"""raftlog replicates a Django project's database across several hosts. This module exports its public API.
 
-They are loaded on first use (PEP 562), so that importing `raftlog.consensus`, `raftlog.storage` or `raftlog.runtime`
-imports no Django.
+Names are imported on first use (PEP 562), so that `raftlog.consensus`, `raftlog.storage` and `raftlog.runtime` can be
+imported without Django. All of them can be imported before the app registry is ready.
 """
 
-from __future__ import annotations
-
 import importlib
-from typing import Any
+from typing import TYPE_CHECKING
 
-__version__ = "1.0.0"
+__version__ = "0.1.0"
 
-# Public name -> the module that has it.
-_PUBLIC = {
-    "command": "raftlog.client.command",
-    "aoutcome": "raftlog.client.outcome",
-    "idempotent": "raftlog.client.idempotent",
-    "outcome": "raftlog.client.outcome",
-    **dict.fromkeys(("Change", "ChangedRow", "Progress", "Reset", "achanges", "changes"), "raftlog.client.changes"),
-    "follow_changes": "raftlog.client.follow",
-    "is_applying": "raftlog.state_machine.apply",
-    "last_index": "raftlog.client.effects",
-    "retry_on_conflict": "raftlog.client.retry",
-    **dict.fromkeys(
-        ("acatch_up", "alinearizable", "amax_staleness", "catch_up", "linearizable", "max_staleness"),
-        "raftlog.client.reads",
+__all__ = [
+    "Change",
+    "ChangeFeedOff",
+    "ChangedRow",
+    "CommandContext",
+    "CommandFailed",
+    "FeedProgress",
+    "FeedReset",
+    "IdempotencyKeyReused",
+    "InsideTransaction",
+    "InvalidArguments",
+    "NoLeader",
+    "NodeUnavailable",
+    "NotMigrated",
+    "NotProposed",
+    "NotReplicable",
+    "OutcomeUnknown",
+    "Overloaded",
+    "PayloadTooLarge",
+    "ProposalError",
+    "RaftlogError",
+    "ReadNotConfirmed",
+    "SessionExpired",
+    "TooStale",
+    "TransactionConflict",
+    "TransactionNotProposed",
+    "TransactionOutcomeUnknown",
+    "UniqueConflict",
+    "WriteLockTimeout",
+    "acatch_up",
+    "aoutcome",
+    "catch_up",
+    "changes",
+    "command",
+    "follow_changes",
+    "idempotent",
+    "is_applying",
+    "last_index",
+    "linearizable",
+    "lock",
+    "max_staleness",
+    "only_on_leader",
+    "outcome",
+    "retry_on_conflict",
+    "semaphore",
+]
+
+if TYPE_CHECKING:
+    from raftlog.client.changes import Change, ChangedRow, FeedProgress, FeedReset, changes
+    from raftlog.client.command import command
+    from raftlog.client.effects import last_index
+    from raftlog.client.exceptions import (
+        NotReplicable,
+        TransactionConflict,
+        TransactionNotProposed,
+        TransactionOutcomeUnknown,
+        UniqueConflict,
+        WriteLockTimeout,
+    )
+    from raftlog.client.follow import follow_changes
+    from raftlog.client.idempotent import idempotent
+    from raftlog.client.outcome import aoutcome, outcome
+    from raftlog.client.reads import acatch_up, catch_up, linearizable, max_staleness
+    from raftlog.client.retry import retry_on_conflict
+    from raftlog.contrib.leader import only_on_leader
+    from raftlog.contrib.locks import lock, semaphore
+    from raftlog.exceptions import (
+        ChangeFeedOff,
+        CommandFailed,
+        IdempotencyKeyReused,
+        InsideTransaction,
+        InvalidArguments,
+        NodeUnavailable,
+        NoLeader,
+        NotMigrated,
+        NotProposed,
+        OutcomeUnknown,
+        Overloaded,
+        PayloadTooLarge,
+        ProposalError,
+        RaftlogError,
+        ReadNotConfirmed,
+        SessionExpired,
+        TooStale,
+    )
+    from raftlog.state_machine.commands.context import CommandContext, is_applying
+else:
+    # Hidden from type checkers, which would otherwise accept any attribute of this module.
+    def __getattr__(name):
+        if name not in __all__:
+            raise AttributeError(f"module 'raftlog' has no attribute {name!r}")
+        module = next((module for module, names in _EXPORTS.items() if name in names), "exceptions")
+        return getattr(importlib.import_module(f"raftlog.{module}"), name)
+
+
+# Where each name is defined. Those that are not listed are in raftlog.exceptions.
+_EXPORTS = {
+    "client.changes": ("Change", "ChangedRow", "FeedProgress", "FeedReset", "changes"),
+    "client.command": ("command",),
+    "client.effects": ("last_index",),
+    "client.exceptions": (
+        "NotReplicable",
+        "TransactionConflict",
+        "TransactionNotProposed",
+        "TransactionOutcomeUnknown",
+        "UniqueConflict",
+        "WriteLockTimeout",
     ),
-    "TransactionConflict": "raftlog.client.exceptions",
-    "WriteLockTimeout": "raftlog.client.exceptions",
-    "UniqueConflict": "raftlog.client.exceptions",
-    **dict.fromkeys(("alock", "asemaphore", "lock", "semaphore"), "raftlog.contrib.locks"),
-    "only_on_leader": "raftlog.contrib.leader",
-    **dict.fromkeys(
-        (
-            "ApplyStopped",
-            "ChangeFeedOff",
-            "CommandFailed",
-            "IdempotencyKeyReused",
-            "InsideTransaction",
-            "InvalidArguments",
-            "NoLeader",
-            "NodeUnavailable",
-            "NotLeader",
-            "NotMigrated",
-            "NotProposed",
-            "OutcomeUnknown",
-            "Overloaded",
-            "PayloadTooLarge",
-            "ProposalError",
-            "RaftlogError",
-            "ReadNotConfirmed",
-            "SessionExpired",
-            "TooStale",
-        ),
-        "raftlog.exceptions",
-    ),
+    "client.follow": ("follow_changes",),
+    "client.idempotent": ("idempotent",),
+    "client.outcome": ("aoutcome", "outcome"),
+    "client.reads": ("acatch_up", "catch_up", "linearizable", "max_staleness"),
+    "client.retry": ("retry_on_conflict",),
+    "contrib.leader": ("only_on_leader",),
+    "contrib.locks": ("lock", "semaphore"),
+    "state_machine.commands.context": ("CommandContext", "is_applying"),
 }
-
-# Modules that are public under a shorter name.
-_MODULES = {"clock": "raftlog.runtime.clock", "leader": "raftlog.contrib.leader", "locks": "raftlog.contrib.locks"}
-
-__all__ = ["__version__", *sorted([*_PUBLIC, *_MODULES])]  # noqa: PLE0604
-
-
-def __getattr__(name: str) -> Any:
-    if name in _PUBLIC:
-        return getattr(importlib.import_module(_PUBLIC[name]), name)
-    if name in _MODULES:
-        return importlib.import_module(_MODULES[name])
-    raise AttributeError(f"module 'raftlog' has no attribute {name!r}")

@@ -1,4 +1,4 @@
-"""The Django app `raftlog`. `ready()` starts no thread, since it runs in every management command."""
+"""The app configuration. `ready()` must not start threads, because it runs in every management command."""
 
 from __future__ import annotations
 
@@ -36,12 +36,12 @@ def _local_proposer() -> Proposer:
         from raftlog.backends.creation import refuse_node
 
         refuse_node()
-    # Imported at the first proposal: most management commands make none, and need no sockets.
+    # Imported on the first proposal, because most management commands make none and need no sockets.
     from raftlog.node.one_voter import local_proposer
 
     return local_proposer()
 
 
 def _load_node() -> None:
-    """Finish this import before each fork. If another thread were in it, its import lock would stay held in a child."""
+    """Finish this import before a fork. If another thread were importing it, the child would inherit a held lock."""
     from raftlog.node import one_voter  # noqa: F401

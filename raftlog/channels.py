@@ -1,18 +1,18 @@
-"""ChangesConsumer tells browsers which rows have changed: a Channels consumer that sends JSON over WebSocket.
+"""A Channels consumer that notifies browsers of changed rows, as JSON over WebSocket.
 
     path("changes/", raftlog.channels.ChangesConsumer.as_asgi())      # inside AllowedHostsOriginValidator and
                                                                       # AuthMiddlewareStack
 
-The browser subscribes once: {"subscribe": ["shop.article"], "since": 1234}. `since` is the last index that it has seen.
-It may be left out. The browser then gets these messages:
+The browser subscribes once with {"subscribe": ["shop.article"], "since": 1234}, where the optional `since` is the last
+index it has seen. It then receives these messages:
 
     {"type": "subscribed", "index": …, "models": […]}
     {"type": "change", "index": …, "rows": [{"model", "operation", "pk", "columns"}]}
-    {"type": "reset", "index": …}         it has missed changes, and should load its page again
+    {"type": "reset", "index": …}         changes were missed, so the browser should reload the page
 
-Messages hold no values. The browser asks the project's own views for them.
+Messages contain no column values; the browser fetches those from the project's own views.
 
-One reader of the feed serves all browsers of an event loop; each has a queue of `queue_limit` messages.
+All browsers on an event loop share one feed reader. Each has a queue of up to `queue_limit` messages.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ from django.contrib.auth import get_permission_codename
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db.models import Model
 
-from raftlog.client.changes import RETRY, Change, ChangeFeed, Progress, Reset, changes
+from raftlog.client.changes import RETRY, Change, ChangeFeed, FeedProgress, FeedReset, changes
 from raftlog.exceptions import ChangeFeedOff
 from raftlog.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.feed")
 
-# Codes with which the server closes a connection.
+# WebSocket close codes.
 BAD_MESSAGE: Final = 4400
 ANONYMOUS: Final = 4401
 FORBIDDEN: Final = 4403
@@ -48,27 +48,24 @@ TOO_SLOW: Final = 4429
 NO_FEED: Final = 4503
 
 MAX_MESSAGE: Final = 16 << 10  # characters that a browser may send
-MAX_MODELS: Final = 100  # of one subscription
+MAX_MODELS: Final = 100  # per subscription
 
-Value = Change | Reset | Progress
+Value = Change | FeedReset | FeedProgress
 
 
 class Broadcast:
-    """Reads the feed for all subscribers of one event loop, while there are any. For the loop's thread only."""
+    """Reads the feed for all subscribers of one event loop, while there are any. Use it only from that loop."""
 
     def __init__(self) -> None:
-        # The queues that have received everything since they joined. Changes: join(), leave(), _put().
+        # The queues that have missed nothing since they joined.
         self._queues: set[asyncio.Queue[Value | None]] = set()
-        # Reads the feed. None: there are no subscribers. Changes: join(), leave().
+        # The task that reads the feed, or None if there are no subscribers.
         self._task: asyncio.Task[None] | None = None
-        # Set once the task has found where to begin, or has failed. join() makes a new event for each task.
+        # Set once the task has found its starting index or has failed. join() creates a new event for each task.
         self._has_begun = asyncio.Event()
 
     async def join(self, queue: asyncio.Queue[Value | None]) -> None:
-        """After this returns, all changes are put into the queue. None means that there are no more.
-
-        A queue that is full is removed.
-        """
+        """Put all later changes into the queue, followed by None if the feed ends. A full queue is dropped."""
         self._queues.add(queue)
         if self._task is None or self._task.done():
             self._has_begun = asyncio.Event()
@@ -82,7 +79,7 @@ class Broadcast:
             self._task = None
 
     def has(self, queue: asyncio.Queue[Value | None]) -> bool:
-        """Whether the queue has received everything since it joined."""
+        """Return whether the queue has missed nothing since it joined."""
         return queue in self._queues
 
     async def _run(self, has_begun: asyncio.Event) -> None:
@@ -96,10 +93,12 @@ class Broadcast:
             async for value in feed:
                 self._put(value)
         except ChangeFeedOff as error:
-            logger.error("browsers get no changes: %s", error, extra=log_fields("feed_ended", reason=str(error)))
-        except Exception:  # no browser must wait for ever
+            logger.error(
+                "cannot send changes to browsers: %s", error, extra=log_fields("feed_ended", reason=str(error))
+            )
+        except Exception:  # browsers must not wait forever
             logger.exception(
-                "browsers get no more changes. Mend the error below, and start this process again",
+                "stopped sending changes to browsers. Fix the error below and restart this process",
                 extra=log_fields("feed_ended"),
             )
         has_begun.set()
@@ -118,26 +117,31 @@ _broadcasts: WeakKeyDictionary[asyncio.AbstractEventLoop, Broadcast] = WeakKeyDi
 
 
 class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
-    """One browser, on the event loop's thread. Override can_subscribe() to decide which models a user may follow."""
+    """Sends row changes to one browser. Override `can_subscribe()` to control which models a user may follow.
 
-    # Messages that may wait for a slow browser. Then it is closed with TOO_SLOW, and comes back with `since`.
+    Attributes:
+        queue_limit: The number of messages to buffer for a slow browser. Beyond that, the connection is closed with
+            code 4429 and the browser should reconnect with `since`.
+    """
+
     queue_limit: ClassVar[int] = 1_000
 
     def can_subscribe(self, scope: Mapping[str, Any], model: type[Model]) -> bool:
-        """Whether this browser may follow the changes of `model`. It is called once, when a browser subscribes.
+        """Return whether the connection with this ASGI `scope` may follow changes to `model`.
 
-        By default it needs a staff user with the model's view permission. An override may query the database.
+        Called once per model when a browser subscribes. The default requires an active staff user with the model's
+        view permission. An override may query the database.
         """
         user, options = scope["user"], model._meta
         codename = get_permission_codename("view", options)
         return bool(user.is_active and user.is_staff and user.has_perm(f"{options.app_label}.{codename}"))
 
     async def connect(self) -> None:
-        # Sends the changes. None: the browser has not subscribed yet. Changes: receive(), once.
+        # The task that sends changes, or None until the browser subscribes.
         self._sending: asyncio.Task[None] | None = None
         user = self.scope.get("user")
         self._is_signed_in = user is not None and user.is_authenticated
-        await self.accept()  # before a refusal too, or the browser would not see its code
+        await self.accept()  # even to refuse, because otherwise the browser would not see the close code
         if not self._is_signed_in:
             await self.close(ANONYMOUS, "sign in first")
 
@@ -149,9 +153,9 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
 
     async def receive(self, text_data: str | None = None, bytes_data: bytes | None = None) -> None:
         if not self._is_signed_in:
-            return  # the browser had sent it before the connection was closed
+            return  # sent before the connection was closed
         if self._sending is not None:
-            await self.close(BAD_MESSAGE, "subscribed already; open another connection")
+            await self.close(BAD_MESSAGE, "already subscribed; open another connection")
             return
         try:
             models, since = _parse(text_data)
@@ -160,7 +164,7 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             return
         for model in models.values():
             if not await database_sync_to_async(self.can_subscribe)(self.scope, model):
-                await self.close(FORBIDDEN, f"not allowed: {model._meta.label_lower}; ask for its permission"[:120])
+                await self.close(FORBIDDEN, f"permission denied for {model._meta.label_lower}"[:120])
                 return
         self._sending = asyncio.create_task(self._send_changes(models, since))
 
@@ -169,7 +173,7 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         queue: asyncio.Queue[Value | None] = asyncio.Queue(self.queue_limit)
         try:
             await broadcast.join(queue)
-            # The feed gives the changes from before join(). A change that is in the queue too is sent once.
+            # The feed supplies the changes from before join(). One that is also in the queue is sent only once.
             before = changes(since, tables=models, timeout=0)
             if since is not None:
                 await self._confirm_subscription(since, models)
@@ -177,20 +181,20 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             if since is None:
                 await self._confirm_subscription(index, models)
             while (broadcast.has(queue) or not queue.empty()) and (value := await queue.get()) is not None:
-                if isinstance(value, Reset) and value.index < index:
-                    index = value.index - 1  # the log has gone back, so the following changes are new
+                if isinstance(value, FeedReset) and value.index < index:
+                    index = value.index - 1  # the log was rewound, so the following changes are new
                 if value.index <= index:
                     continue
                 message = _message(value, models)
-                if isinstance(value, Reset) or message["rows"]:
+                if isinstance(value, FeedReset) or message["rows"]:
                     await self._send_json(message)
         except ChangeFeedOff as error:
             await self.close(NO_FEED, str(error)[:120])
         else:
-            is_slow = not broadcast.has(queue)
-            await self.close(
-                *((TOO_SLOW, "come back with `since`") if is_slow else (NO_FEED, "no more changes; come back later"))
-            )
+            if broadcast.has(queue):
+                await self.close(NO_FEED, "the change feed has ended; reconnect later")
+            else:
+                await self.close(TOO_SLOW, "too slow; reconnect with `since`")
         finally:
             broadcast.leave(queue)
 
@@ -204,7 +208,7 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             await asyncio.sleep(RETRY)
 
     async def _confirm_subscription(self, index: int, models: Mapping[str, type[Model]]) -> None:
-        """Changes after `index` follow. If the connection ends before they come, the browser uses it as `since`."""
+        """Announce that changes after `index` follow. The browser uses it as `since` if it must reconnect first."""
         labels = sorted(model._meta.label_lower for model in models.values())
         await self._send_json({"type": "subscribed", "index": index, "models": labels})
 
@@ -213,7 +217,7 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
 
 
 class _Subscription(msgspec.Struct):
-    """The message of a browser."""
+    """The message that a browser sends."""
 
     subscribe: Annotated[list[str], msgspec.Meta(min_length=1, max_length=MAX_MODELS)]
     since: Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)] | None = None
@@ -228,9 +232,9 @@ class _Encoder(DjangoJSONEncoder):
 
 
 def _parse(text: str | None) -> tuple[dict[str, type[Model]], int | None]:
-    """(table -> model, since). Raises ValueError, which says what is wrong."""
+    """Return the requested models by table name, and `since`. Raises ValueError."""
     if text is None or len(text) > MAX_MESSAGE:
-        raise ValueError(f"a text message of at most {MAX_MESSAGE} characters is wanted")
+        raise ValueError(f"expected a text message of at most {MAX_MESSAGE} characters")
     try:
         wanted = _decoder.decode(text)
     except (msgspec.MsgspecError, RecursionError) as error:
@@ -242,7 +246,7 @@ def _model(label: str) -> type[Model]:
     try:
         return cast("type[Model]", apps.get_model(label))
     except (LookupError, ValueError):
-        raise ValueError(f"there is no model {label[:60]!r}: write app_label.model") from None
+        raise ValueError(f"there is no model {label[:60]!r}: use the form app_label.model") from None
 
 
 def _message(value: Value, models: Mapping[str, type[Model]]) -> dict[str, Any]:

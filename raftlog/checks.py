@@ -55,7 +55,7 @@ IN_PROCESS_CACHES: Final = (
 RETRY_CONFLICTS: Final = "raftlog.middleware.RetryConflictsMiddleware"
 OWN_WRITES: Final = "raftlog.middleware.ReadYourWrites"
 # Middleware that writes while it handles a response.
-WRITERS: Final = ("django.contrib.sessions.middleware.SessionMiddleware", "raftlog.middleware.Idempotency")
+WRITERS: Final = ("django.contrib.sessions.middleware.SessionMiddleware", "raftlog.middleware.IdempotencyMiddleware")
 # The backend needs RETURNING, DROP COLUMN, and generated columns in table_xinfo.
 OLDEST_SQLITE: Final = (3, 35, 0)
 PRAGMA_SETTING: Final = re.compile(r"""\bPRAGMA\s+(?:\w+\.)?(\w+)\s*[=(]\s*['"]?([\w-]+)""", re.IGNORECASE)

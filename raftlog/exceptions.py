@@ -1,32 +1,32 @@
-"""The exceptions that several parts of raftlog share. Those of transactions are in client/exceptions.py.
+"""Exceptions shared across raftlog. Those specific to transactions are in client/exceptions.py.
 
-The docstring of a class says what has happened, for the code that catches it. The code that raises it adds the remedy.
+Each docstring tells the code that catches the exception what happened. The code that raises it adds the remedy.
 """
 
 from __future__ import annotations
 
 
 class RaftlogError(Exception):
-    """Base of all errors that raftlog raises."""
+    """Base class of all raftlog exceptions."""
 
 
 # propose()
 
 
 class ProposalError(RaftlogError):
-    """A proposal has no result."""
+    """A proposal did not produce a result."""
 
 
 class NotProposed(ProposalError):
-    """The proposal never entered a log. Nothing was done, and nothing will be. It is safe to try again."""
+    """The proposal never reached the log, so it had no effect and never will. It is safe to retry."""
 
 
 class NoLeader(NotProposed):
-    """No leader could be reached in time: there is no majority, or an election is going on. Nothing was done."""
+    """No leader could be reached in time, because there is no quorum or an election is in progress."""
 
 
 class NotLeader(NotProposed):
-    """This server is not the leader. `leader_id` names the leader; "" if it is not known."""
+    """This node is not the leader. `leader_id` is the ID of the leader, or "" if it is unknown."""
 
     def __init__(self, leader_id: str = "") -> None:
         self.leader_id = leader_id
@@ -34,7 +34,7 @@ class NotLeader(NotProposed):
 
 
 class Overloaded(NotProposed):
-    """Too many proposals wait. Nothing was done. Try again after `retry_after` seconds."""
+    """Too many proposals are pending. Retry after `retry_after` seconds."""
 
     def __init__(self, message: str, retry_after: float = 0.1) -> None:
         self.retry_after = retry_after
@@ -42,61 +42,59 @@ class Overloaded(NotProposed):
 
 
 class LeaderBusy(Overloaded):
-    """The leader accepts nothing for a moment. Its disk is full, or it hands over its leadership; the text says it."""
+    """The leader is temporarily rejecting proposals, because its disk is full or it is transferring leadership."""
 
 
 class ConfigurationChangeRefused(NotProposed):
-    """The members were not changed. The text says why: another change came first, or this one is impossible."""
+    """A membership change was rejected, because it is invalid or another change came first."""
 
 
 class ClocksDisagree(NotProposed):
-    """The log's time was not set back. No majority of the members' clocks agrees on the time."""
+    """Log time was not set back, because no majority of the members agrees on the current time."""
 
 
 class PayloadTooLarge(NotProposed):
-    """A command is larger than a limit. Nothing was done."""
+    """The encoded command exceeds a size limit."""
 
 
 class CommandNotSupported(NotProposed):
-    """A voter does not know this command in this version, because it runs older code. Nothing was done.
-
-    The text names these members. Try again after they have been upgraded."""
+    """A voter runs older code that lacks this version of the command. Retry after upgrading the members listed."""
 
 
 class NodeCannotApply(NotProposed):
-    """This host's node has stopped before an entry that its code cannot apply. Nothing was done.
+    """The local node has stopped at an entry that its code cannot apply. It has not skipped anything.
 
-    Install the code that knows the entry, and restart the node. It has skipped nothing."""
+    Deploy code that supports the entry and restart the node."""
 
 
 class NodeUnavailable(NotProposed):
-    """The local node cannot be reached. Is `manage.py raft run` running on this host?"""
+    """The local node cannot be reached. Check that `manage.py raft run` is running on this host."""
 
 
 class NodeDiverged(NotProposed):
-    """This host's database differs from the majority's. Nothing was done.
+    """This host's database differs from the majority's, so its node rejects proposals and linearizable reads.
 
-    The node accepts no proposals and serves no linearizable reads. `raft status` says what to do."""
+    Run `manage.py raft status` for repair instructions."""
 
 
 class OutcomeUnknown(ProposalError):
-    """No answer came in time. The proposal may have been committed, or may be later.
+    """The proposal timed out. It may have been committed, or may still commit later.
 
-    Ask for the outcome by `proposal_id`: `raftlog.outcome(proposal_id)`. It is safe to try again with the same id."""
+    Pass its `proposal_id` attribute to `raftlog.outcome()` to find out. It is safe to retry with the same ID."""
 
     def __init__(self, message: str, proposal_id: str) -> None:
         self.proposal_id = proposal_id
-        super().__init__(f"{message} (proposal {proposal_id}). Ask raftlog.outcome() later how the proposal ended")
+        super().__init__(f"{message} (proposal {proposal_id}). Call raftlog.outcome() to find out whether it committed")
 
 
 class SessionExpired(ProposalError):
-    """The cluster does not know the session of this proposal, or it has expired. The proposal was not applied now."""
+    """The proposal's client session is unknown or has expired. This attempt was not applied."""
 
 
 class CommandFailed(RaftlogError):
-    """The command raised an exception, alike on every node. Its changes were rolled back.
+    """The command raised an exception that it does not declare. Its changes were rolled back on every node.
 
-    `type_name` and `text` describe the exception."""
+    `type_name` and `text` are the class name and message of the original exception."""
 
     def __init__(self, type_name: str, text: str) -> None:
         self.type_name = type_name
@@ -105,38 +103,38 @@ class CommandFailed(RaftlogError):
 
 
 class NotMigrated(RaftlogError):
-    """The replicated database lacked a table or column that the command uses. Its changes were rolled back.
+    """The command uses a table or column that the replicated database lacks. Its changes were rolled back.
 
-    Run `manage.py migrate`, then propose it again."""
+    Run `manage.py migrate` and propose it again."""
 
 
 class IdempotencyKeyReused(RaftlogError):
-    """The idempotency key stands for another operation, or for other arguments. Nothing was done.
+    """The idempotency key was already used for a different operation or different arguments. Nothing was changed.
 
-    Give each operation its own key. Use a key again only to repeat the same operation."""
+    Give each operation its own key, and reuse a key only to retry that operation."""
 
 
 class InsideTransaction(RaftlogError):
-    """This call is impossible inside an open transaction of the replicated database. The text says what to do."""
+    """The call is not allowed inside a command or an open transaction on the replicated database."""
 
 
 class InvalidArguments(RaftlogError, TypeError):
-    """The arguments of a command do not fit its signature, or cannot be encoded. Nothing was proposed."""
+    """The arguments do not match the command's signature or cannot be encoded. Nothing was proposed."""
 
 
 # Reading
 
 
 class ReadNotConfirmed(RaftlogError):
-    """No leader confirmed in time that this host's database is new enough. Nothing was read; the text says why.
+    """No leader confirmed in time that this host's database is up to date.
 
-    Try again, or read this host's database without the guarantee."""
+    Retry, or read the local database without the guarantee."""
 
 
 class TooStale(ReadNotConfirmed):
-    """This host's database is, or may be, further behind the cluster than the caller allows.
+    """This host's database may be further behind the cluster than the caller allows.
 
-    `behind`: seconds since a leader last confirmed it to this process; math.inf if none has."""
+    `behind` is the number of seconds since a leader last confirmed it to this process, or `math.inf` if none has."""
 
     def __init__(self, message: str, behind: float) -> None:
         self.behind = behind
@@ -144,39 +142,40 @@ class TooStale(ReadNotConfirmed):
 
 
 class ChangeFeedOff(RaftlogError):
-    """This host keeps no change feed. The text says why, and what to do."""
+    """The change feed is disabled or missing on this host."""
 
 
-# The core
+# Consensus
 
 
 class InvalidEntry(RaftlogError):
-    """An entry or a batch of entries breaks a guarantee of its type."""
+    """An entry or a batch of entries violates an invariant of its type."""
 
 
 class ProtocolViolation(RaftlogError):
-    """No correct server of this cluster sends such a message."""
+    """A peer sent a message that no correct member of this cluster would send."""
 
 
 # Storage
 
 
 class StorageError(RaftlogError):
-    """Base of the errors of storage."""
+    """Base class of storage errors."""
 
 
 class StorageFailed(StorageError):
-    """A write or an fsync failed. The state of the disk is unknown now, so this process must stop."""
+    """A write or fsync failed. The state of the disk is now unknown, so this process must stop."""
 
 
 class DiskFull(StorageError):
-    """There is no room for an append. The log is unharmed. Appends can be tried again when there is room."""
+    """There is no space for an append. The log is intact, and the append can be retried once space is available."""
 
 
 class LogDamaged(StorageError):
-    """The log or its metadata on disk differs from what was written. The message says where, and what to do.
+    """The log or its metadata is corrupt on disk.
 
-    `path`, `offset` (bytes; None: the whole file), `what` and `entries` (the affected ones, in words) are its parts."""
+    The attributes give the details: `path`, `offset` (in bytes, or None for the whole file), `what` is wrong, and a
+    description of the affected `entries`."""
 
     path = ""
     offset: int | None = None
@@ -185,11 +184,11 @@ class LogDamaged(StorageError):
 
 
 class LogCompacted(StorageError):
-    """The log no longer holds these entries: they were compacted. A peer that lacks them fetches a snapshot."""
+    """The requested entries were removed by compaction. A peer that needs them fetches a snapshot instead."""
 
 
 class LogTruncated(StorageError):
-    """A truncation has removed these entries meanwhile. The reader goes by the log as it is now."""
+    """The requested entries were removed by a concurrent truncation. The reader must consult the current log."""
 
 
 class DirectoryInUse(StorageError):
@@ -197,39 +196,39 @@ class DirectoryInUse(StorageError):
 
 
 class IdentityMismatch(StorageError):
-    """The directory belongs to another node or another cluster than the settings say."""
+    """The directory belongs to a different node or cluster than the one in the settings."""
 
 
 class LogLost(IdentityMismatch):
-    """The database has applied entries that this node's log does not hold. The node must join the cluster again.
+    """The database has applied entries that are missing from this node's log, so the node must rejoin the cluster.
 
-    The log folder was emptied, or replaced by an older copy. So the node no longer knows its own promises."""
+    The log directory was emptied or replaced by an older copy, and the node has forgotten its votes and promises."""
 
 
 class DatabaseExchanged(IdentityMismatch):
-    """The database belongs to another cluster than the log. The node can make a new one."""
+    """The database belongs to a different cluster than the log. The node can rebuild it."""
 
 
 # Snapshots
 
 
 class SnapshotError(RaftlogError):
-    """A snapshot of the database could not be made, read or installed. The text says why, and what to do."""
+    """A database snapshot could not be created, read or installed."""
 
 
 class SnapshotDamaged(SnapshotError):
-    """The file of a snapshot differs from what was written. The message names it."""
+    """A snapshot file is corrupt."""
 
 
 # Transport
 
 
 class TransportError(RaftlogError):
-    """Base of the errors of the wire."""
+    """Base class of transport errors."""
 
 
 class HandshakeRefused(TransportError):
-    """The other side refused the connection. `code` is the WebSocket close code, `reason` its text."""
+    """The peer refused the connection. `code` and `reason` are the WebSocket close code and reason."""
 
     def __init__(self, code: int, reason: str) -> None:
         self.code = code
@@ -238,13 +237,13 @@ class HandshakeRefused(TransportError):
 
 
 class AddressInUse(TransportError):
-    """Another program listens at the address of this node."""
+    """Another program is listening on this node's address."""
 
 
 class FrameRefused(TransportError):
-    """A frame was too large, badly authenticated or not decodable. The message names the field and the limit.
+    """A frame was too large, failed authentication or could not be decoded.
 
-    `code` is the WebSocket close code for the sender of the frame."""
+    `code` is the WebSocket close code to report to the sender."""
 
     def __init__(self, message: str, code: int = 4400) -> None:
         self.code = code
@@ -255,29 +254,29 @@ class FrameRefused(TransportError):
 
 
 class ApplyStopped(RaftlogError):
-    """This node cannot apply an entry: the command is unknown, or the node itself is at fault. It skips nothing."""
+    """This node cannot apply an entry, because the command is unknown or the node is faulty. It never skips one."""
 
 
 class UnknownEntry(ApplyStopped):
-    """This node's code does not know such a command, version, argument or kind of entry. Newer code may."""
+    """This node's code does not support the command, version, argument or entry type. Newer code may."""
 
 
 class DatabaseNotAdopted(ApplyStopped):
-    """The replicated database has tables that no log holds. The node neither uses nor replaces them.
+    """The replicated database contains data that is not in any log. The node neither uses nor replaces it.
 
-    The text names the command that makes them the first state of a cluster. `found` counts the tables and rows."""
+    `found` describes the tables and rows."""
 
     def __init__(self, found: str) -> None:
         self.found = found
-        super().__init__(f"{found}. Make them the first state of the cluster: manage.py raft init --adopt")
+        super().__init__(f"{found}. To create a cluster from this data, run: manage.py raft init --adopt")
 
 
 class DatabaseLost(ApplyStopped):
-    """The database lacks entries that neither the log nor another member has. The text says what to do."""
+    """The database lacks entries that neither the log nor any other member still has."""
 
 
 class NeedsSnapshot(ApplyStopped):
-    """Entry `index` cannot be applied to this database as it was to the others. The node takes a snapshot of a peer."""
+    """Entry `index` cannot be applied here the way it was on other nodes, so the node fetches a peer's snapshot."""
 
     def __init__(self, index: int, reason: str) -> None:
         self.index = index
@@ -285,6 +284,6 @@ class NeedsSnapshot(ApplyStopped):
 
 
 class DatabaseReplaced(ApplyStopped):
-    """The database was deleted, renamed, replaced or set back while a process had it open.
+    """The database was deleted, renamed, replaced or reverted while a process had it open.
 
-    The node goes on with the database that it finds, and applies the missing entries again."""
+    The node continues with the database it finds and reapplies the missing entries."""

@@ -1,9 +1,9 @@
-"""log_fields() adds named fields to raftlog's log records, so that people and programs can search them.
+"""log_fields() adds structured fields to raftlog's log records.
 
     logger.warning("refused %s: …", client, extra=log_fields("connection_refused", peer=client, code=code))
 
-Each field becomes an attribute of the record, such as `record.raftlog_event`. The prefix keeps it apart from attributes
-that the project sets itself. docs/reference/logs.md explains all events and fields.
+Each field becomes an attribute of the record, such as `record.raftlog_event`. The prefix avoids clashes with the
+project's own attributes. docs/reference/logs.md lists all events and fields.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ PREFIX: Final = "raftlog_"
 
 
 class Fields(TypedDict, total=False):
-    """The fields beside the event."""
+    """The optional fields of an event."""
 
     node: str
     term: int
@@ -28,5 +28,5 @@ class Fields(TypedDict, total=False):
 
 
 def log_fields(event: str, **fields: Unpack[Fields]) -> dict[str, object]:
-    """For `extra=` of a logger's method. Any thread. `event`: a name of the table in docs/reference/logs.md."""
+    """Return the `extra` argument for a logging call. `event` must be listed in docs/reference/logs.md."""
     return {f"{PREFIX}event": event} | {f"{PREFIX}{name}": value for name, value in fields.items()}

@@ -1,4 +1,4 @@
-"""The models of raftlog: its own tables, and ReplicatedModel, the base of models that raftlog.routers replicates."""
+"""raftlog's own models, and ReplicatedModel, the base class for use with raftlog.routers."""
 
 from django.db import models
 
@@ -8,14 +8,14 @@ __all__ = ["AppliedIndex", "Cluster", "IdempotencyKey", "ReplicatedModel"]
 
 
 class ReplicatedModel(models.Model):
-    """Base of the models that raftlog.routers.ReplicatedRouter puts into the replicated alias. It has no field."""
+    """Abstract base class of the models that `ReplicatedRouter` stores in the replicated database. Adds no fields."""
 
     class Meta:
         abstract = True
 
 
 class Cluster(AppliedIndex):
-    """The cluster, for the admin. It has no rows of its own. Permissions and the admin's history refer to it."""
+    """Represents the cluster in the admin. It has no rows, but permissions and the admin's history refer to it."""
 
     class Meta:
         proxy = True
@@ -25,7 +25,7 @@ class Cluster(AppliedIndex):
         default_permissions = ("view",)
         permissions = (
             ("change_members", "Can add, promote, demote, replace and remove members"),
-            ("transfer_leadership", "Can hand leadership over"),
-            ("view_log", "Can see the log's entries with their values"),
+            ("transfer_leadership", "Can transfer leadership"),
+            ("view_log", "Can view log entries and their values"),
             ("run_digest", "Can compare the rows of all nodes"),
         )

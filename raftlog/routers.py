@@ -1,10 +1,9 @@
-"""ReplicatedRouter is for projects that replicate only some of their models, in a database alias of its own.
+"""A database router for projects that replicate only some of their models, under a separate database alias.
 
     DATABASE_ROUTERS = ["raftlog.routers.ReplicatedRouter"]
     RAFTLOG = {"DATABASE": "replicated", …}
 
-Models that derive from `raftlog.models.ReplicatedModel` live in the replicated alias, all others anywhere else.
-The router keeps no state, so any thread may call it.
+The router is stateless and therefore thread-safe.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from raftlog.models import ReplicatedModel
 
 
 def is_replicated(model: type[models.Model]) -> bool:
-    """Whether the model is a ReplicatedModel, or raftlog's own, or the table of a ManyToManyField of such a model."""
+    """Return whether the model is a ReplicatedModel, one of raftlog's own, or the many-to-many table of either."""
     owner = model._meta.auto_created
     if isinstance(owner, type):
         return is_replicated(owner)
@@ -27,7 +26,7 @@ def is_replicated(model: type[models.Model]) -> bool:
 
 
 class ReplicatedRouter:
-    """Routes replicated models to their alias, and keeps all others out of it."""
+    """Routes subclasses of `ReplicatedModel` to `RAFTLOG["DATABASE"]` and keeps all other models out of it."""
 
     def db_for_read(self, model: type[models.Model], **hints: Any) -> str | None:
         return load_settings().database if is_replicated(model) else None
@@ -39,10 +38,10 @@ class ReplicatedRouter:
         return sides == {True} if True in sides else None
 
     def allow_migrate(self, db: str, app_label: str, model_name: str | None = None, **hints: Any) -> bool | None:
-        """An operation without a model (RunPython, RunSQL) belongs to the alias of all models of its app.
+        """Route an operation without a model (RunPython, RunSQL), or on a deleted model, like its app's models.
 
-        So does a model that was removed from the code. If an app has both kinds of models, give the operation
-        `hints={"model_name": …}` or `hints={"replicated": True}`.
+        If an app has both replicated and local models, give the operation `hints={"model_name": …}` or
+        `hints={"replicated": True}`.
         """
         wanted = self._belongs(app_label, model_name or hints.get("model_name"), hints.get("replicated"))
         if wanted is None:
@@ -51,7 +50,7 @@ class ReplicatedRouter:
         return in_alias if wanted else (False if in_alias else None)
 
     def _belongs(self, app_label: str, model_name: str | None, stated: bool | None) -> bool | None:
-        """True: in the replicated alias; False: not; None: anywhere."""
+        """Return whether the operation belongs in the replicated database, or None if it can run anywhere."""
         if stated is not None:
             return stated
         if app_label not in apps.app_configs:

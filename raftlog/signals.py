@@ -1,26 +1,4 @@
-"""The Django signals that raftlog sends. An exception in a receiver is logged, and changes nothing.
-
-Each entry names the thread in which the receivers run.
-
-`leader_changed`: sender the Node; `leader_id` (str, "" where none is known), `term` (int).
-    Sent by the node's event thread, for every change that this node learns of.
-`membership_changed`: sender the Node; `configuration` (raftlog.consensus.configuration.Configuration), `index` (int).
-    Sent by the node's event thread.
-`entry_applied`: sender DatabaseStateMachine; `index`, `term` (int), `command` (str, its name), `version` (int),
-    `status` (raftlog.runtime.ports.APPLIED or FAILED). Sent by the state-machine thread, once for each command,
-    after the transaction of its batch was committed, on every node alike. A slow receiver slows the node down.
-`divergence_found`: sender the Node; `divergence` (raftlog.fingerprints.differences.Divergence: node_id, index,
-    is_exact, cause, command, version, tables, rows with key and both values, peer). Sent once, by the thread that
-    found it, on the node whose database differs from the majority's.
-`damage_found`: sender the Node; `finding` (raftlog.storage.verify.Finding: path, offset, what, entries). Sent by the
-    scrubber's thread, once for each place of this node's folder that is not as it was written.
-`rows_changed`: sender the model, None if the project has none for the table; `table`, `model`, `operation`, `keys`
-    (list of primary keys), `columns`, `index`, `command`, `from_here`. See raftlog.Change and raftlog.ChangedRow. Sent
-    after the commit, in the order of the log, by the thread that follows the change feed. That thread runs in the
-    node's process, and in processes that have called raftlog.follow_changes().
-`changes_reset`: sender None; `index` (int). Some changes before this index were missed. Rebuild everything that was
-    made from changes. Sent by the thread that follows the change feed.
-"""
+"""The Django signals that raftlog sends. Exceptions raised by receivers are logged and otherwise ignored."""
 
 from __future__ import annotations
 
@@ -32,20 +10,57 @@ from django.dispatch import Signal
 from raftlog.log_fields import log_fields
 
 leader_changed = Signal()
+"""Sent by the node's event thread whenever the node learns of a change of leader.
+
+The sender is the node. Arguments: `leader_id` (`""` if unknown) and `term`.
+"""
+
 membership_changed = Signal()
+"""Sent by the node's event thread when the cluster's membership changes.
+
+The sender is the node. Arguments: `configuration` (a `raftlog.consensus.configuration.Configuration`) and `index`.
+"""
+
 entry_applied = Signal()
+"""Sent on every node once per command, after its batch commits. A slow receiver delays the state machine thread.
+
+The sender is `DatabaseStateMachine`. Arguments: `index`, `term`, `command` (its name), `version` and `status`
+(`raftlog.runtime.ports.APPLIED` or `FAILED`).
+"""
+
 divergence_found = Signal()
+"""Sent once on a node whose database differs from the majority's, by the thread that detected it.
+
+The sender is the node. Argument: `divergence` (a `raftlog.fingerprints.differences.Divergence`).
+"""
+
 damage_found = Signal()
+"""Sent by the scrubber thread once for each corruption that it finds in the node's directory.
+
+The sender is the node. Argument: `finding` (a `raftlog.storage.verify.Finding`).
+"""
+
 rows_changed = Signal()
+"""Sent after commit, in log order, by the thread that follows the change feed.
+
+That thread runs in the node's process and in any process that has called `raftlog.follow_changes()`. The sender is the
+model, or None if the table has none. Arguments: `table`, `model`, `operation`, `keys` (a list of primary keys),
+`columns`, `index`, `command` and `from_here`, as in `raftlog.Change` and `raftlog.ChangedRow`.
+"""
+
 changes_reset = Signal()
+"""Sent by the thread that follows the change feed when it has missed changes. Rebuild anything derived from them.
+
+The sender is None. Argument: `index`, after which the feed continues.
+"""
 
 
 def send_logged(signal: Signal, logger: logging.Logger, **arguments: Any) -> None:
-    """Send to all receivers. If one of them raises, that is logged, and the others still get the signal. Any thread."""
+    """Send a signal to all receivers, logging any exceptions that they raise. Thread-safe."""
     for receiver, answer in signal.send_robust(**arguments):
         if isinstance(answer, Exception):
             logger.error(
-                "receiver %r of a signal failed: %s. Mend the receiver: this signal is not sent again",
+                "signal receiver %r failed: %s. The signal will not be sent again",
                 receiver,
                 answer,
                 exc_info=answer,

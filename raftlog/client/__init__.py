@@ -1,1 +1,1 @@
-"""The application's side: proposing, committing, reading, running again, and following what changes."""
+"""The application side of raftlog: proposals, commits, consistent reads, retries and the change feed."""

@@ -1,4 +1,4 @@
-"""The answer of the cluster to a proposal or read: a thread of the client sets it, and callers wait for it."""
+"""A minimal future for the cluster's answer to a proposal or a read."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ Result = TypeVar("Result")
 
 
 class Answer(Generic[Result]):
-    """One thread calls set(), once. Any number of threads and tasks may wait. Thread-safe.
+    """One thread calls set(), once, while any number of threads and tasks wait. Thread-safe.
 
-    concurrent.futures.Future can do the same, but it nearly doubles the CPU time that a proposal takes in its process.
+    concurrent.futures.Future would work too, but it nearly doubles the client's CPU time per proposal.
     """
 
     __slots__ = ("_tasks", "_until_set", "result")
@@ -21,10 +21,10 @@ class Answer(Generic[Result]):
     def __init__(self) -> None:
         # None until set() is called.
         self.result: Result | None = None
-        # This lock is held until the result is set. So a thread waits for the result by taking it.
+        # Held until the result is set, so threads wait for the result by acquiring it.
         self._until_set = threading.Lock()
         self._until_set.acquire()
-        # The tasks that wait, each with its event loop. A task adds and removes itself. A list needs no lock for that.
+        # The waiting tasks and their event loops. Each task adds and removes itself, which needs no lock.
         self._tasks: list[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = []
 
     def set(self, result: Result) -> None:
@@ -35,13 +35,13 @@ class Answer(Generic[Result]):
                 loop.call_soon_threadsafe(is_set.set)
 
     def wait(self, timeout: float) -> Result | None:
-        """Blocks. Returns None if there is no result after `timeout` seconds."""
+        """Block until the result is set and return it, or return None after `timeout` seconds."""
         if self._until_set.acquire(timeout=max(timeout, 0)):
-            self._until_set.release()  # for the next thread that waits
+            self._until_set.release()  # for the next waiting thread
         return self.result
 
     async def wait_async(self, timeout: float) -> Result | None:
-        """As wait(), without blocking the event loop."""
+        """Asynchronous version of wait()."""
         is_set = asyncio.Event()
         task = (asyncio.get_running_loop(), is_set)
         self._tasks.append(task)

@@ -1,7 +1,7 @@
-"""`changes()` iterates over the rows that entries of the log have changed in this host's database: the change feed.
+"""The change feed: `changes()` iterates over the rows that log entries have changed in this host's database.
 
-Any process of the host can read it, from an index on. A reader has nothing open between two reads, so a slow reader
-delays no other process. Every change is already in the database that the reader sees.
+Any process on the host can read it, starting from any index. A reader holds nothing open between reads, so a slow one
+delays nobody else. A change is always visible in the database by the time the reader receives it.
 """
 
 from __future__ import annotations
@@ -30,24 +30,25 @@ from raftlog.state_machine.metadata.changes import NAMES, Group, Stretch, read_f
 
 logger = logging.getLogger("raftlog.feed")
 
-CHUNK: Final = 256  # rows of the feed's table that are read at once
-PATIENCE: Final = 10.0  # seconds for which a database may lack a feed before ChangeFeedOff is raised
-RETRY: Final = 0.2  # seconds until an unavailable database is read again
-# Seconds between two reads while nothing changes. The pause grows from the first to the second.
+CHUNK: Final = 256  # rows read from the feed table at a time
+PATIENCE: Final = 10.0  # seconds that the feed may be missing before ChangeFeedOff is raised
+RETRY: Final = 0.2  # seconds between attempts to read an unavailable database
+# The polling interval in seconds. It grows from the first value to the second while nothing changes.
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.01, 0.1
-_NEWEST: Final = 2**62  # an index after every entry: to read only where the feed ends
+_NEWEST: Final = 2**62  # an index beyond every entry, used to find the end of the feed
 
 
 @dataclass(frozen=True, slots=True)
 class ChangedRow:
-    """The change of one row, or of a table if `key` is empty.
+    """A change to one row, or to a whole table if `key` is empty.
 
     Attributes:
-        operation: "insert", "update" or "delete". "table": rows changed that are not named, because one entry changed
-            too many or the table has no primary key. "schema": the table was made, altered, dropped or renamed (then
-            there is one for each of its two names).
-        key: the values of the primary key, as the model's fields convert them. Without a model: as stored.
-        columns: the names of the columns that an update changed.
+        table: The name of the database table.
+        operation: `"insert"`, `"update"` or `"delete"` for a single row. `"table"` if the rows are not listed, because
+            the entry changed too many or the table has no primary key. `"schema"` if the table was created, altered,
+            dropped or renamed; a rename is reported under both names.
+        key: The primary key values, converted by the model's fields, or as stored if there is no model.
+        columns: The names of the columns that an update changed.
     """
 
     table: str
@@ -57,24 +58,25 @@ class ChangedRow:
 
     @property
     def pk(self) -> Any:
-        """The primary key as the ORM wants it: one value, or the tuple of a composite key. None without a key."""
+        """The primary key as the ORM expects it: a single value, a tuple for a composite key, or None."""
         return None if not self.key else self.key[0] if len(self.key) == 1 else self.key
 
     @property
     def model(self) -> type[models.Model] | None:
-        """The model of the table; None if this project has none."""
+        """The table's model, or None if the project has none."""
         return models_by_table().get(self.table)
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """The changes of one entry of the log. Save `index` after you have dealt with all its rows, and go on from there.
+    """The changes made by one log entry.
 
     Attributes:
-        rows: in the order in which they changed. Only rows of the tables that were asked for.
-        command: the name of the command that was run; "" for a transaction.
-        from_here: this process has made the change, so it has sent Django's own signals. In the node's process that
-            includes all commands.
+        index: The entry's index. Save it after processing all rows, and pass it as `since` to resume.
+        rows: The changed rows of the requested tables, in the order in which they changed.
+        command: The name of the command, or `""` for a transaction.
+        from_here: Whether this process made the change and has therefore sent Django's model signals. In the node's
+            process, this is true of all commands.
     """
 
     index: int
@@ -84,29 +86,29 @@ class Change:
 
 
 @dataclass(frozen=True, slots=True)
-class Reset:
-    """Changes before `index` were missed. Rebuild everything that was made from changes, from the rows as they are now.
+class FeedReset:
+    """Changes up to `index` were missed. Rebuild anything derived from the feed from the current rows.
 
-    The feed no longer had them, or a snapshot was installed. The feed goes on after `index`.
+    This happens if the feed had already discarded them or a snapshot was installed. The feed continues after `index`.
     """
 
     index: int
 
 
 @dataclass(frozen=True, slots=True)
-class Progress:
-    """Nothing has changed for a while. All changes up to `index` were handed out, so `index` may be saved."""
+class FeedProgress:
+    """Nothing has changed for a while. All changes up to `index` have been delivered, so you can save it."""
 
     index: int
 
 
-Value = Change | Reset | Progress
+Value = Change | FeedReset | FeedProgress
 
 
 class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
-    """See changes(). For one thread, or one task, at a time.
+    """The iterator that changes() returns. Use it from one thread or task at a time.
 
-    `index`: all changes up to it have been returned. None: it begins now, and has not read the database yet.
+    All changes up to `index` have been returned. It is None if the feed starts now and has not been read yet.
     """
 
     def __init__(
@@ -115,25 +117,25 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
         self.settings = load_settings()
         if not self.settings.change_feed_entries:
             raise ChangeFeedOff(
-                'the change feed is switched off: RAFTLOG["CHANGE_FEED_ENTRIES"] is 0. Leave it out, or set it above 0'
+                'the change feed is disabled because RAFTLOG["CHANGE_FEED_ENTRIES"] is 0. Remove or raise that setting'
             )
         self.index = since
         self._tables = tables
         self._timeout = float("inf") if timeout is None else timeout
         self._progress = progress
-        # The cluster whose log was read last. "": not known yet. Another id means that indexes begin anew.
+        # The cluster that was read last, or "" if unknown. If the ID changes, indexes start over.
         self._cluster_id = ""
-        # Values that were read, but not returned yet. An int is an index up to which no more wanted tables changed.
+        # Values read but not yet returned. An int is an index up to which no other requested table changed.
         self._unread: deque[Value | int] = deque()
-        self._handed_out_at = clock.monotonic()  # when _take() last returned a value, or the feed was made
-        # Whether a read was tried since the last value. Without this, one Progress after another could stop all reads.
+        self._handed_out_at = clock.monotonic()  # when _take() last returned a value, or the feed was created
+        # Whether a read was attempted since the last value, so that a run of FeedProgress values cannot starve reads.
         self._has_read = False
-        self._pause = SHORTEST_PAUSE  # _next_pause() lengthens it, and _take() sets it back
-        # When the iteration ends if nothing changes. None: the next wait sets it.
+        self._pause = SHORTEST_PAUSE  # _next_pause() lengthens it and _take() resets it
+        # When iteration ends if nothing changes, or None until the next wait sets it.
         self._ends_at: float | None = None
-        # Why the last attempt to read the feed failed. "": it succeeded.
+        # Why the last read failed, or "" if it succeeded.
         self._read_error = ""
-        # Since when the database has had no feed. None: it has one.
+        # When the feed was first found missing, or None if it exists.
         self._without_feed_since: float | None = None
 
     # Iterating
@@ -151,7 +153,7 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
         return value
 
     def _next_pause(self, end: type[Exception]) -> float:
-        """Seconds until the next read. Raises `end` if the time is over."""
+        """Return the seconds until the next read, or raise `end` if the timeout has expired."""
         now = clock.monotonic()
         if self._ends_at is None:
             self._ends_at = now + self._timeout
@@ -167,7 +169,7 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
         return min(left, self._pause)
 
     def _take(self) -> Value | None:
-        """The next value, without reading the database. None: there is none."""
+        """Return the next value that is available without reading the database, or None."""
         while self._unread:
             value = self._unread.popleft()
             if isinstance(value, int):
@@ -181,28 +183,28 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
         now = clock.monotonic()
         if self._progress is not None and self.index is not None and now >= self._handed_out_at + self._progress:
             self._handed_out_at, self._has_read = now, False
-            return Progress(self.index)
+            return FeedProgress(self.index)
         return None
 
     # Reading
 
     @property
     def has_read_error(self) -> bool:
-        """Whether the last attempt to read the feed failed. There may then be more changes than were returned."""
+        """Whether the last read failed, in which case there may be more changes than were returned."""
         return bool(self._read_error)
 
     def begin(self) -> None:
-        """Without an index to begin after, begin at the newest entry. Does nothing if the database cannot be read."""
+        """Start at the newest entry unless there is a starting index. Does nothing if the database is unreadable."""
         if self.index is None:
             self._read()
 
     def _read(self) -> bool:
-        """Read what follows `index`. False: there was nothing new. Raises InsideTransaction, ChangeFeedOff."""
+        """Read past `index` and return whether there was anything new. Raises InsideTransaction, ChangeFeedOff."""
         connection = connections[self.settings.database]
         if connection.in_atomic_block:
             raise InsideTransaction(
-                "the change feed cannot be read inside a transaction, which sees the database as it was: "
-                "leave atomic() first"
+                "the change feed cannot be read inside a transaction, which would not see new changes. "
+                "Read it outside atomic()"
             )
         self._has_read = True
         try:
@@ -219,15 +221,15 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
         return self._queue(stretch, stretch.began_after)
 
     def _note_missing_feed(self, applied_index: int) -> None:
-        """A new database has no feed for a moment, nor has one from a snapshot. After that, raises ChangeFeedOff."""
+        """Raise ChangeFeedOff, after a grace period: a new or freshly restored database briefly has no feed."""
         if not applied_index:
             return
         now = clock.monotonic()
         self._without_feed_since = self._without_feed_since or now
         text = (
             f"DATABASES[{self.settings.database!r}] has no change feed: its node runs with "
-            'RAFTLOG["CHANGE_FEED_ENTRIES"] = 0, or an ENGINE of Django\'s own, or was not started since the update. '
-            "Mend that, and start the node again"
+            'RAFTLOG["CHANGE_FEED_ENTRIES"] = 0 or a stock Django ENGINE, or was not restarted after an upgrade. '
+            "Check the settings and restart the node"
         )
         if self._timeout == 0 or now - self._without_feed_since > PATIENCE:
             raise ChangeFeedOff(text)
@@ -236,20 +238,20 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
     def _note_read_error(self, text: str) -> None:
         if not self._read_error:
             logger.warning(
-                "the change feed cannot be read, and will be tried again: %s",
+                "the change feed cannot be read, retrying: %s",
                 text,
                 extra=log_fields("database_unusable", reason=text),
             )
         self._read_error = text
 
     def _queue(self, stretch: Stretch, began_after: int) -> bool:
-        """Queue what was read. Returns whether there is a value to return, or more to read at once."""
+        """Queue what was read. Return whether there is a value to deliver or more to read immediately."""
         before, self._cluster_id = self._cluster_id, stretch.cluster_id or self._cluster_id
         if self.index is None:
             self.index = stretch.applied_index
             return False
         if self.index < began_after or before not in ("", self._cluster_id):
-            self._unread.append(Reset(stretch.applied_index))
+            self._unread.append(FeedReset(stretch.applied_index))
             return True
         for entry in stretch.entries:
             if rows := rows_of(entry.groups, self._tables):
@@ -270,37 +272,37 @@ def changes(
     timeout: float | None = None,
     progress: float | None = None,
 ) -> ChangeFeed:
-    """The changes of this host's database from now on, or after an index, in the order of the log.
+    """Iterate over the changes to this host's database, in log order.
 
-        for change in raftlog.changes(since=saved):
-            ...
-            save(change.index)
+    ```python
+    for change in raftlog.changes(since=saved):
+        ...
+        save(change.index)
+    ```
 
-    Yields a Change for each entry. Save the index of the last one that you have dealt with, and begin after it next
-    time: then you miss no change, and get one twice only if its index was not saved. Yields a Reset if changes after
-    `since` were missed.
-
-    The object is an asynchronous iterator, too. It reads on its own thread's connection, between transactions.
+    If you save the index of each value after processing it and resume from there, you never miss a change, and you see
+    one twice only if its index was not saved. The feed is read through the calling thread's connection.
 
     Args:
-        since: the index after which to begin. 0: as early as possible. None: now; in asynchronous code, when it is
-            first awaited.
-        tables, models: only changes of these. A model includes its parents' tables.
-        timeout: seconds without a change after which the iteration ends. 0: when there is no more. None: never.
-        progress: seconds without a change after which a Progress is yielded, with the index reached.
+        since: The index to start after. Pass 0 to start as early as possible, or None to start now (in asynchronous
+            code, when the iterator is first awaited).
+        tables: Report only these tables and those of `models`. By default, all tables are reported.
+        models: Report only these models, including their parents' tables, and `tables`.
+        timeout: Stop after this many seconds without a change. 0 stops at the end of the feed, and None never stops.
+        progress: Yield a `FeedProgress` after this many seconds without a change.
+
+    Returns:
+        An iterator for `for` or `async for`. It yields a `Change` per entry, and a `FeedReset` if changes were missed.
 
     Raises:
-        ChangeFeedOff: this host keeps no feed.
-        InsideTransaction: it is read inside atomic().
+        ChangeFeedOff: The change feed is disabled on this host.
+        InsideTransaction: The feed was read inside `atomic()`.
     """
     of_models = (each._meta.db_table for model in models for each in (model, *model._meta.all_parents))
     feed = ChangeFeed(since, frozenset(tables).union(of_models), timeout, progress)
     if since is None and not _is_async():
         feed.begin()
     return feed
-
-
-achanges = changes  # asynchronous code looks for this name
 
 
 def _is_async() -> bool:
@@ -313,13 +315,13 @@ def _is_async() -> bool:
 
 @functools.cache
 def models_by_table() -> dict[str, type[models.Model]]:
-    """The model of each table. Call this only once the apps are ready."""
+    """Return the models by table name. Call this only once the app registry is ready."""
     found = apps.get_models(include_auto_created=True)
     return {model._meta.db_table: model for model in found if not model._meta.proxy}
 
 
 def rows_of(groups: Iterable[Group], tables: frozenset[str]) -> tuple[ChangedRow, ...]:
-    """The rows of the wanted tables; of all, if `tables` is empty."""
+    """Return the changed rows of `tables`, or of all tables if it is empty."""
     rows: list[ChangedRow] = []
     for group in groups:
         if tables and group.table not in tables:

@@ -1,8 +1,8 @@
-"""Notes what a request or function has done: whether it may run again, and the last entry that it has written.
+"""Tracks the effects of a unit of work: whether it is safe to retry, and the last entry that it wrote.
 
-Such a request, retried function or task is called *work* here. `Effects` and `Written` are entered around it. They
-stand in context variables, so they also see what asgiref's threads do for a request. Those threads may run at
-once, if a view says `thread_sensitive=False`.
+A unit of work is a request, a retried function or a task. `Effects` and `Written` are context managers around it. They
+are stored in context variables, so they also see what asgiref's threads do for a request. Those threads can run
+concurrently if a view passes `thread_sensitive=False`.
 
 Rule: retries.
 """
@@ -19,11 +19,11 @@ from raftlog.exceptions import NotProposed, ProposalError
 
 
 class _Scope:
-    """Stands in its context variable while it is entered. An inner scope also reports to the scope around it."""
+    """Sets its context variable while it is entered. A nested scope also reports to the enclosing one."""
 
     def __init__(self, variable: ContextVar[Self | None]) -> None:
         self._variable = variable
-        self.outer: Self | None = None  # the scope around this one, if any
+        self.outer: Self | None = None  # the enclosing scope, if any
 
     def __enter__(self) -> Self:
         self.outer = self._variable.get()
@@ -35,18 +35,18 @@ class _Scope:
 
 
 class Effects(_Scope):
-    """Entered around work that may be run again. The functions below change the fields, and need no lock."""
+    """Wraps work that may be retried. The functions below update the fields, which needs no lock."""
 
     def __init__(self, attempt: int = 1) -> None:
         super().__init__(_effects)
-        # Final effects: entries committed, commands proposed, unknown outcomes. Running the work again repeats them.
+        # Irreversible effects that a retry would repeat: committed entries, proposed commands and unknown outcomes.
         self.count = 0
-        # How often the work has begun, this time included. Work that conflicted lately counts from 2.
+        # The number of this attempt. It starts at 2 for work that conflicted recently.
         self.attempt = attempt
-        # Whether a transaction met a conflict, even if other code has caught the exception. An outer scope does not
-        # hear of it, since the work of this one is run again by itself.
+        # Whether a transaction conflicted, even if the exception was caught. The enclosing scope is not told, because
+        # this scope does its own retries.
         self.has_conflicted = False
-        # The last failure of a proposal, even if other code has caught the exception. None: no proposal has failed.
+        # The most recent proposal failure, if any, even if the exception was caught.
         self.failure: ProposalError | None = None
 
     def note_final_effect(self) -> None:
@@ -59,26 +59,26 @@ _effects: ContextVar[Effects | None] = ContextVar("raftlog_effects", default=Non
 
 
 def current() -> Effects | None:
-    """The effects of the current work; None: nothing would run this work again."""
+    """Return the effects of the current work, or None if nothing would retry it."""
     return _effects.get()
 
 
 def note_final_effect() -> None:
-    """Note a final effect: an entry was committed, a command proposed, or an outcome is unknown."""
+    """Record an irreversible effect: a committed entry, a proposed command or an unknown outcome."""
     effects = _effects.get()
     if effects is not None:
         effects.note_final_effect()
 
 
 def note_conflict() -> None:
-    """Note that a transaction met a conflict."""
+    """Record that a transaction conflicted."""
     effects = _effects.get()
     if effects is not None:
         effects.has_conflicted = True
 
 
 def note_failure(error: BaseException) -> None:
-    """Note how a proposal has failed. The current work then knows it, even if other code hides the exception."""
+    """Record a proposal failure, so that the current work sees it even if other code swallows the exception."""
     effects = _effects.get()
     while effects is not None and isinstance(error, ProposalError):
         effects.failure = error
@@ -87,7 +87,7 @@ def note_failure(error: BaseException) -> None:
 
 @contextmanager
 def proposing() -> Iterator[None]:
-    """Entered around the proposal of a command. It is a final effect, unless it did not enter the log."""
+    """Wrap the proposal of a command, which counts as irreversible unless it never reached the log."""
     try:
         yield
     except BaseException as error:
@@ -99,16 +99,16 @@ def proposing() -> Iterator[None]:
 
 
 class Written(_Scope):
-    """Entered around work whose last write matters later, such as a request."""
+    """Wraps work whose last write matters later, such as a request."""
 
     def __init__(self) -> None:
         super().__init__(_written)
-        # Index of the newest entry that the work has written; 0: none. Only note() raises it, with the lock held.
+        # The index of the newest entry that the work wrote, or 0. Only note() changes it, with the lock held.
         self.index = 0
         self._lock = threading.Lock()
 
     def note(self, index: int) -> None:
-        with self._lock:  # else a thread could put a lower index back
+        with self._lock:  # otherwise a racing thread could restore a lower index
             self.index = max(self.index, index)
         if self.outer is not None:
             self.outer.note(index)
@@ -118,7 +118,7 @@ _written: ContextVar[Written | None] = ContextVar("raftlog_written", default=Non
 
 
 def note_written(index: int) -> None:
-    """Note that the current work has written the entry at `index`, by a transaction or a command."""
+    """Record that the current work wrote the entry at `index`, as a transaction or a command."""
     written = _written.get()
     if written is None:
         written = Written()
@@ -127,11 +127,10 @@ def note_written(index: int) -> None:
 
 
 def last_index() -> int:
-    """Index of the last entry that this context has written; 0: none.
+    """Return the log index of the last write in the current context, or 0 if there was none.
 
-    A context is a thread, a task of asyncio, or a request under ReadYourWrites. A transaction or command counts once it
-    has returned without an error. Pass the index to `catch_up()` on another host, or in another process, to read there
-    what was written here.
+    The context is the thread, the asyncio task or, under `ReadYourWrites`, the request. A transaction or command counts
+    once it has returned successfully. Pass the index to `catch_up()` to see the write in another process or host.
     """
     written = _written.get()
     return 0 if written is None else written.index

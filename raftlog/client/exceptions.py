@@ -1,4 +1,4 @@
-"""The errors that raftlog adds to those of a transaction. All are OperationalErrors, so existing code catches them."""
+"""The exceptions that raftlog adds to transactions. All subclass OperationalError, so existing handlers catch them."""
 
 from __future__ import annotations
 
@@ -10,41 +10,41 @@ from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 
 
 class TransactionConflict(exceptions.RaftlogError, OperationalError):
-    """Another transaction has changed rows that this one had read or written. Nothing was changed. Run it again."""
+    """A concurrent transaction changed rows that this one read or wrote. It was rolled back and can be retried."""
 
 
 class UniqueConflict(TransactionConflict, IntegrityError):
-    """A concurrent transaction was first with a key or unique value. Nothing was changed."""
+    """A concurrent transaction committed the same primary key or unique value first. This one was rolled back."""
 
 
 class TransactionOutcomeUnknown(exceptions.OutcomeUnknown, OperationalError):
-    """No answer came in time. The transaction may have been committed, or may be later. Ask by `proposal_id`."""
+    """The commit timed out and may still succeed. Pass `proposal_id` to `raftlog.outcome()` to find out."""
 
 
 class TransactionNotProposed(exceptions.NotProposed, OperationalError):
-    """The transaction did not enter the log: no leader, no node, or too many proposals wait. Nothing was done."""
+    """The transaction never reached the log, because there is no leader or node, or too many proposals are pending."""
 
 
 class WriteLockTimeout(exceptions.RaftlogError, OperationalError):
-    """A transaction held the host's write lock for too long. Nothing was changed.
+    """The transaction held the host's write lock for too long and was rolled back.
 
-    Do slow work before the first write, or in smaller transactions."""
+    Do slow work before the first write, or use smaller transactions."""
 
 
 class TransactionTooLarge(exceptions.PayloadTooLarge, OperationalError):
-    """A transaction is larger than MAX_TRANSACTION_BYTES. Nothing was changed. Split it as the text says."""
+    """The transaction exceeds `RAFTLOG["MAX_TRANSACTION_BYTES"]` and was rolled back. Split it into smaller ones."""
 
 
 class NotReplicable(exceptions.RaftlogError, OperationalError):
-    """This backend refuses a statement whose effect could differ between nodes. The text names what to do instead."""
+    """The statement was rejected because its effect could differ between nodes. The message suggests an alternative."""
 
 
 class DatabaseReplaced(exceptions.DatabaseReplaced, OperationalError):
-    """The database file was deleted, renamed or replaced under this process. Nothing was written to the old one."""
+    """The database file was deleted, renamed or replaced while in use. Nothing was written to the old file."""
 
 
 class DatabaseMissing(exceptions.RaftlogError, OperationalError):
-    """This host's node has not made the database file yet. The message says what to do."""
+    """The local node has not created the database file yet."""
 
 
 def too_large(rows: int, size: int, max_bytes: int, table: str = "") -> TransactionTooLarge:
@@ -57,13 +57,13 @@ def too_large(rows: int, size: int, max_bytes: int, table: str = "") -> Transact
 
 
 def retry_error(reason: str) -> TransactionConflict:
-    return TransactionConflict(f"{reason}; nothing was changed. Run the transaction again")
+    return TransactionConflict(f"{reason}; nothing was changed. Retry the transaction")
 
 
 def conflict(apply_result: ApplyResult) -> Exception:
-    """The exception that a verdict against a transaction becomes at its commit."""
+    """Return the exception to raise at commit for a transaction that was rejected."""
     if apply_result.kind is ApplyStatus.UNIQUE_CONFLICT:
-        return UniqueConflict(f"a concurrent transaction was first: {apply_result.reason}. Run the transaction again")
+        return UniqueConflict(f"a concurrent transaction committed first: {apply_result.reason}. Retry the transaction")
     if apply_result.kind is ApplyStatus.INTEGRITY:
         return IntegrityError(apply_result.reason)
     if apply_result.kind is ApplyStatus.REFUSED:

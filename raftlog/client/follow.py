@@ -9,14 +9,14 @@ import threading
 from django.db import connections
 
 from raftlog import signals
-from raftlog.client.changes import Change, ChangeFeed, Reset, changes
+from raftlog.client.changes import Change, ChangeFeed, FeedReset, changes
 from raftlog.exceptions import ChangeFeedOff
 from raftlog.log_fields import log_fields
 from raftlog.runtime import forks
 
 logger = logging.getLogger("raftlog.feed")
 
-# The thread that sends signals. None: none was started. Changes: follow_changes().
+# The thread that sends the signals, or None if it has not been started.
 _thread: threading.Thread | None = None
 _lock = threading.Lock()  # held to change `_thread`
 
@@ -30,14 +30,17 @@ forks.in_child(_forked)
 
 
 def follow_changes(since: int | None = None) -> None:
-    """Send `raftlog.signals.rows_changed` in this process, for changes from now on or after an index.
+    """Start a thread that sends `raftlog.signals.rows_changed` in this process, unless it is already running.
 
-    This starts a thread, unless that thread runs. A node's process calls it by itself if there are receivers.
+    The node's process does this automatically if the signal has receivers. In other processes, call it when they start
+    serving, for example in `asgi.py` or gunicorn's `post_fork` hook. `AppConfig.ready()` is too early because it runs
+    in every management command, and so is any point before a fork, which threads do not survive.
 
-    In other processes, call it when they begin to serve: in asgi.py, or in post_fork of gunicorn. AppConfig.ready() is
-    too early, since every manage.py runs it. So is any place before a fork, since threads do not survive one.
+    Args:
+        since: The log index to start after, or None to start now.
 
-    Raises ChangeFeedOff.
+    Raises:
+        ChangeFeedOff: The change feed is disabled on this host.
     """
     global _thread
     forks.notice()
@@ -52,13 +55,13 @@ def follow_changes(since: int | None = None) -> None:
 def _send_all(feed: ChangeFeed) -> None:
     try:
         for value in feed:
-            if isinstance(value, Reset):
+            if isinstance(value, FeedReset):
                 signals.send_logged(signals.changes_reset, logger, sender=None, index=value.index)
             elif isinstance(value, Change):
                 send_signals(value)
     except ChangeFeedOff as error:
         logger.error(
-            "this process sends no more signals of changes: %s",
+            "stopped sending change signals in this process: %s",
             error,
             extra=log_fields("feed_ended", reason=str(error)),
         )
@@ -67,7 +70,7 @@ def _send_all(feed: ChangeFeed) -> None:
 
 
 def send_signals(change: Change) -> None:
-    """Send `rows_changed`, once for successive rows with the same kind of change."""
+    """Send `rows_changed` once for each run of consecutive rows with the same kind of change."""
     for (table, operation, columns), group in itertools.groupby(
         change.rows, lambda row: (row.table, row.operation, row.columns)
     ):

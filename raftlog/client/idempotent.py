@@ -1,9 +1,9 @@
-"""`raftlog.idempotent` runs a transaction once for each key: `with raftlog.idempotent("key")`, or as a decorator.
+"""`raftlog.idempotent` runs a transaction at most once per key, as a context manager or a decorator.
 
-The transaction also writes a row for its key. So both enter the log, or neither does. If two transactions have the
-same key, certification refuses the second one. The second one then finds the row of the first.
+The transaction also inserts a row for its key, so either both reach the log or neither does. If two transactions use
+the same key, certification rejects the second, which then finds the first one's row.
 
-Each `with` has its own object, which belongs to the thread that enters it.
+Modules with models are imported inside functions, so that this one can be imported before the app registry is ready.
 """
 
 from __future__ import annotations
@@ -24,11 +24,9 @@ from raftlog.client.exceptions import TransactionConflict, UniqueConflict
 from raftlog.client.retry import retry_on_conflict
 from raftlog.exceptions import InsideTransaction, InvalidArguments, ProposalError
 from raftlog.runtime import clock
-from raftlog.state_machine.commands import codec, idempotency
-from raftlog.state_machine.commands.call import MAX_RESULT_BYTES
+from raftlog.state_machine.commands import codec
 from raftlog.state_machine.commands.context import is_applying
 from raftlog.state_machine.commands.idempotency_key import IdempotencyName
-from raftlog.state_machine.metadata.tables import AppliedIndex, IdempotencyKey, has_tables
 from raftlog.state_machine.questions import is_inside_transaction
 
 logger = logging.getLogger("raftlog.backends")
@@ -36,33 +34,39 @@ logger = logging.getLogger("raftlog.backends")
 Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result")
 
-_NOT_GIVEN: Final = object()  # the default of `asked`, since None is a possible value
+_NOT_GIVEN: Final = object()  # the default of `request_fingerprint`, for which None is a valid value
 
 
 class Request:
-    """One request under one key, inside `with raftlog.idempotent(…)`. For one thread."""
+    """The value of `with raftlog.idempotent(…) as request`. Not thread-safe.
 
-    def __init__(self, name: IdempotencyName, asked: Any, alias: str) -> None:
+    Attributes:
+        is_repeat: Whether the key was used before. If so, all changes in the block are rolled back.
+        result: Set it to any value that a command could take as an argument. After the block, it holds the result that
+            was recorded for the key.
+    """
+
+    def __init__(self, name: IdempotencyName, fingerprint: Any, alias: str) -> None:
         self.key = name.key
         self.scope = name.scope
-        # The key was used before, and `result` was recorded then. All changes inside are rolled back. Changes: _find().
         self.is_repeat = False
-        # The body sets it, to any value that can be a command's argument. A repeat gets the recorded one.
         self.result: Any = None
         self._alias = alias
-        self._keyed = name.asking("transaction", asked)
-        self._is_discarded = False  # Changes: discard()
-        # _find() sets `_log_time`, and `_before`: the key's row, or None.
+        self._keyed = name.asking("transaction", fingerprint)
+        self._is_discarded = False
+        # _find() sets `_log_time` and `_before`, which is the key's row or None.
         # `_recorded` is the encoded result. _find() sets it for a repeat, and _close() for a first run.
 
     def discard(self) -> None:
-        """Roll back all changes inside, and record nothing. The key stays free."""
+        """Roll back all changes in the block and record nothing, so that the key remains unused."""
         self._is_discarded = True
 
     # Called by idempotent, inside the transaction
 
     def _find(self) -> bool:
-        """Look for the key's row. Returns whether this is a repeat. Raises IdempotencyKeyReused."""
+        """Look up the key and return whether this is a repeat. Raises IdempotencyKeyReused."""
+        from raftlog.state_machine.commands import idempotency
+
         self._log_time = log_time(self._alias)
         self._before = idempotency.find(self._alias, self._keyed, self._log_time)
         if self._before is not None and not self._before.has_expired:
@@ -71,7 +75,10 @@ class Request:
         return self.is_repeat
 
     def _close(self) -> None:
-        """Record, or roll back. Raises InvalidArguments for a result that cannot be recorded, UniqueConflict."""
+        """Record the result or roll back. Raises InvalidArguments if it cannot be recorded, and UniqueConflict."""
+        from raftlog.state_machine.commands import idempotency
+        from raftlog.state_machine.commands.call import MAX_RESULT_BYTES
+
         if self.is_repeat or self._is_discarded:
             transaction.set_rollback(True, using=self._alias)
             return
@@ -90,67 +97,72 @@ class Request:
         except IntegrityError as error:
             effects.note_conflict()
             raise UniqueConflict(
-                f"the idempotency key {self.key!r} is used by another transaction now. Run this one again"
+                f"the idempotency key {self.key!r} is in use by a concurrent transaction. Retry this transaction"
             ) from error
 
     def _settle(self) -> None:
-        """Set `result` to the recorded one. The first run gets it, too, so that a repeat gives the same."""
+        """Decode the recorded result. The first run gets it too, so that it sees the same value as a repeat."""
         if not self._is_discarded or self.is_repeat:
             self.result = codec.decode(self._recorded)
 
 
 class idempotent:
-    """Do something once for each key, in a transaction.
+    """Run a transaction at most once per key.
 
-        with raftlog.idempotent("order-4711", asked={"item": 3}) as request:
-            if not request.is_repeat:
-                order = Order.objects.create(item_id=3)
-                request.result = order.pk
-        return request.result
+    ```python
+    with raftlog.idempotent("order-4711", request_fingerprint={"item": 3}) as request:
+        if not request.is_repeat:
+            request.result = Order.objects.create(item_id=3).pk
+    return request.result
+    ```
 
-    This is an atomic() block, or part of the one around it. A repeat changes nothing: its writes are rolled back, even
-    if the body does not look at `is_repeat`. An exception rolls back and records nothing.
+    The block is atomic. If the key was used before, its writes are rolled back even if it ignores `is_repeat`. An
+    exception rolls it back and records nothing. If a concurrent transaction with the same key commits first, the block
+    ends as a repeat, unless it is nested in `atomic()`, where the whole transaction must be retried.
 
-    If another transaction with the same key is first, this one ends as a repeat. Inside an outer atomic() it raises
-    TransactionConflict instead, so that the whole transaction is run again.
+    As a decorator, it records the function's return value and returns that for a repeat without calling the function.
+    Conflicts are retried as with `retry_on_conflict`, and each argument below may be a callable that receives the
+    function's arguments.
 
-    As a decorator, `key` may be a function of the arguments. A repeat does not call the function. After a conflict it
-    is called again, as by retry_on_conflict. Its return value is the result.
-
-        @raftlog.idempotent(lambda order_number, item: order_number)
-        def buy(order_number, item): …
+    ```python
+    @raftlog.idempotent(lambda order_number, item: order_number)
+    def buy(order_number, item): ...
+    ```
 
     Args:
         key: 1 to 200 printable characters.
-        scope: up to 200 characters. The same key in another scope is another key.
-        asked: describes the request, as any value that can be a command's argument. The same key with another value is
-            refused. For a decorator the default is the function's name and arguments.
+        scope: A namespace for the key, of up to 200 characters.
+        request_fingerprint: Identifies the request, so that reuse of the key for a different one is detected. Any value
+            that a command could take as an argument. A decorator defaults to the function's name and arguments.
 
     Raises:
-        IdempotencyKeyReused: the key was used with another `asked`, or for a command.
-        InvalidArguments: a key, `asked` or result that is too long, or cannot be encoded.
-        InsideTransaction: called by a command, whose caller can give it a key.
-        TransactionConflict, and what else a transaction raises.
+        IdempotencyKeyReused: The key was used with a different fingerprint or for a command.
+        InvalidArguments: The key, fingerprint or result is too long or cannot be encoded.
+        InsideTransaction: Used inside a command. Give the key to `with_options()` instead.
+        TransactionConflict: The transaction conflicted. Any other error of a commit can occur too.
+        TypeError: The decorated function is a coroutine function, or the object was entered twice.
     """
 
     def __init__(
-        self, key: str | Callable[..., str], *, scope: str | Callable[..., str] = "", asked: Any = _NOT_GIVEN
+        self,
+        key: str | Callable[..., str],
+        *,
+        scope: str | Callable[..., str] = "",
+        request_fingerprint: Any = _NOT_GIVEN,
     ) -> None:
         self._key = key
         self._scope = scope
-        self._asked = asked
-        # The transaction of a `with` statement. None until it is entered.
+        self._fingerprint = request_fingerprint
+        # The transaction of a `with` statement, or None until it is entered.
         self._block: AbstractContextManager[Request] | None = None
 
     def __enter__(self) -> Request:
         if callable(self._key) or callable(self._scope):
-            raise TypeError("idempotent(): only the decorator takes a function as key or scope. Give a str")
+            raise TypeError("idempotent(): only the decorator accepts a callable as key or scope. Pass a string")
         if self._block is not None:
-            raise TypeError(
-                "idempotent(): an earlier `with` has used this object. Each `with` needs an idempotent() of its own"
-            )
-        asked = None if self._asked is _NOT_GIVEN else self._asked
-        self._block = once(IdempotencyName(self._scope, self._key), asked, propose.limits().alias)
+            raise TypeError("idempotent(): this object was already used. Create a new one for each `with` statement")
+        fingerprint = None if self._fingerprint is _NOT_GIVEN else self._fingerprint
+        self._block = once(IdempotencyName(self._scope, self._key), fingerprint, propose.limits().alias)
         return self._block.__enter__()
 
     def __exit__(
@@ -160,11 +172,10 @@ class idempotent:
         return self._block.__exit__(kind, error, traceback)
 
     def __call__(self, function: Callable[Parameters, Result]) -> Callable[Parameters, Result]:
-        """As a decorator. Raises TypeError."""
         if iscoroutinefunction(function):
             raise TypeError(
-                f"{getattr(function, '__qualname__', function)} is a coroutine function. Put its writes into a "
-                "synchronous function, decorate that, and await sync_to_async(it)(…)"
+                f"{getattr(function, '__qualname__', function)} is a coroutine function. Move its writes into a "
+                "synchronous function, decorate that, and call it through sync_to_async()"
             )
 
         signature = inspect.signature(function)
@@ -172,15 +183,15 @@ class idempotent:
         def run(*args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
             key = self._key(*args, **kwargs) if callable(self._key) else self._key
             scope = self._scope(*args, **kwargs) if callable(self._scope) else self._scope
-            if callable(self._asked):
-                asked = self._asked(*args, **kwargs)
-            elif self._asked is _NOT_GIVEN:
+            if callable(self._fingerprint):
+                fingerprint = self._fingerprint(*args, **kwargs)
+            elif self._fingerprint is _NOT_GIVEN:
                 given = signature.bind(*args, **kwargs)
                 given.apply_defaults()
-                asked = [f"{function.__module__}.{function.__qualname__}", given.arguments]
+                fingerprint = [f"{function.__module__}.{function.__qualname__}", given.arguments]
             else:
-                asked = self._asked
-            with once(IdempotencyName(scope, key), asked, propose.limits().alias) as request:
+                fingerprint = self._fingerprint
+            with once(IdempotencyName(scope, key), fingerprint, propose.limits().alias) as request:
                 if not request.is_repeat:
                     request.result = function(*args, **kwargs)
             result: Result = request.result
@@ -198,14 +209,16 @@ class idempotent:
 
 
 @contextmanager
-def once(name: IdempotencyName, asked: Any, alias: str) -> Iterator[Request]:
-    """The transaction of idempotent(), on the database `alias`."""
+def once(name: IdempotencyName, fingerprint: Any, alias: str) -> Iterator[Request]:
+    """Run the transaction of idempotent() on the database `alias`."""
+    from raftlog.state_machine.commands import idempotency
+
     if is_applying():
         raise InsideTransaction(
-            "idempotent() was used by a command that is being applied. Give the key to the command when you propose "
-            "it: with_options(idempotency_key=…)"
+            "idempotent() cannot be used inside a command. Pass the key when you propose the command: "
+            "with_options(idempotency_key=…)"
         )
-    request = Request(name, asked, alias)
+    request = Request(name, fingerprint, alias)
     is_outermost = not is_inside_transaction(connections[alias])
     try:
         with transaction.atomic(using=alias):
@@ -223,25 +236,30 @@ def once(name: IdempotencyName, asked: Any, alias: str) -> Iterator[Request]:
 
 
 def position(alias: str) -> tuple[int, int]:
-    """(applied index, log time) of the state that this transaction sees; zeros without a log."""
+    """Return the applied index and log time that this transaction sees, or zeros if there is no log."""
+    from raftlog.state_machine.metadata.tables import AppliedIndex, has_tables
+
     if not has_tables(connections[alias]):
         return 0, 0
-    # Without a WHERE, it does not count as a row that was read. Every entry changes this row.
+    # Every entry changes this row. Querying it without a WHERE clause keeps it out of the read set.
     return AppliedIndex.objects.using(alias).values_list("applied_index", "log_time").first() or (0, 0)
 
 
 def log_time(alias: str) -> int:
-    """Log time of the state that this transaction sees, in microseconds. Without a log, the wall clock's time."""
+    """Return the log time that this transaction sees, in microseconds, or the wall clock time if there is no log."""
     return position(alias)[1] or clock.wall_microseconds()
 
 
 def _forget_expired(alias: str) -> None:
     """Delete expired keys. This runs after the caller's transaction, which must not depend on these rows."""
+    from raftlog.state_machine.commands import idempotency
+    from raftlog.state_machine.metadata.tables import IdempotencyKey
+
     try:
         upto = idempotency.expired(alias, log_time(alias))
         if upto is not None:
             rows = IdempotencyKey.objects.using(alias)
             ids = list(rows.filter(log_time__lte=upto).values_list("pk", flat=True)[: idempotency.FORGOTTEN_AT_ONCE])
             rows.filter(pk__in=ids).delete()
-    except (DatabaseError, ProposalError) as error:  # a conflict, for instance; the caller's transaction is committed
-        logger.info("expired idempotency keys are left to a later transaction: %s", error)
+    except (DatabaseError, ProposalError) as error:  # a conflict, for example; the caller's transaction has committed
+        logger.info("expired idempotency keys will be deleted by a later transaction: %s", error)

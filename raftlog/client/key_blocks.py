@@ -1,7 +1,7 @@
-"""Gives new rows their automatic keys, from blocks that this process has reserved through the log (rule: key blocks).
+"""Assigns auto-increment primary keys from ID ranges that this process reserved through the log (rule: key blocks).
 
 Two nodes that insert at once would both take the counter's next value. So a process reserves a block first. The entry
-moves the database's own counter past the block on every node, and its verdict says where the block begins. The process
+moves the database's own counter past the block on every node, and its result says where the block begins. The process
 then hands out the keys of the block without asking anybody.
 
 The *epoch* of a counter is the index of the last entry that set it back. Blocks of an older epoch are void.
@@ -91,7 +91,7 @@ _all_blocks: weakref.WeakSet[KeyBlocks] = weakref.WeakSet()
 
 
 def _forked() -> None:
-    """A forked child begins without keys, since the parent goes on using its own."""
+    """A forked child starts without keys, because the parent keeps using its own."""
     for blocks in list(_all_blocks):
         blocks.__init__()  # type: ignore[misc]
 

@@ -1,4 +1,4 @@
-"""NodeLog proposes this process's transactions through the host's node. `log_for(alias)` is the log of an alias."""
+"""NodeLog proposes this process's transactions through the local node. `log_for()` returns the log of an alias."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from raftlog.state_machine.failures import proposal_failure, refusal_of
 from raftlog.state_machine.transactions.certify import ApplyResult, decode_apply_result
 from raftlog.state_machine.transactions.write_set import WriteSet, reservation
 
-TRANSACTION_SUFFIX = ":transaction"  # ends the proposal id of a transaction, whose stored result is a verdict
+TRANSACTION_SUFFIX = ":transaction"  # marks the proposal ID of a transaction, whose stored result is an ApplyResult
 
 
 class NodeLog:
@@ -30,10 +30,10 @@ class NodeLog:
 
     def __init__(self) -> None:
         self.key_blocks: KeyBlocks | None = KeyBlocks()
-        # Seconds that a commit waits for its verdict.
+        # Seconds that a commit waits for its apply result.
         self.timeout = load_settings().proposal_timeout
         self._write_locks = ClusterWriteLocks()
-        # The cluster of the newest connection. "": not known yet. Changes: connected(), on any thread, with no lock.
+        # The cluster of the newest connection, or "" if unknown. connected() sets it from any thread, without a lock.
         self._cluster_id = ""
 
     def commit(self, write_set: WriteSet, body: bytes, applier: Applier) -> ApplyResult:
@@ -49,28 +49,28 @@ class NodeLog:
         return self._write_locks.write_lock(timeout, is_schema_lock=is_schema_lock)
 
     def reserve(self, table: str, count: int) -> ApplyResult:
-        """Raises TransactionNotProposed. Keys that were reserved without an answer are never used."""
+        """Raises TransactionNotProposed. Keys from a reservation that timed out are never used."""
         try:
             return self._propose(RESERVE, reservation(table, count))
         except TransactionOutcomeUnknown as unknown:
-            # The unknown outcome is the reservation's. The transaction itself was not proposed.
+            # Only the reservation's outcome is unknown. The transaction itself was not proposed.
             raise TransactionNotProposed(
-                f"nothing was done: automatic keys of {table} could not be reserved in time. Try again"
+                f"nothing was done: auto-increment keys for {table} could not be reserved in time. Try again"
             ) from unknown
 
     @forks.using_node
     def make_database(self, path: str) -> None:
         try:
-            # The node makes and fills the file before it applies an entry. Any entry will do.
+            # The node creates and fills the file before it applies an entry, so any entry will do.
             ClientSession(propose.current_session().proposer).open(self.timeout)
         except NotProposed as error:
             why = (
                 str(error)
                 if isinstance(error, NodeUnavailable)
-                else "it has no leader, or waits to be added to the cluster; `manage.py raft status` says what to do"
+                else "it has no leader or is waiting to join the cluster; see `manage.py raft status`"
             )
             raise DatabaseMissing(
-                f"nothing can be read yet: this host's node has not made the database file {path}: {why}"
+                f"nothing can be read yet: this host's node has not created the database file {path}: {why}"
             ) from error
 
     def connected(self, cluster_id: str) -> None:
@@ -79,7 +79,7 @@ class NodeLog:
         self._cluster_id = cluster_id or self._cluster_id
 
     def _propose(self, kind: int, body: bytes, write_lock: HeldWriteLock | None = None) -> ApplyResult:
-        """Raises TransactionNotProposed: nothing was done; TransactionOutcomeUnknown."""
+        """Raises TransactionNotProposed, TransactionOutcomeUnknown."""
         reserved = write_lock.use if write_lock is not None else None
         try:
             outcome = propose.EntryProposal(body, self.timeout, kind, reserved, is_patient=True).propose()
@@ -96,7 +96,7 @@ class NodeLog:
 
 
 def apply_result_of(outcome: Outcome) -> ApplyResult:
-    """Raises TransactionOutcomeUnknown; TransactionNotProposed: nothing was done."""
+    """Raises TransactionNotProposed, TransactionOutcomeUnknown."""
     if outcome.status in (APPLIED, FAILED):
         return decode_apply_result(outcome.result)
     if outcome.status == UNKNOWN:
@@ -106,12 +106,12 @@ def apply_result_of(outcome: Outcome) -> ApplyResult:
     raise TransactionNotProposed(f"nothing was done: {failure}") from failure
 
 
-# Database alias -> its log. Each change is one operation of the dict, so no lock is needed that a fork could copy.
+# Database alias -> its log. Each change is a single dict operation, which avoids a lock that a fork could inherit.
 _logs: dict[str, TransactionLog] = {}
 
 
 def log_for(alias: str) -> TransactionLog:
-    """The log that use_log() has set. By default it is the cluster's for the replicated alias, else an InlineLog."""
+    """Return the log set by use_log(). The default is a NodeLog for the replicated alias and otherwise an InlineLog."""
     log = _logs.get(alias)
     if log is None:
         log = _logs.setdefault(alias, NodeLog() if load_settings().database == alias else InlineLog())
@@ -125,7 +125,7 @@ def use_log(alias: str, log: TransactionLog) -> None:
 
 @contextmanager
 def log_replaced(alias: str, log: TransactionLog) -> Iterator[None]:
-    """For tests: inside, new connections of `alias` use `log`. Afterwards the earlier log is back."""
+    """For tests: temporarily make new connections of `alias` use `log`."""
     before = _logs.get(alias)
     _logs[alias] = log
     try:

@@ -1,6 +1,6 @@
-"""`outcome()` tells how a proposal ended whose caller got no answer. Any process may ask, by the proposal id.
+"""`outcome()` looks up the result of a proposal that timed out. Any process can call it with the proposal ID.
 
-The caller's thread runs this, on its own connection, with no lock.
+It runs in the caller's thread, on that thread's connection, and takes no lock.
 """
 
 from __future__ import annotations
@@ -20,36 +20,35 @@ from raftlog.exceptions import InsideTransaction, NodeUnavailable, OutcomeUnknow
 from raftlog.runtime import clock
 from raftlog.runtime.ports import FAILED, NOT_PROPOSED, Outcome
 from raftlog.state_machine.commands import codec
-from raftlog.state_machine.commands.idempotency import row_id
 from raftlog.state_machine.failures import decode_failure
 from raftlog.state_machine.metadata.sessions import read_sessions
-from raftlog.state_machine.metadata.tables import IdempotencyKey
 from raftlog.state_machine.transactions.certify import ApplyStatus
 
-POLL_INTERVAL: Final = 0.05  # seconds between two looks at the database
-CATCH_UP_TIMEOUT: Final = 1.0  # seconds for a leader to confirm that this host lacks no session
+POLL_INTERVAL: Final = 0.05  # seconds between database queries
+CATCH_UP_TIMEOUT: Final = 1.0  # seconds for a leader to confirm that this host is not missing a session
 
 
 def outcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = "", scope: str = "") -> Any:
-    """How a proposal ended, as far as this host's database knows.
+    """Return the result of a proposal that raised `OutcomeUnknown`, as far as this host's database knows it.
 
-    To end the doubt about a command, propose it again under the same id: `buy.with_options(proposal_id=…).propose(…)`.
+    To settle the outcome of a command, propose it again with the same ID: `buy.with_options(proposal_id=…).propose(…)`.
 
     Args:
-        proposal_id: of the OutcomeUnknown.
-        timeout: seconds to wait until this host has applied it. A session that it does not know may add one more.
-        key: instead of the id, the idempotency key of a command or transaction.
-        scope: of the key.
+        proposal_id: The `proposal_id` attribute of the exception.
+        timeout: Seconds to wait for this host to apply the proposal. An unknown client session can add one second.
+        key: The idempotency key of a command or transaction, to look up instead of a proposal ID.
+        scope: The scope of `key`.
 
     Returns:
-        The result of a command; None for a transaction that was committed.
+        The result of the command or the one recorded under `key`, or None for a committed transaction.
 
     Raises:
-        TransactionConflict, UniqueConflict, IntegrityError, TransactionNotProposed: the transaction changed nothing.
-        CommandFailed, and the other errors of propose(): the command failed.
-        OutcomeUnknown: this host has not applied it (yet).
-        SessionExpired: its result is not kept any more, or its session has ended.
-        ValueError: this is no proposal id, or both an id and a key were given.
+        OutcomeUnknown: This host has not applied the proposal, at least not yet.
+        CommandFailed: The command failed. The other errors of `propose()` are raised in the same way.
+        TransactionConflict: The transaction was rejected, as it also was for `IntegrityError`.
+        TransactionNotProposed: The transaction never reached the log.
+        SessionExpired: The result is no longer stored.
+        ValueError: The ID is malformed, or both an ID and a key were given.
     """
     result, error = find(proposal_id, timeout, key=key, scope=scope)
     if error is not None:
@@ -58,12 +57,12 @@ def outcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = "", scope
 
 
 def find(proposal_id: str, timeout: float, *, key: str, scope: str) -> tuple[Any, Exception | None]:
-    """As outcome(), but returns (the result, the error that the proposal ended with).
+    """Like outcome(), but return the proposal's (result, error).
 
-    So an error that is raised comes from the search, and says nothing about the proposal.
+    An exception raised here therefore comes from the lookup and says nothing about the proposal.
     """
     if proposal_id and key:
-        raise ValueError("outcome(): give a proposal id or an idempotency key, and not both")
+        raise ValueError("outcome(): pass a proposal ID or an idempotency key, not both")
     deadline = clock.monotonic() + timeout
     while True:
         try:
@@ -75,7 +74,7 @@ def find(proposal_id: str, timeout: float, *, key: str, scope: str) -> tuple[Any
 
 
 async def aoutcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = "", scope: str = "") -> Any:
-    """As outcome(), without blocking the event loop."""
+    """Asynchronous version of `outcome()`."""
     deadline = clock.monotonic() + timeout
     while True:
         try:
@@ -90,12 +89,12 @@ def _outcome(proposal_id: str) -> tuple[Any, Exception | None]:
     is_transaction = proposal_id.endswith(TRANSACTION_SUFFIX)
     session_id, sequence = propose.parse_proposal_id(proposal_id.removesuffix(TRANSACTION_SUFFIX))
     found = propose.late_answer(session_id, sequence)
-    # A command that was not proposed may have been proposed again since, under the same id.
+    # A command that never reached the log may since have been retried with the same ID.
     if found is None or (found.status == NOT_PROPOSED and not is_transaction):
         found = _stored(session_id, sequence)
     if found is None:
         unknown = TransactionOutcomeUnknown if is_transaction else OutcomeUnknown
-        raise unknown("not applied on this host so far", proposal_id)
+        raise unknown("not yet applied on this host", proposal_id)
     if is_transaction:
         try:
             apply_result = apply_result_of(found)
@@ -108,7 +107,7 @@ def _outcome(proposal_id: str) -> tuple[Any, Exception | None]:
 
 
 def _stored(session_id: bytes, sequence: int, *, has_caught_up: bool = False) -> Outcome | None:
-    """The outcome in this host's database. None: it has none so far. Raises SessionExpired."""
+    """Return the outcome stored in this host's database, or None if there is none yet. Raises SessionExpired."""
     key = proposal_key(session_id, sequence)
     inline = propose.inline_proposer()
     if inline is not None:
@@ -117,9 +116,9 @@ def _stored(session_id: bytes, sequence: int, *, has_caught_up: bool = False) ->
     with read_sessions(connection) as sessions:
         if found := sessions.outcome(key):
             return found
-    with read_sessions(connection) as sessions:  # anew, since the result may have been forgotten just now
+    with read_sessions(connection) as sessions:  # read again, because the result may just have been discarded
         session = sessions.find(session_id)
-    if session is None and not has_caught_up:  # a host that lags lacks the entry that opened the session
+    if session is None and not has_caught_up:  # a lagging host may lack the entry that opened the session
         try:
             with Barrier("outcome()", CATCH_UP_TIMEOUT):
                 return _stored(session_id, sequence, has_caught_up=True)
@@ -128,16 +127,20 @@ def _stored(session_id: bytes, sequence: int, *, has_caught_up: bool = False) ->
     if session is None or session.acknowledged_below > sequence:
         why = "its session has ended" if session is None else "it was acknowledged"
         raise SessionExpired(
-            f"the result of proposal {session_id.hex()}:{sequence} is not kept: {why}. Look into the database to see "
-            "whether it was applied"
+            f"the result of proposal {session_id.hex()}:{sequence} is no longer stored: {why}. Check the database to "
+            "see whether it was applied"
         )
     return None
 
 
 def _recorded(key: str, scope: str) -> tuple[Any, None]:
-    """The result under an idempotency key. Raises OutcomeUnknown."""
+    """Return the result recorded under an idempotency key. Raises OutcomeUnknown."""
+    # Imported here because models need the app registry.
+    from raftlog.state_machine.commands.idempotency import row_id
+    from raftlog.state_machine.metadata.tables import IdempotencyKey
+
     rows = IdempotencyKey.objects.using(propose.limits().alias).filter(pk=row_id(scope, key))
     found = rows.values_list("result", flat=True).first()
     if found is None:
-        raise OutcomeUnknown("nothing was done on this host so far under its key", f"with key {key!r}")
+        raise OutcomeUnknown("this host has not yet applied anything with this key", f"with key {key!r}")
     return codec.decode(bytes(found)), None

@@ -1,7 +1,7 @@
-"""`propose()` and `apropose()` propose commands from any process, and return their results.
+"""`propose()` and `apropose()` propose commands from any process and return their results.
 
-A call returns once this host's database has applied the command. Otherwise it raises an error of raftlog.exceptions.
-Proposals go to the node in this process or, through a client, to the host's node.
+A call returns once the command has been applied to this host's database, or raises an error from raftlog.exceptions.
+Proposals go directly to the node if it runs in this process, and otherwise through a client to the host's node.
 """
 
 from __future__ import annotations
@@ -39,10 +39,10 @@ Result = TypeVar("Result")
 
 
 class InlineProposer(Proposer, Protocol):
-    """For tests: a proposer that has applied an entry, in the calling thread, when propose() returns."""
+    """For tests: a proposer that applies each entry in the calling thread before propose() returns."""
 
     def find(self, key: bytes) -> Outcome | None:
-        """How the entry with this key ended."""
+        """Return the outcome of the entry with this key."""
 
 
 class Limits(NamedTuple):
@@ -65,24 +65,24 @@ def _forget_limits(*, setting: str, **kwargs: Any) -> None:
         limits.cache_clear()
 
 
-# The way to the node, and the session of this process
+# This process's session and its connection to the node
 
 
 class _Process:
-    """The session of this process, and its way to the node. Thread-safe."""
+    """This process's session and its connection to the node. Thread-safe."""
 
     def __init__(self) -> None:
         # Protects the fields below. Reading a single one needs no lock.
         self.lock = threading.Lock()
-        # Makes the proposer. None: raftlog's app is not ready. Changes: set_proposer_factory(), proposing_to().
+        # Creates the proposer. None until the app is ready.
         self.factory: Callable[[], Proposer] | None = None
-        # None: current() makes one, as after a fork or with a new factory. _has_expired() replaces one that has ended.
+        # Created by current(), and again after a fork or a change of factory. _has_expired() replaces an expired one.
         self.session: ClientSession | None = None
-        # Only in tests: applies at once, on the caller's own connection (raftlog.testing.inline). Else None.
+        # Only set in tests, to apply entries immediately on the caller's connection (raftlog.testing.inline).
         self.inline: InlineProposer | None = None
 
     def current(self) -> ClientSession:
-        """The session of this process. Raises NodeUnavailable, and what the factory raises."""
+        """Return this process's session. Raises NodeUnavailable and whatever the factory raises."""
         forks.notice()
         with self.lock:
             if self.session is None:
@@ -92,7 +92,7 @@ class _Process:
             return self.session
 
     def forked(self) -> None:
-        """In a forked child: the session's threads and sockets are the parent's."""
+        """Reset the state in a forked child, because the session's threads and sockets belong to the parent."""
         self.lock = threading.Lock()
         self.session = None
 
@@ -103,7 +103,7 @@ forks.in_child(_process.forked)
 
 
 def set_proposer_factory(factory: Callable[[], Proposer] | None) -> None:
-    """`factory` is called at the first proposal of this process, and again in each forked child. None: forget it.
+    """Set or clear the factory that is called on the first proposal of this process and of each forked child.
 
     The factory may block. The proposer that it returns must not.
     """
@@ -114,10 +114,7 @@ def set_proposer_factory(factory: Callable[[], Proposer] | None) -> None:
 
 @contextlib.contextmanager
 def proposing_to(proposer: Proposer, inline: InlineProposer | None = None) -> Iterator[None]:
-    """For tests: inside, this process proposes to `proposer`, under a new session.
-
-    `inline`: the same proposer, if it applies inline.
-    """
+    """For tests: propose to `proposer` in a new session. Also pass it as `inline` if it applies entries inline."""
     with _process.lock:
         before = _process.factory, _process.session, _process.inline
         _process.factory, _process.session, _process.inline = (lambda: proposer), None, inline
@@ -129,15 +126,15 @@ def proposing_to(proposer: Proposer, inline: InlineProposer | None = None) -> It
 
 
 def inline_proposer() -> InlineProposer | None:
-    """In tests: the proposer that applies inline. None: there is none."""
+    """For tests: return the proposer that applies entries inline, if any."""
     return _process.inline
 
 
 def _has_expired(session: ClientSession, outcome: Outcome) -> bool:
-    """Whether an entry was refused because its session has ended. The next one then gets a new session.
+    """Return whether an entry was rejected because its session has expired, and if so start a new session.
 
-    Such an entry may be proposed again if it was proposed only once. No copy of it was applied: this node would have
-    answered with the result. No copy will be applied: an ended session is never opened again.
+    Such an entry is safe to retry if it was proposed only once. No copy of it has been applied, or this node would have
+    answered with the result, and none will be, because an expired session is never reopened.
     """
     if outcome.status != REFUSED or refusal_of(outcome)[0] != SESSION_EXPIRED:
         return False
@@ -147,16 +144,16 @@ def _has_expired(session: ClientSession, outcome: Outcome) -> bool:
     return True
 
 
-# One entry, whatever its kind
+# Entries of any kind
 
 
 class EntryProposal:
-    """An entry to be proposed by one caller, within a time limit.
+    """An entry that one caller proposes, with a timeout.
 
     Args:
-        timeout: seconds, over all attempts.
-        reserved: a function that returns the sequence reserved for this entry in the session; 0: none.
-        is_patient: the time limit ends once the entry is committed: see ClientSession.wait().
+        timeout: Seconds for all attempts together.
+        reserved: Returns the sequence number reserved for this entry in a session, or 0 if there is none.
+        is_patient: Whether the timeout stops applying once the entry is committed. See ClientSession.wait().
     """
 
     def __init__(
@@ -179,7 +176,7 @@ class EntryProposal:
         return max(self._deadline - clock.monotonic(), 0.001)
 
     def _patience(self) -> float:
-        """Seconds to wait for an answer: a little longer than the node itself does."""
+        """Return the seconds to wait for an answer, which is slightly longer than the node itself waits."""
         return self._remaining() + ANSWER_GRACE
 
     def _wait(self, pending: Pending) -> Outcome | None:
@@ -187,7 +184,7 @@ class EntryProposal:
 
     @forks.using_node
     def propose(self) -> Outcome:
-        """Blocks until the outcome is known, or the time is over: then it is UNKNOWN. Raises NotProposed."""
+        """Block until the outcome is known, or return UNKNOWN on timeout. Raises NotProposed."""
         for _ in range(2):  # a second time if the session has expired
             pending = self._submit()
             outcome = self._wait(pending) or pending.session.give_up(pending)
@@ -196,7 +193,7 @@ class EntryProposal:
         return outcome
 
     async def propose_async(self) -> Outcome:
-        """As propose(), without blocking the event loop. Cancelling it leaves the entry in doubt."""
+        """Asynchronous version of propose(). Cancelling it leaves the entry in doubt."""
         for _ in range(2):
             pending = await _without_blocking(self._submit)
             try:
@@ -212,16 +209,16 @@ class EntryProposal:
 
     @forks.using_node
     def propose_again(self, proposal_id: str) -> Outcome:
-        """Propose it under the id of an earlier attempt. Blocks. Raises OutcomeUnknown, SessionExpired."""
+        """Propose the entry with the ID of an earlier attempt, and block. Raises OutcomeUnknown, SessionExpired."""
         return self._repeated(proposal_id, self._repeat(proposal_id).wait(self._patience()))
 
     async def propose_again_async(self, proposal_id: str) -> Outcome:
-        """As propose_again(), without blocking the event loop."""
+        """Asynchronous version of propose_again()."""
         answer = await _without_blocking(self._repeat, proposal_id)
         return self._repeated(proposal_id, await answer.wait_async(self._patience()))
 
     def _submit(self) -> Pending:
-        """Propose the entry, without waiting for its outcome. Opens the session first, if it is not open."""
+        """Propose the entry without waiting for its outcome, opening the session first if necessary."""
         session = _process.session or _process.current()
         if not session.is_open:
             session.open(self._remaining(), is_patient=self._is_patient)
@@ -231,7 +228,7 @@ class EntryProposal:
         return session.submit(self._body, self._remaining(), self._kind, reserved=reserved)
 
     def _repeat(self, proposal_id: str) -> Answer[list[Outcome]]:
-        """Propose the entry again, unless a late answer to the first attempt is there."""
+        """Propose the entry again, unless a late answer to the first attempt has arrived."""
         session_id, sequence = parse_proposal_id(proposal_id)
         answer: Answer[list[Outcome]] = Answer()
         late = late_answer(session_id, sequence)
@@ -246,20 +243,20 @@ class EntryProposal:
         return answer
 
     def _repeated(self, proposal_id: str, outcomes: list[Outcome] | None) -> Outcome:
-        """The outcome of all attempts, from the answer to the last one. None: there was no answer in time."""
+        """Derive the outcome of all attempts from the answer to the last one, which is None if it timed out."""
         if outcomes is None:
-            raise OutcomeUnknown("the node gave no answer in time", proposal_id)
+            raise OutcomeUnknown("the node did not answer in time", proposal_id)
         [outcome] = outcomes
         session_id, sequence = parse_proposal_id(proposal_id)
         if outcome.status == REFUSED:
-            # The answer to the first attempt may have come meanwhile. A later proposal has then acknowledged it.
+            # The answer to the first attempt may have arrived meanwhile and been acknowledged by a later proposal.
             late = late_answer(session_id, sequence)
             if late is not None:
                 return late
             text = refusal_of(outcome)[1]
             raise SessionExpired(
-                f"whether proposal {proposal_id} was applied is not known any more: {text}. Look into the database "
-                "before you propose it anew"
+                f"it is no longer known whether proposal {proposal_id} was applied: {text}. Check the database "
+                "before you propose it again"
             )
         if outcome.status == NOT_PROPOSED:
             raise _still_unknown(refusal_of(outcome)[1], proposal_id)
@@ -270,7 +267,7 @@ class EntryProposal:
 
 
 async def _without_blocking(function: Callable[..., Result], *arguments: Any) -> Result:
-    """Call a function that proposes. It runs in a thread if it has to open the session or to connect first."""
+    """Call a function that proposes, in a thread if it first has to open the session or connect."""
     session = _process.session
     if session is not None and session.is_open and not getattr(session.proposer, "may_block", lambda: False)():
         return function(*arguments)
@@ -281,16 +278,9 @@ async def _without_blocking(function: Callable[..., Result], *arguments: Any) ->
 
 
 def propose(command: CommandFunction, arguments: dict[str, Any], proposal_id: str = "", **options: Any) -> Any:
-    """Propose a command and wait for its result. Command.with_options() explains the options.
+    """Propose a command and wait for its result. See Command.propose() and Command.with_options().
 
-    If an attempt with a `proposal_id` cannot be proposed now, that is OutcomeUnknown again, never NotProposed.
-
-    Raises:
-        IdempotencyKeyReused: the key stands for something else.
-        InvalidArguments, PayloadTooLarge, InsideTransaction: before anything is proposed.
-        NotProposed (NoLeader, Overloaded, NodeUnavailable): nothing was done, and nothing will be.
-        OutcomeUnknown: the command may have been applied, or may be applied later.
-        CommandFailed, IntegrityError, DataError, what the command declares: it failed, alike on every node.
+    A retry with a `proposal_id` that cannot be proposed raises OutcomeUnknown again, never NotProposed.
     """
     entry = _entry(command, arguments, **options)
     with effects.proposing():
@@ -298,7 +288,7 @@ def propose(command: CommandFunction, arguments: dict[str, Any], proposal_id: st
 
 
 async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal_id: str = "", **options: Any) -> Any:
-    """As propose(), without blocking the event loop. Cancelling it leaves the outcome unknown."""
+    """Asynchronous version of propose(). Cancelling it leaves the outcome unknown."""
     if _process.inline is not None:  # it uses the connection, which belongs to the thread of synchronous code
         return await sync_to_async(propose)(command, arguments, proposal_id, **options)
     entry = _entry(command, arguments, **options)
@@ -309,7 +299,7 @@ async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal
 def _entry(
     command: CommandFunction, given: dict[str, Any], timeout: float | None = None, key: IdempotencyName | None = None
 ) -> EntryProposal:
-    """Check the call and encode it. After an error from here, nothing was proposed."""
+    """Validate and encode the call. If this raises, nothing was proposed."""
     alias, default_timeout, max_bytes = limits()
     refuse_inside_transaction(alias, command.name)
     body = command.encode(given, max_bytes, key or (next_key() if command.auto_idempotency_key else None))
@@ -320,23 +310,23 @@ def _entry(
 
 
 def refuse_inside_transaction(alias: str, name: str) -> None:
-    """Raises InsideTransaction if the caller would wait for itself."""
+    """Raise InsideTransaction if proposing would deadlock the caller."""
     if is_applying():
         raise InsideTransaction(
-            f"{name}: a command that is being applied cannot propose another one, which would be applied after it; "
-            "call the other command's function: other(ctx, …)"
+            f"{name}: a command cannot propose another command, which could only be applied after it. "
+            "Call the other command directly: other(ctx, …)"
         )
     connection = connections[alias]
     if connection.in_atomic_block if _process.inline is None else is_inside_transaction(connection):
         raise InsideTransaction(
-            f"{name}: this thread has an open transaction on DATABASES[{alias!r}], and the proposal would wait for its "
-            "end. Propose before or after the atomic block, or mark the view with @transaction.non_atomic_requests. In "
-            "tests, use the fixture raft_inline or RaftInlineTestCase"
+            f"{name}: this thread has an open transaction on DATABASES[{alias!r}], which would block the proposal. "
+            "Propose before or after the atomic block, or mark the view with @transaction.non_atomic_requests. In "
+            "tests, use the raft_inline fixture or RaftInlineTestCase"
         )
 
 
 def value_of(outcome: Outcome) -> Any:
-    """The command's return value. Raises its failure, or why there is no result."""
+    """Return the command's result, or raise its failure or the reason why there is no result."""
     if outcome.status == APPLIED:
         effects.note_written(outcome.index)
         return codec.decode(outcome.result)
@@ -347,32 +337,32 @@ def value_of(outcome: Outcome) -> Any:
     raise proposal_failure(outcome)
 
 
-# Proposal ids
+# Proposal IDs
 
 
 def _still_unknown(why: str, proposal_id: str) -> OutcomeUnknown:
-    """For a repeated attempt that was not proposed: that says nothing about the attempts before it."""
-    return OutcomeUnknown(f"it could not be proposed again ({why}), and an earlier attempt may be applied", proposal_id)
+    """Return the error for a retry that was not proposed, which says nothing about the earlier attempts."""
+    return OutcomeUnknown(f"the retry could not be proposed ({why}), and an earlier attempt may commit", proposal_id)
 
 
 def format_proposal_id(key: bytes) -> str:
-    """`key`: of the payload or the outcome (consensus.entries.KEY)."""
+    """Format the key of a payload or an outcome (consensus.entries.KEY) as a proposal ID."""
     return f"{key[:16].hex()}:{int.from_bytes(key[16:24], 'big')}"
 
 
 def parse_proposal_id(proposal_id: str) -> tuple[bytes, int]:
-    """(session id, sequence). Raises ValueError."""
+    """Return the session ID and sequence number. Raises ValueError."""
     session, _, sequence = proposal_id.partition(":")
     try:
         session_id = bytes.fromhex(session)
     except ValueError:
         session_id = b""
     if len(session_id) != 16 or not sequence.isdecimal() or not 0 < int(sequence) < 2**63:
-        raise ValueError(f"{proposal_id!r} is no proposal id; it is the proposal_id of an OutcomeUnknown. Give that")
+        raise ValueError(f"{proposal_id!r} is not a proposal ID. Pass the proposal_id attribute of an OutcomeUnknown")
     return session_id, int(sequence)
 
 
 def late_answer(session_id: bytes, sequence: int) -> Outcome | None:
-    """An outcome that this process has received after the caller had given up."""
+    """Return the outcome, if this process received it after the caller had given up."""
     session = _process.session
     return session.late.get(sequence) if session is not None and session.session_id == session_id else None

@@ -1,10 +1,9 @@
-"""linearizable(), max_staleness() and catch_up() wait until this host's database is new enough for the next query.
+"""linearizable(), max_staleness() and catch_up() wait until this host's database is recent enough for the next query.
 
-They promise a state as of the moment when they are entered. Later queries through this thread's connection to the
-replicated alias see that state or a newer one. Asynchronous code has a form of each.
+The guarantee refers to the moment they are entered: later queries on this thread's connection to the replicated
+database see that state or a newer one.
 
-In test databases entries are applied inline. There is then nothing to wait for. A Barrier never changes, so threads
-may share one with no lock.
+Test databases apply entries inline, so there is nothing to wait for. A Barrier is immutable and therefore thread-safe.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ import asyncio
 import functools
 import math
 from collections.abc import Callable, Generator
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, overload
 
 from asgiref.sync import iscoroutinefunction, sync_to_async
 from django.db import connections
@@ -28,7 +27,7 @@ from raftlog.state_machine.commands.context import is_applying
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.questions import is_inside_transaction
 
-FIRST_PAUSE: Final = 0.001  # seconds between two looks at the applied index; doubled up to LAST_PAUSE
+FIRST_PAUSE: Final = 0.001  # seconds between polls of the applied index, doubling up to LAST_PAUSE
 LAST_PAUSE: Final = 0.02
 STALENESS_TIMEOUT: Final = 1.0  # seconds that max_staleness() waits for a newer answer
 CATCH_UP_TIMEOUT: Final = 2.0
@@ -40,11 +39,11 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 def refuse_inside_transaction(alias: str, what: str) -> None:
-    """Raises InsideTransaction: an open transaction goes on reading its old snapshot (rule: contrib apps)."""
+    """Raise InsideTransaction in an open transaction, which keeps reading its old snapshot (rule: contrib apps)."""
     if is_applying():
         raise InsideTransaction(
-            f"{what}: a command or hook that is being applied reads the state at its own place in the log. It cannot "
-            "wait for later entries. Read without this call"
+            f"{what}: a command or hook that is being applied reads the state at its own position in the log and "
+            "cannot wait for later entries. Remove this call"
         )
     connection = connections[alias]
     inside = is_inside_transaction(connection) if applies_inline(alias) else connection.in_atomic_block
@@ -52,31 +51,31 @@ def refuse_inside_transaction(alias: str, what: str) -> None:
     begins_by_itself = connection.connection is not None and not (connection.in_atomic_block or connection.autocommit)
     if inside or begins_by_itself:
         raise InsideTransaction(
-            f"{what}: this thread has an open transaction on DATABASES[{alias!r}], which goes on reading its old "
+            f"{what}: this thread has an open transaction on DATABASES[{alias!r}], which keeps reading its old "
             "snapshot. Call it before the atomic block. If ATOMIC_REQUESTS is on, mark the view with "
             "@transaction.non_atomic_requests"
         )
 
 
 def applies_inline(alias: str) -> bool:
-    """Whether entries are applied by the connection that makes them, as in test databases."""
+    """Return whether entries are applied by the connection that creates them, as in test databases."""
     return log_for(alias).holds_write_lock
 
 
 def applied_here(alias: str) -> int:
-    """The applied index that this thread's next query sees; 0: there is no database yet."""
+    """Return the applied index that this thread's next query sees, or 0 if there is no database yet."""
     port_of(connections[alias]).fetch_open_results()
     return int(_applied_row(alias, "applied_index") or 0)
 
 
 def cluster_here() -> str:
-    """Id of the cluster whose log this host's database holds; "": not known, or entries are applied inline."""
+    """Return the cluster ID in this host's database, or "" if it is unknown or entries are applied inline."""
     alias = propose.limits().alias
     return "" if applies_inline(alias) else str(_applied_row(alias, "cluster_id") or "")
 
 
 def _applied_row(alias: str, column: str) -> Any:
-    """The column's value. None: there is no database yet."""
+    """Return the column's value, or None if there is no database yet."""
     try:
         with connections[alias].cursor() as cursor:
             cursor.execute(f"SELECT {column} FROM raftlog_appliedindex WHERE id = 1")
@@ -93,9 +92,9 @@ def see(alias: str, index: int, deadline: float, what: str) -> None:
     while (applied := applied_here(alias)) < index:
         if clock.monotonic() >= deadline:
             raise not_confirmed(
-                f"{what}: through this thread's connection DATABASES[{alias!r}] is at entry {applied}, before {index}. "
-                "This host's node may be behind or down. Or the connection has an unfinished query (.iterator()), or "
-                "leads to another database than the node's"
+                f"{what}: this thread's connection to DATABASES[{alias!r}] is at entry {applied}, before {index}. "
+                "The local node may be lagging or down, or the connection may have an unfinished query (.iterator()) "
+                "or point to a different database than the node's"
             )
         clock.sleep(min(pause, max(deadline - clock.monotonic(), 0)))
         pause = min(2 * pause, LAST_PAUSE)
@@ -106,12 +105,12 @@ _refuse_async = sync_to_async(refuse_inside_transaction, thread_sensitive=True)
 
 
 class Barrier:
-    """Waits until reads have the guarantee. Use it by `with`, `async with` or `await`, or as a decorator.
+    """Waits until reads have the guarantee. Use it with `with`, `async with` or `await`, or as a decorator.
 
     Args:
-        name: for messages.
-        timeout: seconds to wait for a leader's answer.
-        seconds: how old that answer may be. 0: it must be newer than this call.
+        name: The name to use in error messages.
+        timeout: Seconds to wait for a leader's answer.
+        seconds: The maximum age of that answer. If 0, it must be newer than this call.
     """
 
     def __init__(self, name: str, timeout: float, seconds: float = 0.0) -> None:
@@ -123,7 +122,7 @@ class Barrier:
 
     @forks.using_node
     def __enter__(self) -> int:
-        """Returns the index that is visible now."""
+        """Return the index that is now visible."""
         alias = propose.limits().alias
         refuse_inside_transaction(alias, self._name)
         if applies_inline(alias):
@@ -140,7 +139,7 @@ class Barrier:
         return self._checked(rounds, confirmed)
 
     async def __aenter__(self) -> int:
-        """As __enter__(), without blocking the event loop."""
+        """Asynchronous version of __enter__()."""
         alias = propose.limits().alias
         if applies_inline(alias):
             await _refuse_async(alias, self._name)
@@ -157,7 +156,7 @@ class Barrier:
         return self._checked(rounds, confirmed)
 
     def _recent(self, rounds: ReadRounds) -> Confirmed | None:
-        """An earlier answer that is young enough. It is renewed in the background from half of its time on."""
+        """Return an earlier answer if it is recent enough. Past half its lifetime, refresh it in the background."""
         age = _age(rounds.newest)
         if not self._seconds or age > self._seconds:
             return None
@@ -169,7 +168,7 @@ class Barrier:
         if self._seconds and _age(confirmed) > self._seconds:
             raise self._too_stale(
                 rounds,
-                "the leader's answer, and applying the entries that it named, took too long. Try again, or allow more "
+                "getting the leader's answer and applying the entries up to it took too long. Retry, or allow more "
                 "seconds",
             )
         return confirmed.up_to
@@ -193,8 +192,8 @@ class Barrier:
         return self.__aenter__().__await__()
 
     def __call__(self, function: Function) -> Function:
-        """Decorate a function or coroutine function: each call waits first."""
-        if iscoroutinefunction(function):  # asgiref's knows asynchronous class-based views too
+        """Decorate a function or coroutine function so that each call waits first."""
+        if iscoroutinefunction(function):  # asgiref's version also recognizes asynchronous class-based views
 
             @functools.wraps(function)
             async def async_wrapper(*args: Any, **kwargs: Any) -> Any:
@@ -215,68 +214,82 @@ def _age(confirmed: Confirmed | None) -> float:
     return math.inf if confirmed is None else clock.monotonic() - confirmed.as_of
 
 
-def linearizable(function: Callable[..., Any] | None = None, *, timeout: float | None = None) -> Any:
-    """Reads after this see everything that any host had committed before it.
+@overload
+def linearizable(function: Function, *, timeout: float | None = None) -> Function: ...
 
-        with raftlog.linearizable():
-            stock = Stock.objects.get(pk=3)
 
-        @raftlog.linearizable            # or @raftlog.linearizable(timeout=2); coroutine functions too
-        def report(): ...
+@overload
+def linearizable(*, timeout: float | None = None) -> Barrier: ...
 
-    A leader confirms the read through this host's node, and this host's database applies up to there. Threads of a
-    process that ask at once share the question. `as` gives the index that was reached. Thread-safe.
+
+def linearizable(function: Function | None = None, *, timeout: float | None = None) -> Function | Barrier:
+    """Make the reads that follow see everything that any host has committed so far.
+
+    ```python
+    with raftlog.linearizable():
+        stock = Stock.objects.get(pk=3)
+
+    @raftlog.linearizable  # or @raftlog.linearizable(timeout=2)
+    def report(): ...
+    ```
+
+    It asks the leader for its commit index and waits until this host has applied the log up to there. Concurrent
+    threads in a process share one request.
 
     Args:
-        timeout: seconds, RAFTLOG["PROPOSAL_TIMEOUT"] by default.
+        function: The function or coroutine function to decorate.
+        timeout: Seconds to wait, by default `RAFTLOG["PROPOSAL_TIMEOUT"]`.
+
+    Returns:
+        The decorated function or, without one, an object for `with`, `async with` or `await` that gives the log index.
 
     Raises:
-        ReadNotConfirmed: no leader confirmed it in time, or this host's node has diverged and serves no such reads.
-        NodeUnavailable: no node runs on this host.
-        InsideTransaction: this thread has an open transaction of the alias, or is applying an entry.
+        ReadNotConfirmed: No leader confirmed the read in time, or this host's database has diverged.
+        NodeUnavailable: No node is running on this host.
+        InsideTransaction: Used inside `atomic()` or inside a command.
     """
     barrier = Barrier("linearizable()", propose.limits().timeout if timeout is None else timeout)
     return barrier if function is None else barrier(function)
 
 
 def max_staleness(seconds: float, *, timeout: float = STALENESS_TIMEOUT) -> Barrier:
-    """Reads after this see everything that any host had committed up to `seconds` before it.
+    """Make the reads that follow see everything that any host committed more than `seconds` ago.
 
-        with raftlog.max_staleness(5):
-            offers = list(Offer.objects.all())
+    ```python
+    with raftlog.max_staleness(5):
+        offers = list(Offer.objects.all())
+    ```
 
-    A context manager and a decorator, as linearizable(). The age counts from the moment when this host *asked* the
-    leader. This host's own clock measures it, so no clocks of two hosts are compared.
-
-    One answer serves all threads of a process until it is too old. From half of that time on it is renewed in the
-    background. So a read costs one small query of this host's database.
+    Staleness is measured on this host's clock from the moment it *asked* the leader, so clock skew does not matter. All
+    threads in a process share the answer, which is refreshed in the background after half that time. A read therefore
+    usually costs just one small local query.
 
     Args:
-        seconds: how old the state may be at most.
-        timeout: seconds to wait for an answer if none is young enough.
+        seconds: The maximum age of the data.
+        timeout: Seconds to wait for the leader if there is no recent answer.
+
+    Returns:
+        An object to use as a decorator or with `with`, `async with` or `await`, as for `linearizable()`.
 
     Raises:
-        TooStale: no leader has answered within that time. `behind` says how long ago one did.
-        InsideTransaction: as linearizable().
+        TooStale: No leader answered in time. Its `behind` attribute says how many seconds ago one last did.
+        InsideTransaction: Used inside `atomic()` or inside a command.
     """
     if not 0 < seconds <= propose.MAX_TIMEOUT:
         raise ValueError(f"seconds is {seconds!r}; it must be above 0 and at most {propose.MAX_TIMEOUT}")
     return Barrier("max_staleness()", timeout, seconds)
 
 
-# By these names asynchronous code looks for them: `async with raftlog.alinearizable():`.
-alinearizable = linearizable
-amax_staleness = max_staleness
-
-
 def catch_up(index: int, timeout: float = CATCH_UP_TIMEOUT) -> None:
-    """Wait until this host's database has applied the entry at `index` (raftlog.last_index(), of any process or host).
+    """Wait until this host's database has applied the log up to `index`, without contacting the leader.
 
-    This looks at this host's database only.
+    Args:
+        index: A value of `raftlog.last_index()`, from any process or host.
+        timeout: Seconds to wait. Pass 0 to check only once.
 
     Raises:
-        ReadNotConfirmed: it has not within `timeout` seconds (0: look once).
-        InsideTransaction: as linearizable().
+        ReadNotConfirmed: The entry was not applied in time.
+        InsideTransaction: Called inside `atomic()` or inside a command.
     """
     alias = propose.limits().alias
     deadline = clock.monotonic() + timeout
@@ -287,11 +300,11 @@ def catch_up(index: int, timeout: float = CATCH_UP_TIMEOUT) -> None:
 
 
 async def acatch_up(index: int, timeout: float = CATCH_UP_TIMEOUT) -> None:
-    """As catch_up(), for asynchronous code."""
+    """Asynchronous version of `catch_up()`."""
     deadline = clock.monotonic() + timeout
     while True:
         try:
-            # The pause is short, since all asynchronous code shares the thread in which this waits.
+            # Wait only briefly here, because all asynchronous code shares this thread.
             await sync_to_async(catch_up)(index, min(FIRST_PAUSE, timeout))
             return
         except ReadNotConfirmed:

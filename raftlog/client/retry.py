@@ -1,4 +1,4 @@
-"""`retry_on_conflict` runs a function again after a conflict. The middleware RetryConflictsMiddleware does so for requests.
+"""`retry_on_conflict` retries a function after a conflict, as RetryConflictsMiddleware does for requests.
 
 Rule: retries.
 """
@@ -25,11 +25,11 @@ from raftlog.state_machine.tokens import Words, postgresql_tokens, sqlite_tokens
 ATTEMPTS: Final = 10
 FIRST_PAUSE: Final = 0.002  # seconds; doubled with each attempt, times a random factor below one
 LAST_PAUSE: Final = 0.25
-# Seconds after a conflict in which also the first attempt takes the cluster's write lock.
+# For this many seconds after a conflict, even a first attempt takes the cluster's write lock.
 CONTENDED_FOR: Final = 1.0
 MAX_NOTED: Final = 1024  # conflicts that are remembered
 
-# Work -> when it last met a conflict, in this process. No lock: a lost note only costs one more attempt.
+# Work -> when it last conflicted in this process. There is no lock, because a lost update only costs one more attempt.
 _conflicted_at: dict[Hashable, float] = {}
 
 # Statements that change no rows.
@@ -40,15 +40,24 @@ Result = TypeVar("Result")
 
 
 def retry_on_conflict(function: Callable[Parameters, Result]) -> Callable[Parameters, Result]:
-    """Run `function` again if it ends in a TransactionConflict and has had no final effect.
+    """Decorate a function so that it is retried, for up to ten attempts, if it raises `TransactionConflict`.
 
-    Do not call it inside atomic(): earlier statements of that transaction could not be run again. In asynchronous code,
-    decorate the synchronous function that sync_to_async() calls. Raises TypeError.
+    It is not retried once it has done something irreversible: committed a transaction, proposed a command or written to
+    another database. In asynchronous code, decorate the synchronous function that `sync_to_async()` calls.
+
+    Returns:
+        A function with the same signature and result.
+
+    Raises:
+        TypeError: `function` is a coroutine function.
+        TransactionManagementError: The function was called inside `atomic()`, whose earlier statements cannot be
+            retried.
+        TransactionConflict: The last attempt conflicted, or a retry would repeat an irreversible effect.
     """
     if iscoroutinefunction(function):
         raise TypeError(
             f"{getattr(function, '__qualname__', function)} is a coroutine function, which retry_on_conflict cannot "
-            "run again. Put its writes into a synchronous function, decorate that, and await sync_to_async(it)(…)"
+            "retry. Move its writes into a synchronous function, decorate that, and call it through sync_to_async()"
         )
 
     @functools.wraps(function)
@@ -70,37 +79,37 @@ def retry_on_conflict(function: Callable[Parameters, Result]) -> Callable[Parame
 
 
 def note_conflict(work: Hashable) -> None:
-    """Remember that `work` met a conflict: a statement's text, a function, or a request's method and path."""
+    """Remember that `work` conflicted. It is a statement's text, a function, or a request's method and path."""
     if len(_conflicted_at) >= MAX_NOTED:
         _conflicted_at.clear()
     _conflicted_at[work] = clock.monotonic()
 
 
 def conflicted_lately(work: Hashable) -> bool:
-    """Whether to take the cluster's write lock at the first attempt: without it, the attempt would likely be lost."""
+    """Return whether a first attempt should take the cluster's write lock, because it would probably conflict."""
     at = _conflicted_at.get(work)
     return at is not None and clock.monotonic() - at < CONTENDED_FOR
 
 
 def refuse_inside_atomic(name: str) -> None:
-    """Raises TransactionManagementError if a replicated alias has an open transaction."""
+    """Raise TransactionManagementError if a replicated database has an open transaction."""
     for connection in connections.all(initialized_only=True):
         if port_of(connection).captures and is_inside_transaction(connection):
             raise TransactionManagementError(
-                f"{name} retries on conflict, and was called inside atomic() on {connection.alias!r}. Call it outside, "
-                "or decorate the function around it"
+                f"{name} retries on conflict, so it cannot be called inside atomic() on {connection.alias!r}. Call it "
+                "outside, or decorate the function that opens the transaction"
             )
 
 
 def pause(attempt: int) -> None:
-    """Wait before the next attempt, so that two conflicting transactions do not meet again at once."""
+    """Back off before the next attempt, so that two conflicting transactions do not collide again immediately."""
     longest = min(FIRST_PAUSE * 2**attempt, LAST_PAUSE)
     clock.sleep(longest * random.SystemRandom().random())
 
 
 @contextmanager
 def other_databases_watched(effects: Effects) -> Iterator[None]:
-    """Inside, a write to a database of another backend counts as a final effect. A conflict does not roll it back."""
+    """Count writes to unreplicated databases as irreversible effects, because a conflict does not roll them back."""
 
     def watch(execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
         if may_write(sql, context["connection"].vendor):
@@ -115,6 +124,6 @@ def other_databases_watched(effects: Effects) -> Iterator[None]:
 
 
 def may_write(sql: str, vendor: str) -> bool:
-    """Whether a statement to a database of another backend may change rows."""
+    """Return whether a statement on an unreplicated database may change rows."""
     words = Words(sqlite_tokens(sql) if vendor == "sqlite" else postgresql_tokens(sql))
     return words[words.main_keyword()] not in _HARMLESS or words.has(("(",), ("INSERT", "UPDATE", "DELETE", "MERGE"))

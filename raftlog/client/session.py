@@ -1,10 +1,10 @@
-"""ClientSession numbers the proposals of this process, and gives each caller its answer.
+"""ClientSession numbers this process's proposals and delivers each answer to its caller.
 
-Sequence numbers begin at 1, and each is used for one proposal. Every proposal carries `acknowledged_below`, the lowest
-sequence without a final answer. The cluster forgets the results below it.
+Sequence numbers start at 1, and each identifies one proposal. Every proposal carries `acknowledged_below`, the lowest
+sequence number without a final answer, and the cluster discards the results below it.
 
-A proposal without an answer in time is *in doubt*. Its sequence stays unacknowledged, so that its caller can ask for
-the result later. This ends after a minute, or 1,024 proposals, whichever is later.
+A proposal that times out is *in doubt*. It stays unacknowledged so that its caller can look up the result later, for
+one minute or 1,024 proposals, whichever is longer.
 
 Rule: applied once.
 """
@@ -27,29 +27,29 @@ from raftlog.runtime.ports import APPLIED, UNKNOWN, Outcome, Proposer
 from raftlog.state_machine.failures import proposal_failure
 from raftlog.state_machine.metadata.sessions import MAX_PROGRAM_BYTES, this_program
 
-MAX_WINDOW: Final = 32_768  # sequences between the lowest without an answer and the next; below sessions.MAX_RESULTS
-# Every node keeps all results from the oldest doubt on. Without a limit in time, one lost answer would cost each node
-# MAX_WINDOW results.
+MAX_WINDOW: Final = 32_768  # span from the lowest unanswered sequence number to the next; below sessions.MAX_RESULTS
+# Every node keeps all results since the oldest proposal in doubt. Without a time limit, one lost answer would cost each
+# node MAX_WINDOW results.
 DOUBT_SECONDS: Final = 60.0
 DOUBT_WINDOW: Final = 1_024
-MAX_LATE: Final = 1_024  # late answers that are kept
-ANSWER_GRACE: Final = 1.0  # seconds that a caller waits beyond its time limit, so that the node can say what happened
-ASK_INTERVAL: Final = 0.5  # seconds between two questions to a node that is still applying a committed entry
-BUSY_NODE_TIMEOUT: Final = 30.0  # seconds for its answers after the first, since a long migration keeps it busy
-NO_ANSWER: Final = msgspec.msgpack.encode(("OutcomeUnknown", "the node gave no answer in time"))
+MAX_LATE: Final = 1_024  # late answers to keep
+ANSWER_GRACE: Final = 1.0  # seconds that a caller waits beyond its timeout, so that the node can report what happened
+ASK_INTERVAL: Final = 0.5  # seconds between polls of a node that is still applying a committed entry
+BUSY_NODE_TIMEOUT: Final = 30.0  # seconds for each poll after the first, because a long migration keeps the node busy
+NO_ANSWER: Final = msgspec.msgpack.encode(("OutcomeUnknown", "the node did not answer in time"))
 
-# Ids of the sessions that this process has made. Each ClientSession adds its own, which needs no lock.
+# The IDs of this process's sessions. Each ClientSession adds its own, which needs no lock.
 _own_sessions: set[bytes] = set()
 forks.in_child(_own_sessions.clear)
 
 
 def is_own_session(session_id: bytes) -> bool:
-    """Whether this process has opened the session."""
+    """Return whether this process opened the session."""
     return session_id in _own_sessions
 
 
 class Pending(Answer[Outcome]):
-    """An entry that was proposed under a sequence of a session. Its result is set with the lock of the session held."""
+    """A proposed entry and its sequence number. The result is set with the session's lock held."""
 
     __slots__ = ("sequence", "session")
 
@@ -60,7 +60,7 @@ class Pending(Answer[Outcome]):
 
 
 class ClientSession:
-    """One session of this process. Thread-safe. A forked child makes its own."""
+    """One session of this process. Thread-safe. A forked child creates its own."""
 
     def __init__(self, proposer: Proposer) -> None:
         self.proposer = proposer
@@ -68,23 +68,23 @@ class ClientSession:
         _own_sessions.add(self.session_id)
         # Protects the fields below, down to `late`. The proposer is called without it.
         self._lock = threading.Lock()
-        self._next_sequence = 1  # always above all that were used
-        # Sequence -> the proposal whose caller waits, in ascending order. None: reserved, and not proposed yet.
+        self._next_sequence = 1  # above all that have been used
+        # Sequence -> the proposal that a caller is waiting for, or None if it is only reserved. In ascending order.
         self._waiting: OrderedDict[int, Pending | None] = OrderedDict()
-        # Sequences in doubt, in ascending order, and since when. Changes: _begin_doubt(), _end_doubt().
+        # The sequence numbers in doubt, in ascending order, and since when.
         self._doubtful: list[int] = []
         self._doubtful_since: dict[int, float] = {}
-        # Outcomes that came after their callers had given up, by sequence. Changes: _done(). Reading one needs no lock.
+        # Sequence -> an outcome that arrived after its caller had given up. Reading one needs no lock.
         self.late: OrderedDict[int, Outcome] = OrderedDict()
         # Held by the thread that opens the session, while it waits for the log.
         self._opening = threading.Lock()
-        # Whether the log has opened the session. Changes: open(), once.
+        # Whether the entry that opens the session has been applied. Set once, by open().
         self.is_open = False
 
     def wait(self, answer: Answer[Result], sequence: int, timeout: float, *, is_patient: bool) -> Result | None:
-        """Wait for the answer to a proposal of this session. None: there was none in time.
+        """Wait for the answer to one of this session's proposals. Return None on timeout.
 
-        `is_patient`: if the entry is committed by then, keep waiting for as long as the node makes progress.
+        If `is_patient` is true and the entry is committed by then, keep waiting as long as the node makes progress.
         """
         gives_up_at = clock.monotonic() + timeout + ANSWER_GRACE
         if is_patient and answer.wait(timeout) is None:
@@ -95,9 +95,9 @@ class ClientSession:
         return answer.result or answer.wait(gives_up_at - clock.monotonic())
 
     def open(self, timeout: float, *, is_patient: bool = False) -> None:
-        """Open the session through the log, unless it is open. Blocks as wait() does.
+        """Open the session through the log unless it is already open. Blocks like wait().
 
-        Raises NotProposed: no command was proposed.
+        Raises NotProposed, because the caller's command has not been proposed at this point.
         """
         if self.is_open:
             return
@@ -125,24 +125,21 @@ class ClientSession:
             self._opening.release()
 
     def reserve(self) -> int:
-        """A sequence for a later proposal. Pass it to submit() or to forget()."""
+        """Reserve a sequence number for a later proposal. Pass it to submit() or forget()."""
         with self._lock:
             sequence = self._take_sequence()
             self._waiting[sequence] = None
         return sequence
 
     def forget(self, sequence: int) -> None:
-        """Nothing was or will be proposed under this sequence."""
+        """Release a sequence number that was not and will not be used."""
         with self._lock:
             self._waiting.pop(sequence, None)
 
     def submit(self, body: bytes, timeout: float, kind: int = COMMAND, *, reserved: int = 0) -> Pending:
-        """Propose an entry.
+        """Propose an entry with the sequence number `reserved`, or with the next one if that is 0.
 
-        Args:
-            reserved: its sequence, from reserve(). 0: the next one.
-
-        Raises Overloaded, and what Proposer.propose() raises: then nothing was proposed.
+        Raises Overloaded and whatever Proposer.propose() raises, in which case nothing was proposed.
         """
         with self._lock:
             sequence = reserved or self._take_sequence()
@@ -156,7 +153,7 @@ class ClientSession:
         return pending
 
     def give_up(self, pending: Pending) -> Outcome:
-        """The caller waits no longer. Returns the outcome: UNKNOWN if none has come."""
+        """Stop waiting and return the outcome, which is UNKNOWN if none has arrived."""
         with self._lock:
             if pending.result is not None:
                 return pending.result
@@ -167,25 +164,25 @@ class ClientSession:
             return unknown
 
     def settled(self, sequence: int) -> None:
-        """The caller knows the outcome of a proposal that was in doubt."""
+        """Record that the caller has learned the outcome of a proposal that was in doubt."""
         with self._lock:
             self._end_doubt(sequence)
 
     def _begin_doubt(self, sequence: int) -> None:
-        """Note that nobody knows the outcome. Called with the lock held."""
+        """Mark the proposal as in doubt. Called with the lock held."""
         if sequence not in self._doubtful_since:
             self._doubtful_since[sequence] = clock.monotonic()
             bisect.insort(self._doubtful, sequence)
 
     def _end_doubt(self, sequence: int) -> bool:
-        """Returns whether the sequence was in doubt. Called with the lock held."""
+        """Clear the mark and return whether the proposal was in doubt. Called with the lock held."""
         if self._doubtful_since.pop(sequence, None) is None:
             return False
         del self._doubtful[bisect.bisect_left(self._doubtful, sequence)]
         return True
 
     def _done(self, outcomes: list[Outcome]) -> None:
-        """The proposer has outcomes. Any thread."""
+        """The proposer's callback, which may run in any thread."""
         with self._lock:
             for outcome in outcomes:
                 sequence = int.from_bytes(outcome.key[16:24], "big")
@@ -200,13 +197,13 @@ class ClientSession:
                         self.late.popitem(last=False)
 
     def _acknowledged_below(self) -> int:
-        """The lowest sequence without a final answer. Called with the lock held."""
+        """Return the lowest sequence number without a final answer. Called with the lock held."""
         return min(next(iter(self._waiting), self._next_sequence), *self._doubtful[:1], self._next_sequence)
 
     def _take_sequence(self) -> int:
-        """The next sequence. The oldest doubts end, to bound the window. Called with the lock held. Raises Overloaded.
+        """Return the next sequence number. Called with the lock held. Raises Overloaded.
 
-        An entry that is acknowledged is never applied later.
+        To bound the window, this acknowledges the oldest proposals in doubt, which can then never be applied.
         """
         next_sequence = self._next_sequence + 1
         while self._doubtful:
@@ -218,8 +215,8 @@ class ClientSession:
             self._end_doubt(lowest)
         if self._waiting and next_sequence - next(iter(self._waiting)) > MAX_WINDOW:
             raise Overloaded(
-                f"{len(self._waiting)} proposals of this process wait for an answer, the limit is {MAX_WINDOW} since "
-                "the oldest of them; nothing was done. Propose fewer at a time"
+                f"{len(self._waiting)} proposals of this process are pending, and at most {MAX_WINDOW} may follow the "
+                "oldest one; nothing was done. Propose fewer at a time"
             )
         self._next_sequence = next_sequence
         return next_sequence - 1

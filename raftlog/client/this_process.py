@@ -1,15 +1,15 @@
-"""`current_node()` gives the node that runs in this process, if one does. node/run.py sets it."""
+"""`current_node()` returns the node that runs in this process, if any. node/run.py sets it."""
 
 from __future__ import annotations
 
 from typing import Any
 
-# None: no node runs in this process. Changes: set_current_node(). Any thread may read it, with no lock.
+# Any thread may read this without a lock.
 _node: Any = None
 
 
 def current_node() -> Any:
-    """A raftlog.node.node.Node. None: no node runs in this process."""
+    """Return this process's raftlog.node.node.Node, or None."""
     return _node
 
 

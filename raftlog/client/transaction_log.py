@@ -1,4 +1,4 @@
-"""TransactionLog is the interface by which a database backend commits a transaction to the log."""
+"""TransactionLog is the interface through which a database backend commits transactions to the log."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from raftlog.state_machine.transactions.write_set import WriteSet
 
 
 class Applier(Protocol):
-    """A connection's TransactionApplier, of either vendor, as InlineLog needs it."""
+    """What InlineLog needs from a connection's TransactionApplier, for either vendor."""
 
     @property
     def applied_index(self) -> int: ...
@@ -22,15 +22,15 @@ class Applier(Protocol):
 
 
 class TransactionLog(Protocol):
-    """Takes the entries of one database. The connections of all threads share one log."""
+    """Accepts the entries of one database. The connections of all threads share one log."""
 
     # Whether the committing connection keeps the host's write lock until the entry is applied.
     holds_write_lock: bool
-    # Reserved automatic keys of this process; None: the database gives them, since no other host writes.
+    # This process's reserved auto-increment keys, or None if the database assigns them because no other host writes.
     key_blocks: KeyBlocks | None
 
     def commit(self, write_set: WriteSet, body: bytes, applier: Applier) -> ApplyResult:
-        """Propose an entry, and return its verdict once this host's database has applied it.
+        """Propose an entry and return its apply result once this host's database has applied it.
 
         `applier` belongs to the calling connection. Only a log that applies inline uses it.
 
@@ -38,32 +38,32 @@ class TransactionLog(Protocol):
         """
 
     def cluster_write_lock(self, timeout: float, *, is_schema_lock: bool = False) -> AbstractContextManager[bool]:
-        """Inside, this host's node has the cluster's write lock, and has applied everything that came before it.
+        """Hold the cluster's write lock, with all earlier entries applied on this host.
 
-        False: the lock was not granted within `timeout` seconds. The transaction may go on, since every entry is
-        certified in any case.
+        Yields False if the lock was not granted within `timeout` seconds. The transaction may continue without it,
+        because every entry is certified regardless.
 
-        A commit of the calling thread ends the lock. With `is_schema_lock`, for schema changes, it lasts until the end of the
-        block. Do not call this while you hold the host's write lock, nor if `holds_write_lock`.
+        A commit by the calling thread releases the lock, but a schema lock lasts until the end of the block. Do not
+        call this while holding the host's write lock, or if `holds_write_lock` is true.
 
         Rule: cluster's write lock.
         """
 
     def reserve(self, table: str, count: int) -> ApplyResult:
-        """Reserve keys through the log. The verdict says which. Only with key_blocks, and without the write lock."""
+        """Reserve keys through the log and return which. Requires key_blocks; the write lock must not be held."""
 
     def make_database(self, path: str) -> None:
-        """The database file is missing: have the node make it. Raises DatabaseMissing, which says what to do."""
+        """Have the node create the missing database file. Raises DatabaseMissing."""
 
     def connected(self, cluster_id: str) -> None:
-        """A connection to the database of this cluster was opened. "": the id is not known yet."""
+        """Record that a connection to this cluster's database was opened. The ID is "" if it is not known yet."""
 
 
 class InlineLog:
-    """For test databases: applies each entry at once, on the connection that made it, under its write lock.
+    """For test databases: applies each entry immediately, on the connection that created it and under its write lock.
 
-    The index of an entry is the applied index plus one. So any number of processes may use one file.
-    Tests add `observers`. The committing thread calls them with each entry: (index, body, verdict).
+    An entry's index is the applied index plus one, so any number of processes can share one file. Tests can add
+    `observers`, which the committing thread calls with the index, body and apply result of each entry.
     """
 
     holds_write_lock = True
@@ -88,7 +88,7 @@ class InlineLog:
         raise NotImplementedError("an inline log reserves no keys: this call is a bug in raftlog")
 
     def make_database(self, path: str) -> None:
-        raise NotImplementedError("an inline log makes no database file: this call is a bug in raftlog")
+        raise NotImplementedError("an inline log creates no database file: this call is a bug in raftlog")
 
     def connected(self, cluster_id: str) -> None:
         """There is no cluster."""

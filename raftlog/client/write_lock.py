@@ -1,15 +1,16 @@
-"""Takes, renews and releases the cluster's write lock for transactions of this process.
+"""Acquires, renews and releases the cluster's write lock for this process's transactions.
 
 Rules: retries, cluster's write lock.
 
-A transaction runs without the lock at first. If it conflicts, the next attempt takes the lock, so that it succeeds.
+A transaction first runs optimistically, without the lock. If it conflicts, the retry takes the lock so that it
+succeeds.
 
-Some transactions would not be run again: those of a shell, of Celery, of management commands, or of a view without the
-middleware. They take the lock before their first write that another entry could invalidate. That is an UPDATE or
-DELETE, an INSERT after reads, or a select_for_update() at their beginning. INSERTs alone do not need it. A single
-statement does not need it either, since the backend runs it again.
+Some transactions would never be retried, for example in a shell, a Celery task, a management command or a view without
+the middleware. These take the lock before the first write that another entry could invalidate: an UPDATE, a DELETE, an
+INSERT after reads, or an initial select_for_update(). Plain INSERTs do not need it, and neither does a single
+statement, which the backend retries itself.
 
-A schema change takes the lock exclusively, for any number of transactions. The code calls that a fence.
+A schema change holds the lock exclusively across any number of transactions. This is called the schema lock.
 """
 
 from __future__ import annotations
@@ -28,41 +29,41 @@ from raftlog.exceptions import NotProposed, RaftlogError
 from raftlog.runtime import clock, forks
 
 RENEWED_EVERY: Final = 1.0  # seconds; below the leader's lease
-MAX_ASKED: Final = 48  # locks that one process asks for at once; its other threads wait here
-MAX_WAIT: Final = 10.0  # seconds that a transaction waits for the lock; then it goes on without
+MAX_ASKED: Final = 48  # concurrent lock requests per process; further threads wait here
+MAX_WAIT: Final = 10.0  # seconds that a transaction waits for the lock before continuing without it
 MAX_SCHEMA_LOCK_WAIT: Final = 60.0
 
 
 class HeldWriteLock:
-    """One granted lock. Its name is the sequence under which its holder will propose. For the thread that took it."""
+    """A granted lock, identified by the sequence number that its holder will propose with. Not thread-safe."""
 
     def __init__(self, session: ClientSession, sequence: int, *, is_schema_lock: bool) -> None:
         self.session = session
         self.sequence = sequence
         self.key = proposal_key(session.session_id, sequence)
         self.is_schema_lock = is_schema_lock
-        # Whether the proposal that ends the lock was made, or the lock was released. Changes: use(), keep(), release().
+        # Whether the lock was released, either explicitly or by the proposal that ends it.
         self.is_used = False
         # The thread and the process that took the lock.
         self.thread = threading.current_thread()
         self.pid = os.getpid()
 
     def use(self, session: ClientSession) -> int:
-        """The sequence for the proposal that ends the lock; 0: the session chooses one."""
+        """Return the sequence number for the proposal that ends the lock, or 0 to let the session choose one."""
         if self.is_schema_lock or self.is_used:
             return 0
-        if session is not self.session:  # its session has ended: the lock would now hold back its own holder
+        if session is not self.session:  # its session has expired, so the lock would now block its own holder
             self.release()
             return 0
         self.is_used = True
         return self.sequence
 
     def keep(self) -> None:
-        """Undo use(): the proposal did not enter the log, so the thread still has the lock."""
+        """Undo use(). The proposal never reached the log, so the thread still holds the lock."""
         self.is_used = False
 
     def release(self) -> None:
-        """Give the lock back, unless a proposal has ended it."""
+        """Release the lock, unless a proposal has already ended it."""
         if not self.is_used:
             self.is_used = True
             if not self.is_schema_lock:
@@ -71,7 +72,7 @@ class HeldWriteLock:
 
 
 class ClusterWriteLocks:
-    """The cluster's write locks that this process holds: at most one for each thread. Thread-safe."""
+    """The cluster write locks that this process holds, at most one per thread. Thread-safe."""
 
     def __init__(self) -> None:
         self._start_over()
@@ -81,16 +82,16 @@ class ClusterWriteLocks:
     def _start_over(self) -> None:
         # Protects the fields below.
         self._lock = threading.Lock()
-        # Thread -> the lock that it has.
+        # Thread -> the lock that it holds.
         self._held: dict[threading.Thread, HeldWriteLock] = {}
-        # The thread that renews the locks. _take() starts it. It sets None and ends when it finds no lock held.
+        # The thread that renews the locks. _take() starts it, and it resets this to None when no lock is held.
         self._renewer: threading.Thread | None = None
         self._stopping = threading.Event()  # wakes the renewer early
         # Limits the threads that ask the leader at once.
         self._asking = threading.BoundedSemaphore(MAX_ASKED)
 
     def of_this_thread(self) -> HeldWriteLock | None:
-        """The lock that the calling thread has; None: it has none. Only this thread changes its own item."""
+        """Return the lock that the calling thread holds, if any. Each thread changes only its own item."""
         return self._held.get(threading.current_thread())
 
     @contextmanager
@@ -110,7 +111,7 @@ class ClusterWriteLocks:
                     held.release()
 
     def _take(self, timeout: float, is_schema_lock: bool) -> HeldWriteLock | None:
-        """Ask the leader for the lock. None: it was not granted in time, or no leader can be reached."""
+        """Request the lock from the leader. Return None on timeout or if no leader can be reached."""
         deadline = clock.monotonic() + timeout
         if not self._asking.acquire(timeout=timeout):
             return None
@@ -126,7 +127,7 @@ class ClusterWriteLocks:
                     held.key, is_schema_lock=is_schema_lock, timeout=remaining
                 )
             except BaseException:
-                # A reserved sequence that is never used would end all proposals of this process after a while.
+                # A reserved sequence number that is never used would eventually block all proposals of this process.
                 session.forget(held.sequence)
                 raise
             if not is_granted:
@@ -144,7 +145,7 @@ class ClusterWriteLocks:
         return held
 
     def _stop_renewer(self) -> None:
-        """End the renewer thread now. No lock is held."""
+        """Stop the renewer thread now. No lock may be held."""
         if (renewer := self._renewer) is not None:
             self._stopping.set()
             renewer.join()
@@ -169,44 +170,44 @@ class ClusterWriteLocks:
 
 
 class TransactionWriteLock:
-    """The cluster's write lock of one connection's transactions. For the thread that uses the connection."""
+    """The cluster write lock as used by one connection's transactions. Not thread-safe."""
 
     def __init__(self, log: TransactionLog) -> None:
         self._log = log
-        # Closing one of these releases its lock: the transaction's, or the exclusive one of a schema change.
+        # Closing one of these releases the transaction's lock or the schema lock, respectively.
         self._transaction = ExitStack()
         self._schema_lock = ExitStack()
         # Whether this transaction has asked for the lock. It does not ask again, whatever the answer was.
         self._was_asked = False
-        # Whether this transaction was granted the lock. Changes of both: take(), release().
+        # Whether this transaction was granted the lock.
         self.is_held = False
-        # Whether a schema change has asked for the exclusive lock, granted or not. Changes: lock_schema(), unlock_schema().
+        # Whether a schema change has requested the schema lock, even if it was not granted.
         self.has_schema_lock = False
 
     @property
     def is_settled(self) -> bool:
-        """The transaction does not take the lock: it has asked already, or this log has no such lock."""
+        """Whether take() would do nothing, because the lock was already requested or this log has none."""
         return self._was_asked or self.has_schema_lock or self._log.holds_write_lock
 
     def at_begin(self) -> None:
-        """An explicit transaction begins. A further attempt takes the lock before it reads anything."""
+        """Called when an explicit transaction begins. A retry takes the lock before it reads anything."""
         if self.is_wanted(can_conflict=False):
             self.take()
 
     def before_write(self, *, attempt: int, can_conflict: bool) -> None:
-        """The first write follows. The host's write lock is not held.
+        """Called before the first write, while the host's write lock is not held.
 
         Args:
-            attempt: of a single statement in a transaction of its own, which the backend runs again; else 0.
-            can_conflict: another entry could invalidate what the transaction reads or writes.
+            attempt: The attempt number of an autocommit statement, which the backend retries; otherwise 0.
+            can_conflict: Whether another entry could invalidate what the transaction reads or writes.
         """
         if attempt > 1 or self.is_wanted(can_conflict=can_conflict and not attempt):
             self.take()
 
     def is_wanted(self, *, can_conflict: bool) -> bool:
-        """Whether a transaction should have the lock for its next statement."""
+        """Return whether a transaction should hold the lock for its next statement."""
         work = effects.current()
-        if work is None or work.count:  # nothing would run it again
+        if work is None or work.count:  # nothing would retry it
             return can_conflict
         return work.attempt > 1
 
@@ -220,18 +221,18 @@ class TransactionWriteLock:
             )
 
     def release(self) -> None:
-        """The transaction has ended."""
+        """Release the lock at the end of the transaction."""
         if self._was_asked:
             self._was_asked = self.is_held = False
             self._transaction.close()
 
     def lock_schema(self) -> None:
-        """A schema change begins. The lock is its own until unlock_schema(). The host's write lock must not be held."""
+        """Take the schema lock until unlock_schema(). The host's write lock must not be held."""
         if not self.is_settled:
             self._schema_lock.enter_context(self._log.cluster_write_lock(MAX_SCHEMA_LOCK_WAIT, is_schema_lock=True))
             self.has_schema_lock = True
 
     def unlock_schema(self) -> None:
-        """The schema change has ended. This releases the exclusive lock."""
+        """Release the schema lock at the end of a schema change."""
         self.has_schema_lock = False
         self._schema_lock.close()

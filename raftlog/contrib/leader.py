@@ -1,7 +1,7 @@
-"""Elections choose the one process of a cluster that runs a function: docs/howto/leader.md.
+"""Leader election among application processes, so that only one of them runs a function.
 
-An election is a lock of raftlog.contrib.locks. The process that holds the lock leads. That process need not be on the
-host of Raft's leader.
+An election is a lock from raftlog.contrib.locks, and the process that holds it is the leader. This is unrelated to the
+Raft leader, which may be on another host.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import logging
 import os
 import threading
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final, ParamSpec, TypeVar, overload
 
 from asgiref.sync import iscoroutinefunction
 
@@ -25,25 +25,26 @@ from raftlog.log_fields import log_fields
 logger = logging.getLogger("raftlog.leader")
 
 DEFAULT_NAME: Final = "leader"
-DEFAULT_TTL: Final = 15.0  # seconds after which another process may lead if this one dies
+DEFAULT_TTL: Final = 15.0  # seconds until another process can take over if the leader dies
 
-Function = Callable[..., Any]
+P = ParamSpec("P")
+R = TypeVar("R")
 
 
 def lock_name(name: str) -> str:
-    """The lock behind an election."""
+    """Return the name of the lock behind an election."""
     return f"leader:{name}"
 
 
 class Election:
-    """One election, as this process takes part in it. Thread-safe. election() finds it by name."""
+    """This process's part in one election, as returned by `election()`. Thread-safe."""
 
     def __init__(self, name: str, ttl: float) -> None:
         self.name = name
         self.ttl = ttl
-        # Held by stand() and resign(), which change `_fence`. Other methods only read it.
+        # Held by campaign() and resign(), which change `_fence`. Other methods only read it.
         self._guard = threading.RLock()
-        # The fence of the last win, which may be lost by now. None: this process did not win, or has resigned.
+        # The fence from the last win, which may have been lost since. None if this process did not win or resigned.
         self._fence: Fence | None = None
 
     def __repr__(self) -> str:
@@ -51,14 +52,18 @@ class Election:
 
     @property
     def is_won(self) -> bool:
-        """Whether this process surely leads now. It only compares two numbers."""
+        """Whether this process is certain to be the leader right now. This check does no I/O."""
         fence = self._fence
         return fence is not None and fence.is_valid
 
-    def stand(self) -> Fence | None:
-        """Lead, if no other process does, without waiting. Returns the fence; None: this process does not lead.
+    def campaign(self) -> Fence | None:
+        """Become the leader if there is none, without waiting for the current one to resign.
 
-        Without a majority nobody can win. Raises InsideTransaction, LockError.
+        Returns:
+            The lock's fence, or None if another process is the leader or the cluster has no quorum.
+
+        Raises:
+            InsideTransaction: Called inside `atomic()` or inside a command.
         """
         from raftlog.contrib.locks import acquire, api
 
@@ -71,13 +76,13 @@ class Election:
             except LockNotAcquired:
                 return None
             except (NotProposed, OutcomeUnknown) as error:
-                logger.info("this process cannot stand in the election %r now: %s", self.name, error)
+                logger.info("this process cannot take part in the election %r right now: %s", self.name, error)
                 return None
             _log_lead(self.name, self._fence)
             return self._fence
 
     def resign(self) -> None:
-        """Let another process lead."""
+        """Step down, so that another process can become the leader."""
         from raftlog.contrib.locks import api
 
         with self._guard:
@@ -86,7 +91,7 @@ class Election:
                 api.release(fence)
 
 
-# The elections of this process, by name. election() adds them, in any thread. A forked child begins without any.
+# This process's elections by name. election() adds them from any thread. A forked child starts with none.
 _elections: dict[str, Election] = {}
 os.register_at_fork(after_in_child=_elections.clear)
 
@@ -98,58 +103,83 @@ def resign_all() -> None:
 
 
 def election(name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL) -> Election:
-    """This process's part in the election `name`. The `ttl` of the first call counts."""
+    """Return this process's `Election` called `name`. Only the `ttl` (in seconds) of the first call is used."""
     return _elections.setdefault(name, Election(name, ttl))
 
 
-def only_on_leader(function: Function | None = None, /, *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL) -> Any:
-    """For functions that every process calls at intervals: they run only in the process that leads.
+@overload
+def only_on_leader(function: Callable[P, R], /) -> Callable[P, R | None]: ...
 
-    The first process that calls one leads, for as long as it lives. In all other processes a call returns None at
-    once. All functions with the same `name` have the same leader.
 
-    A call that runs while the lead is lost is not ended. If its work must not be done twice, check
-    `election(name).is_won` or the fence in between: docs/howto/leader.md. Raises TypeError for a coroutine function.
+@overload
+def only_on_leader(
+    *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL
+) -> Callable[[Callable[P, R]], Callable[P, R | None]]: ...
+
+
+def only_on_leader(
+    function: Callable[P, R] | None = None, /, *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL
+) -> Callable[..., object]:
+    """Decorate a function that every process calls periodically, so that it runs in only one of them.
+
+    The first process to call it becomes the leader for as long as it lives. A running call is not interrupted if
+    leadership is lost, so check `election(name).is_won` between steps that must not be done twice. Requires
+    `raftlog.contrib.locks` in `INSTALLED_APPS`.
+
+    Args:
+        function: The function to decorate.
+        name: The name of the election. Functions with the same name have the same leader.
+        ttl: Seconds until another process can take over if the leader dies.
+
+    Returns:
+        A function that returns the original's result in the leader, and None in every other process.
+
+    Raises:
+        TypeError: `function` is a coroutine function.
+        InsideTransaction: The function was called inside `atomic()` in a process that is not yet the leader.
     """
 
-    def decorate(function: Function) -> Function:
+    def decorate(function: Callable[P, R]) -> Callable[P, R | None]:
         if iscoroutinefunction(function):
             raise TypeError(
-                f"{getattr(function, '__qualname__', function)} is a coroutine function: decorate what sync_to_async() "
-                "calls, or hold `async with raftlog.alock(…)`"
+                f"{getattr(function, '__qualname__', function)} is a coroutine function. Decorate a synchronous "
+                "function and call it through sync_to_async(), or use `async with raftlog.lock(…)`"
             )
 
         @functools.wraps(function)
-        def wrapper(*args: Any, **kwargs: Any) -> Any:
-            return None if election(name, ttl).stand() is None else function(*args, **kwargs)
+        def wrapper(*args: P.args, **kwargs: P.kwargs) -> R | None:
+            return None if election(name, ttl).campaign() is None else function(*args, **kwargs)
 
         return wrapper
 
     return decorate if function is None else decorate(function)
 
 
-def run(main: Callable[[Fence], Any], *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL) -> Any:
-    """Wait until this process leads, and call `main(fence)`. Returns its result.
+def run(main: Callable[[Fence], R], *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL) -> R:
+    """Wait until this process is the leader, then call `main(fence)` and return its result.
 
-    `main` calls `fence.check()` before each piece of work. Once the lead is lost, that raises LockLost: this function
-    waits to lead again, and calls `main` anew. Any other exception gives up the lead, and is raised.
+    `main` should call `fence.check()` before each piece of work. If that raises `LockLost`, this function waits to
+    become the leader again and restarts `main`. Any other exception gives up leadership and propagates.
+
+    Args:
+        main: The work to do as the leader.
+        name: The name of the election.
+        ttl: Seconds until another process can take over if the leader dies.
     """
-    while True:
-        has_ended, result = False, None
+    results: list[R] = []  # kept even if the lock turns out to be lost after main() has returned
+    while not results:
         try:
             with raftlog.lock(lock_name(name), ttl=ttl) as fence:
                 _log_lead(name, fence)
-                result = main(fence)
-                has_ended = True
+                results.append(main(fence))
         except LockLost as error:
             logger.warning(
-                "this process does not lead %r any more: %s. If this happens often, raise its ttl",
+                "this process no longer leads %r: %s. If this happens often, raise its ttl",
                 name,
                 error,
                 extra=log_fields("leadership_lost", about=name, reason=str(error)),
             )
-        if has_ended:
-            return result
+    return results[0]
 
 
 def _log_lead(name: str, fence: Fence) -> None:

@@ -1,7 +1,7 @@
-"""The classes that a project can put into its MIDDLEWARE setting."""
+"""Middleware for a project's MIDDLEWARE setting."""
 
 from raftlog.middleware.conflicts import RetryConflictsMiddleware
-from raftlog.middleware.idempotency import Idempotency
+from raftlog.middleware.idempotency import IdempotencyMiddleware
 from raftlog.middleware.own_writes import ReadYourWrites
 
-__all__ = ["Idempotency", "ReadYourWrites", "RetryConflictsMiddleware"]
+__all__ = ["IdempotencyMiddleware", "ReadYourWrites", "RetryConflictsMiddleware"]

@@ -1,7 +1,6 @@
-"""The middleware RetryConflictsMiddleware runs a request again if its transaction conflicted.
+"""RetryConflictsMiddleware retries a request whose transaction conflicted, and answers 503 if this host cannot write.
 
-It answers 503 if this host cannot write now. All state is on the request, so threads share the middleware unlocked.
-Its tests are in tests/client/test_retry.py and tests/middleware/test_unavailable.py.
+All state is stored on the request, so the middleware is thread-safe.
 """
 
 from __future__ import annotations
@@ -20,32 +19,33 @@ from raftlog.client.retry import ATTEMPTS, conflicted_lately, note_conflict, oth
 from raftlog.exceptions import ProposalError
 from raftlog.middleware.unavailable import is_unavailable, unavailable
 
-# Attributes of a request that hold its body. The next run needs them, since a body can be read only once.
+# The request attributes that hold its body. A retry needs them, because the body can be read only once.
 _BODY: Final = frozenset({"_body", "_post", "_files", "_read_started", "_stream"})
 
 
 class _Run:
-    """One run of a request. process_exception() changes the fields, on the request's thread."""
+    """One attempt at a request. process_exception() updates the fields, in the request's thread."""
 
     def __init__(self, effects: Effects, *, is_last: bool) -> None:
         self.effects = effects
         self.is_last = is_last
-        # The exception of a view that is to be run again. None: the view need not run again.
+        # The view's exception, if the view must be retried.
         self.conflict: Exception | None = None
         # Whether the view has raised an exception.
         self.has_raised = False
 
 
 class RetryConflictsMiddleware:
-    """Run a request again if its transaction conflicted and it has had no final effect (rule: retries).
+    """Retries a request whose transaction conflicted, unless it has already done something irreversible.
 
-    Put it first in MIDDLEWARE, so that the others run again with it. With ATOMIC_REQUESTS, and in the admin, users then
-    hardly ever see a conflict. A second run takes the cluster's write lock, so that it succeeds.
+    Put it first in `MIDDLEWARE`, so that the other middleware is retried too. With `ATOMIC_REQUESTS`, and in the admin,
+    users then hardly ever see a conflict, because a retry takes the cluster's write lock (rule: retries).
 
-    If this host's node does not run, or there is no leader, reads go on. A request that wanted to write gets 503 and
-    `Retry-After`. A load balancer may then send it to another host (unavailable.py).
+    If the local node is down or there is no leader, reads keep working. A request that tries to write gets a 503
+    response with `Retry-After`, so that a load balancer can send it to another host. The response uses your `503.html`
+    template if there is one.
 
-    It is synchronous, since it uses the same database connections as the views.
+    The middleware is synchronous, because it uses the same database connections as the views.
     """
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponse]) -> None:
@@ -71,7 +71,7 @@ class RetryConflictsMiddleware:
         return response
 
     def process_exception(self, request: HttpRequest, exception: Exception) -> HttpResponse | None:
-        """A view raised. If it may be run again, a placeholder stands for the response."""
+        """Handle an exception from the view. If the request can be retried, return a placeholder response."""
         run: _Run = request.raftlog_run  # type: ignore[attr-defined]
         effects = run.effects
         run.has_raised = True
@@ -83,19 +83,19 @@ class RetryConflictsMiddleware:
             return None
         run.conflict = exception
         # 500, so that SessionMiddleware does not save the view's changes of the session.
-        return HttpResponse(f"{exception}; it is run again", status=500)
+        return HttpResponse(f"{exception}; retrying", status=500)
 
 
 def hides_conflict(request: HttpRequest, response: HttpResponse, effects: Effects) -> bool:
-    """Whether other code, such as a middleware, has turned a conflict into an error response."""
+    """Return whether other code, such as a middleware, has turned a conflict into an error response."""
     is_error = response.status_code >= 400 and not response.streaming
     return is_error and effects.has_conflicted and not effects.count and can_rewind(request)
 
 
 def hidden_failure(request: HttpRequest, response: HttpResponse, effects: Effects) -> ProposalError | None:
-    """The failure of a write outside the view, such as the session's, if it has caused an error response."""
+    """Return the failure of a write outside the view, such as saving the session, if it caused an error response."""
     if response.status_code == 400:
-        # Django takes a session that cannot be saved for a deleted one.
+        # Django mistakes a session that cannot be saved for a deleted one.
         session = getattr(request, "session", None)
         is_due = session is not None and (session.modified or settings.SESSION_SAVE_EVERY_REQUEST)
     else:
@@ -104,7 +104,7 @@ def hidden_failure(request: HttpRequest, response: HttpResponse, effects: Effect
 
 
 def keep_small_body(request: HttpRequest) -> None:
-    """Read a small body now, so that Django keeps it. A form with files is left alone."""
+    """Read a small body now, so that Django caches it. Multipart forms are left alone."""
     limit: int | None = settings.DATA_UPLOAD_MAX_MEMORY_SIZE
     length = str(request.META.get("CONTENT_LENGTH") or 0)
     if request.content_type != "multipart/form-data" and length.isdigit() and 0 < int(length) <= (limit or 0):
@@ -112,16 +112,16 @@ def keep_small_body(request: HttpRequest) -> None:
 
 
 def can_rewind(request: HttpRequest) -> bool:
-    """Whether the body can be read again: it is unread or kept, or its files are still there."""
+    """Return whether the body can be read again: it is unread or cached, and any uploaded files still exist."""
     was_read = getattr(request, "_read_started", False)
     kept = hasattr(request, "_body") or hasattr(request, "_post")
     return (kept or not was_read) and all(map(_can_read_again, _files(request)))
 
 
 def start_over(request: HttpRequest, before: dict[str, Any]) -> None:
-    """Make the request as it was before its first run, but keep its body.
+    """Restore the request to its state before the first attempt, except for its body.
 
-    Everything else belongs to the earlier run. An example is the user, with changes that the view has made to it.
+    Everything else belongs to the failed attempt, such as the user object that the view may have modified.
     """
     body = {name: value for name, value in request.__dict__.items() if name in _BODY}
     request.__dict__.clear()

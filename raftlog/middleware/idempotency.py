@@ -1,6 +1,6 @@
-"""The middleware Idempotency runs a request once for each `Idempotency-Key`, and gives repeats the same response.
+"""IdempotencyMiddleware runs a request once per `Idempotency-Key` and replays the response for repeats.
 
-The header is that of the IETF's draft (httpapi working group).
+The header follows the draft of the IETF httpapi working group.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import Any, Final
 from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponse
 from django.urls import Resolver404, resolve
+from django.utils.translation import gettext as _
 
 from raftlog.client import propose
 from raftlog.client.idempotent import idempotent
@@ -28,30 +29,37 @@ from raftlog.state_machine.commands.idempotency_key import IdempotencyName, numb
 
 logger = logging.getLogger("raftlog.middleware")
 
-# Status codes after which the client may try again: later, or with a new login or CSRF token. These responses are not
-# recorded, nor is any 5xx, and the view's writes are rolled back.
+# Status codes after which the client may retry, later or with a new login or CSRF token. Like any 5xx, these responses
+# are not recorded, and the view's writes are rolled back.
 RETRIABLE: Final = frozenset({401, 403, 408, 409, 423, 425, 429})
 FORMS: Final = ("application/x-www-form-urlencoded", "multipart/form-data")
-# Attributes of a session that a view changes. A login makes a new key.
+# The session attributes that a view can change. Logging in creates a new key.
 SESSION_STATE: Final = ("_session_cache", "_session_key", "accessed", "modified")
-CSRF_FIELD: Final = "csrfmiddlewaretoken"  # its value differs each time that a form is shown
+CSRF_FIELD: Final = "csrfmiddlewaretoken"  # its value differs each time a form is rendered
 
 
-class Idempotency:
-    """Give a request the recorded response if its `Idempotency-Key` was used before. The view does not run again.
+class IdempotencyMiddleware:
+    """Replays the recorded response, without running the view, if a request's `Idempotency-Key` was used before.
 
-    Put it after AuthenticationMiddleware in MIDDLEWARE, so that each user has their own keys. It runs the view in a
-    transaction, as ATOMIC_REQUESTS does. This transaction also records the response. So both are committed, or neither.
+    Put it after `AuthenticationMiddleware`, so that each user has their own keys. Like `ATOMIC_REQUESTS`, it runs the
+    view in a transaction. That transaction also records the response, so either both commit or neither does. An invalid
+    key gets a 400 response, and a key that was used for a different request gets 422.
 
-    A view marked with @transaction.non_atomic_requests runs outside a transaction. Its commands then get keys made from
-    the request's key, so that a repeat of the view does not run them again.
+    A view marked with `@transaction.non_atomic_requests` runs outside a transaction. Its commands get keys derived from
+    the request's key, so that they are not applied again if the view is repeated.
 
-    Subclass it to set the attributes below or to override scope(). All threads share it, and change nothing in it.
+    Subclass it to change the attributes or override `scope()`. One instance is shared by all threads.
+
+    Attributes:
+        header: The request header that carries the key.
+        methods: The HTTP methods to handle.
+        recorded_headers: The response headers to record. Cookies are never recorded.
+        max_body_bytes: For a larger or streaming response, only the status and headers are recorded.
+        wait: Seconds that a request waits while this process handles another with the same key, before it gets 409.
     """
 
     header: str = "Idempotency-Key"
     methods: frozenset[str] = frozenset({"POST", "PUT", "PATCH", "DELETE"})
-    # Headers that are recorded. Cookies never are.
     recorded_headers: tuple[str, ...] = (
         "Content-Type",
         "Content-Language",
@@ -62,9 +70,7 @@ class Idempotency:
         "Cache-Control",
         "Vary",
     )
-    # A larger or streaming body is not recorded. A repeat then gets status and headers only.
     max_body_bytes: int = 64 * 1024
-    # Seconds that a request waits while this process handles another one with its key. Then it gets 409.
     wait: float = 5.0
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponse]) -> None:
@@ -77,21 +83,21 @@ class Idempotency:
             name = IdempotencyName(self.scope(request), unquoted(request.headers[self.header]))
             name.asking()
         except InvalidArguments as error:
-            return problem(400, f"The header {self.header} is no idempotency key", str(error))
-        asked = what_is_asked(request)
+            return problem(400, f"The header {self.header} is not a valid idempotency key", str(error))
+        fingerprint = request_fingerprint(request)
         with _running.alone(name, self.wait) as is_alone:
             if not is_alone:
                 return problem(409, "A request with this idempotency key is being processed", "Try again.", retry=True)
-            return self._answer(request, name, asked)
+            return self._answer(request, name, fingerprint)
 
     def process_exception(self, request: HttpRequest, exception: Exception) -> None:
-        """A view raised, Http404 for instance. Its writes are rolled back, as under ATOMIC_REQUESTS."""
+        """Note that the view raised, for example Http404, so that its writes roll back as under ATOMIC_REQUESTS."""
         request.raftlog_view_has_raised = True  # type: ignore[attr-defined]
 
     def scope(self, request: HttpRequest) -> str:
-        """The owner of the key, up to 200 characters. Nobody gets a response that was recorded for another owner.
+        """Return the owner of the request's key, in up to 200 characters. Responses are only replayed to their owner.
 
-        This is the user, or else the client by its session and Authorization header, or else by its address.
+        The default is the user, or else the client's session and `Authorization` header, or else its IP address.
         """
         user = getattr(request, "user", None)
         if user is not None and user.is_authenticated:
@@ -102,11 +108,11 @@ class Idempotency:
             return f"client {hashlib.blake2b(json.dumps(shown).encode(), digest_size=16).hexdigest()}"
         return f"address {request.META.get('REMOTE_ADDR', '')}"
 
-    def _answer(self, request: HttpRequest, name: IdempotencyName, asked: Any) -> HttpResponse:
+    def _answer(self, request: HttpRequest, name: IdempotencyName, fingerprint: Any) -> HttpResponse:
         try:
             if is_atomic(request):
-                return self._in_a_transaction(request, name, asked)
-            return self._outside(request, name, asked)
+                return self._in_a_transaction(request, name, fingerprint)
+            return self._outside(request, name, fingerprint)
         except IdempotencyKeyReused as error:
             return problem(422, "This idempotency key was used for another request", str(error))
         except (NotProposed, OutcomeUnknown) as error:
@@ -119,18 +125,16 @@ class Idempotency:
                 extra=log_fields("response_not_recorded", about=name.key, reason=str(error)),
             )
             is_known = isinstance(error, NotProposed) and not hasattr(request, "raftlog_is_committed")
-            title = (
-                "This cannot be done now. Nothing was changed" if is_known else "It is not known whether this was done"
-            )
-            return problem(503, title, "Ask again with the same key.", retry=True)
+            title = _("Nothing was changed") if is_known else _("The outcome of your request is unknown")
+            return problem(503, title, _("Retry with the same key."), retry=True)
 
-    def _in_a_transaction(self, request: HttpRequest, name: IdempotencyName, asked: Any) -> HttpResponse:
+    def _in_a_transaction(self, request: HttpRequest, name: IdempotencyName, fingerprint: Any) -> HttpResponse:
         """Run the view and record its response in one transaction."""
         response: HttpResponse | None = None
         # SessionMiddleware must not save the changes of a view that was rolled back.
         session = getattr(request, "session", None)
         before = {key: copy.deepcopy(getattr(session, key)) for key in SESSION_STATE if hasattr(session, key)}
-        with idempotent(name.key, scope=name.scope, asked=asked) as once:
+        with idempotent(name.key, scope=name.scope, request_fingerprint=fingerprint) as once:
             if not once.is_repeat:
                 # A hook of the view may raise NotProposed after the commit.
                 transaction.on_commit(lambda: setattr(request, "raftlog_is_committed", True), propose.limits().alias)
@@ -145,7 +149,7 @@ class Idempotency:
         if not once.is_repeat:
             assert response is not None
             return response
-        if response is not None:  # another request was first, and this transaction was rolled back
+        if response is not None:  # another request committed first, and this transaction was rolled back
             response.close()
             if hasattr(session, "_session_cache"):
                 delattr(session, "_session_cache")  # it is loaded again when needed
@@ -153,9 +157,9 @@ class Idempotency:
                 setattr(session, key, value)
         return replayed(once.result)
 
-    def _outside(self, request: HttpRequest, name: IdempotencyName, asked: Any) -> HttpResponse:
+    def _outside(self, request: HttpRequest, name: IdempotencyName, fingerprint: Any) -> HttpResponse:
         """Run the view outside a transaction, and record its response afterwards."""
-        with idempotent(name.key, scope=name.scope, asked=asked) as once:
+        with idempotent(name.key, scope=name.scope, request_fingerprint=fingerprint) as once:
             once.discard()
         if once.is_repeat:
             return replayed(once.result)
@@ -163,13 +167,13 @@ class Idempotency:
             response = self.get_response(request)
         if is_final(response):
             try:
-                with idempotent(name.key, scope=name.scope, asked=asked) as once:
+                with idempotent(name.key, scope=name.scope, request_fingerprint=fingerprint) as once:
                     if not once.is_repeat:
                         once.result = self._recorded(response)
             except ProposalError as error:
                 logger.warning(
-                    "the response under idempotency key %r is not recorded: %s. A repeat runs the view again, "
-                    "but none of its commands, which have keys of their own",
+                    "the response for idempotency key %r was not recorded: %s. A repeat will run the view again, "
+                    "but not its commands, which have their own keys",
                     name.key,
                     error,
                     extra=log_fields("response_not_recorded", about=name.key, reason=str(error)),
@@ -177,7 +181,7 @@ class Idempotency:
         return response
 
     def _recorded(self, response: HttpResponse) -> dict[str, Any]:
-        """The parts of a response that are stored."""
+        """Return the parts of a response that are stored."""
         is_kept = not response.streaming and len(response.content) <= self.max_body_bytes
         return {
             "status": response.status_code,
@@ -187,12 +191,12 @@ class Idempotency:
 
 
 def is_final(response: HttpResponse) -> bool:
-    """Whether to record the response for repeats."""
+    """Return whether the response should be recorded for repeats."""
     return response.status_code < 500 and response.status_code not in RETRIABLE
 
 
 def replayed(recorded: dict[str, Any]) -> HttpResponse:
-    """The response that a repeat gets."""
+    """Build the response to a repeated request."""
     body, headers = recorded["body"], recorded["headers"]
     response = HttpResponse(body or b"", status=recorded["status"], headers=headers)
     if "Content-Type" not in headers:
@@ -204,13 +208,13 @@ def replayed(recorded: dict[str, Any]) -> HttpResponse:
 
 
 def unquoted(value: str) -> str:
-    """The draft wants a quoted string; most clients send it without quotes."""
+    """Strip the quotes that the draft requires but most clients omit."""
     value = value.strip()
     return value[1:-1] if len(value) > 1 and value[0] == value[-1] == '"' else value
 
 
-def what_is_asked(request: HttpRequest) -> list[Any]:
-    """A repeat must have the same method, path, query and body. Forms are compared field by field."""
+def request_fingerprint(request: HttpRequest) -> list[Any]:
+    """Return what a repeat must match: the method, path, query and body. Forms are compared field by field."""
     what: list[Any] = [request.method, request.get_full_path()]
     if request.method == "POST" and request.content_type in FORMS:
         fields = {name: values for name, values in request.POST.lists() if name != CSRF_FIELD}
@@ -228,7 +232,7 @@ def _described(file: Any) -> list[Any]:
 
 
 def is_atomic(request: HttpRequest) -> bool:
-    """Whether its view may run in a transaction."""
+    """Return whether the request's view may run in a transaction."""
     try:
         view = resolve(request.path_info, getattr(request, "urlconf", None)).func
     except Resolver404:
@@ -246,7 +250,7 @@ class _Running:
 
     @contextmanager
     def alone(self, name: IdempotencyName, timeout: float) -> Iterator[bool]:
-        """Inside, no other request of this process has the key. False: one still has it after `timeout` seconds."""
+        """Hold the key exclusively in this process. Yields False if it is still taken after `timeout` seconds."""
         with self._changed:
             is_alone = self._changed.wait_for(lambda: name not in self._names, timeout)
             if is_alone:

@@ -1,6 +1,6 @@
 """The middleware ReadYourWrites lets users see their own writes, whichever host answers.
 
-The index of the last write travels with the user, in a cookie or header.
+The client carries the index of its last write in a cookie or header.
 """
 
 from __future__ import annotations
@@ -26,15 +26,16 @@ LATE_HEADER: Final = "Raftlog-Late"
 class ReadYourWrites:
     """A request waits until this host's database holds the user's last write. Synchronous and asynchronous.
 
-    The response to a request that wrote carries the index of its last write, signed. It stands in a cookie, and in a
-    header for clients that keep none. They send it back under the same name.
+    The response to a request that wrote carries the signed index of its last write, in a cookie and, for clients
+    without cookies, in a header. They send it back under the same name.
 
     The next request waits for this index, at most RAFTLOG["READ_YOUR_WRITES_TIMEOUT"] seconds. If this host's node does
     not run, it does not wait. A request that is too late gets 503. If RAFTLOG["READ_YOUR_WRITES_LATE"] is "serve", it
-    goes on with the older state instead, and its response has the header Raftlog-Late.
+    continues with the older state instead, and its response has the header Raftlog-Late.
 
     An index is ignored if another SECRET_KEY has signed it, or if it belongs to another cluster, or to this one before
-    a restore. Writes of a streaming response while it is sent do not count. Put this middleware after RetryConflictsMiddleware.
+    a restore. Writes made while a streaming response is sent do not count. Put this middleware after
+    RetryConflictsMiddleware.
     """
 
     sync_capable = True

@@ -1,9 +1,7 @@
-"""Makes the response to a request that could not write on this host: 503 if another host may take it, else 500.
+"""Builds the response to a request that could not write on this host: 503 if another host may take it, otherwise 500.
 
-After a 503, a load balancer may send the request to another host. So there is a 503 only if nothing was done, or if the
-method may be repeated (RFC 9110, 9.2.2).
-
-These functions run on the request's thread. The logged warning quotes the error, which tells the operator what to do.
+A load balancer may resend a request after a 503, so that status is used only if nothing was changed or the method is
+idempotent (RFC 9110, 9.2.2). The logged warning quotes the error, which tells the operator what to do.
 """
 
 from __future__ import annotations
@@ -16,6 +14,8 @@ from django.conf import settings
 from django.http import HttpRequest, HttpResponse
 from django.template import TemplateDoesNotExist, loader
 from django.utils.html import format_html
+from django.utils.translation import get_language
+from django.utils.translation import gettext as _
 
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import DatabaseMissing
@@ -31,14 +31,14 @@ from raftlog.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.middleware")
 
-TEMPLATE: Final = "503.html"  # the project's own, if it has one; it gets `title`, `detail` and `status`
+TEMPLATE: Final = "503.html"  # used if the project has it, with `title`, `detail` and `status` in the context
 REPEATABLE: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"})
 UNAVAILABLE: Final = (NotProposed, OutcomeUnknown, ReadNotConfirmed, DatabaseMissing)
-# No host accepts these, now or later. The request or the project is at fault.
+# No host would accept these, because the request or the project is at fault.
 DETERMINISTIC: Final = (PayloadTooLarge, CommandNotSupported, ConfigurationChangeRefused)
 
 PAGE: Final = """<!doctype html>
-<html lang="en">
+<html lang="{language}">
 <head><meta charset="utf-8"><meta name="viewport" content="width=device-width"><title>{title}</title></head>
 <body><h1>{title}</h1><p>{detail}</p></body>
 </html>
@@ -46,25 +46,25 @@ PAGE: Final = """<!doctype html>
 
 
 def is_unavailable(error: BaseException | None) -> bool:
-    """Whether the log was out of reach or did not answer. Another host may do better."""
+    """Return whether the log was unreachable or timed out, so that another host might succeed."""
     return isinstance(error, UNAVAILABLE) and not any(
         isinstance(each, DETERMINISTIC) for each in (error, error.__cause__)
     )
 
 
 def unavailable(request: HttpRequest, error: BaseException, effects: Effects) -> HttpResponse:
-    """The response to a request that ended in `error`, for which is_unavailable() is true."""
+    """Return the response to a request that failed with an error for which is_unavailable() is true."""
     is_undone = not isinstance(error, OutcomeUnknown) and not effects.count
     if is_undone:
-        title, detail = "This cannot be done at the moment", "Nothing was changed. Please try again."
+        title, detail = _("Service temporarily unavailable"), _("Nothing was changed. Please try again.")
     elif request.method in REPEATABLE:
-        title, detail = "This cannot be done at the moment", "Please try again."
+        title, detail = _("Service temporarily unavailable"), _("Please try again.")
     else:
-        title = "It is not known whether this was done"
-        detail = "Please check whether your change is there before you send it again."
+        title = _("The outcome of your request is unknown")
+        detail = _("Please check whether your change was saved before you submit it again.")
     status = 503 if is_undone or request.method in REPEATABLE else 500
     logger.warning(
-        "%s %s is answered with %d: %s",
+        "%s %s failed with status %d: %s",
         request.method,
         request.path,
         status,
@@ -79,18 +79,18 @@ def unavailable(request: HttpRequest, error: BaseException, effects: Effects) ->
 
 
 def page(status: int, title: str, detail: str) -> HttpResponse:
-    """A response for people."""
+    """Return an HTML error page."""
     context = {"title": title, "detail": detail, "status": status}
     try:
         content = loader.render_to_string(TEMPLATE, context)
     except TemplateDoesNotExist:
-        content = format_html(PAGE, **context)
+        content = format_html(PAGE, language=get_language() or settings.LANGUAGE_CODE, **context)
     headers = {"Retry-After": "1"} if status == 503 else {}
     return HttpResponse(content, status=status, headers={"Cache-Control": "no-store", **headers})
 
 
 def problem(status: int, title: str, detail: str, *, retry: bool = False) -> HttpResponse:
-    """A response for programs (RFC 9457)."""
+    """Return a JSON problem details response (RFC 9457)."""
     content = json.dumps({"status": status, "title": title, "detail": detail})
     response = HttpResponse(content, status=status, content_type="application/problem+json")
     if retry:

@@ -45,8 +45,8 @@ class Migration(migrations.Migration):
                 "verbose_name_plural": "cluster",
                 "permissions": (
                     ("change_members", "Can add, promote, demote, replace and remove members"),
-                    ("transfer_leadership", "Can hand leadership over"),
-                    ("view_log", "Can see the log's entries with their values"),
+                    ("transfer_leadership", "Can transfer leadership"),
+                    ("view_log", "Can view log entries and their values"),
                     ("run_digest", "Can compare the rows of all nodes"),
                 ),
                 "default_permissions": ("view",),

@@ -2,7 +2,6 @@
 
 from pathlib import Path
 
-import pytest
 from django.db import OperationalError
 
 from raftlog import exceptions
@@ -29,13 +28,11 @@ def errors():
             if not isinstance(error, type) or error.__module__ != module.__name__ or name == "RaftlogError":
                 continue
             if issubclass(error, OperationalError) or not issubclass(error, NODES_OWN):
-                yield name, " ".join((error.__doc__ or "").split())
+                yield f"{module.__name__}.{name}"
 
 
-@pytest.mark.parametrize(("name", "text"), list(errors()), ids=lambda value: value if value.isidentifier() else "")
-def test_each_error_stands_in_the_reference(name, text):
-    assert f"| `{name}` |" in REFERENCE
-    assert text in REFERENCE, f"docs/reference/exceptions.md has other words for {name} than its docstring"
+def test_each_error_is_in_the_reference():
+    assert [path for path in errors() if f"::: {path}\n" not in REFERENCE] == []
 
 
 def test_each_subcommand_is_in_the_reference():

@@ -92,7 +92,9 @@ def test_each_module_imports_only_what_stands_below_it():
 
 
 def test_the_package_itself_loads_none_of_its_modules():
-    assert not {name for name in imported_names(PACKAGE / "__init__.py") if name.startswith("raftlog.")}
+    code = "import sys, raftlog; sys.exit(' '.join(name for name in sys.modules if name.startswith('raftlog.')) or 0)"
+    ended = subprocess.run([sys.executable, "-c", code], cwd=PACKAGE.parent, stderr=subprocess.PIPE, check=False)
+    assert ended.returncode == 0, ended.stderr.decode()
 
 
 @pytest.mark.parametrize(
@@ -125,7 +127,7 @@ def test_the_lower_layers_load_without_django(part):
 
 
 # The modules of raftlog that contrib may import, beside its own. Every project may import them.
-PUBLIC = {"exceptions", "log_fields", "signals", "models", "middleware", "backends.exceptions"}
+PUBLIC = {"exceptions", "log_fields", "signals", "models", "middleware", "runtime.clock"}
 
 
 def test_batteries_use_the_public_api_only():

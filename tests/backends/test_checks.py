@@ -74,7 +74,7 @@ def test_an_old_sqlite_is_an_error(options, monkeypatch):
 
 OWN = "raftlog.middleware.ReadYourWrites"
 SESSIONS = "django.contrib.sessions.middleware.SessionMiddleware"
-ONCE = "raftlog.middleware.Idempotency"
+ONCE = "raftlog.middleware.IdempotencyMiddleware"
 
 
 @pytest.mark.parametrize(

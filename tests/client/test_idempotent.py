@@ -63,7 +63,7 @@ def hosts(request, tmp_path, django_db_blocker, monkeypatch):
 
 def add(hosts, key="k", name="one", **options):
     """Insert a row under an idempotency key, unless the key was used before."""
-    with raftlog.idempotent(key, asked=name, **options) as request:
+    with raftlog.idempotent(key, request_fingerprint=name, **options) as request:
         if not request.is_repeat:
             request.result = ("made", things(hosts.here).create(name=name).name)
     return request
@@ -103,7 +103,7 @@ def test_the_writes_of_a_repeat_are_rolled_back(hosts):
 
 def test_two_concurrent_transactions_with_one_key_run_once_and_give_one_result(hosts):
     """The second transaction looks for the key before the first one has stored it."""
-    with raftlog.idempotent("k", asked="one") as second:
+    with raftlog.idempotent("k", request_fingerprint="one") as second:
         mine = things(hosts.here).create(name="mine")
         second.result = mine.name
         hosts.on(1).catch_up()
@@ -141,7 +141,7 @@ def test_a_conflict_inside_an_open_transaction_ends_the_outer_transaction(hosts)
     def outer(is_first_elsewhere):
         with transaction.atomic(using=alias):
             things(hosts.all[0]).create(name="outer")
-            with raftlog.idempotent("k", asked="one") as request:
+            with raftlog.idempotent("k", request_fingerprint="one") as request:
                 if not request.is_repeat:
                     request.result = ("made", things(hosts.all[0]).create(name="inner").name)
                 if is_first_elsewhere:
@@ -161,7 +161,7 @@ def test_a_repeat_inside_an_open_transaction_keeps_the_outer_writes(hosts):
     add(hosts)
     with transaction.atomic(using=hosts.here.name):
         things(hosts.here).create(name="outer")
-        with raftlog.idempotent("k", asked="one") as request:
+        with raftlog.idempotent("k", request_fingerprint="one") as request:
             things(hosts.here).create(name="inner")
     assert request.result == ["made", "one"]
     assert hosts.names() == ["one", "outer"]
@@ -176,13 +176,13 @@ def test_a_key_cannot_be_used_for_another_request(hosts):
 
 def test_a_failed_or_discarded_transaction_records_nothing(hosts):
     def fail():
-        with raftlog.idempotent("k", asked="one"):
+        with raftlog.idempotent("k", request_fingerprint="one"):
             things(hosts.here).create(name="lost")
             raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
         fail()
-    with raftlog.idempotent("k", asked="one") as request:
+    with raftlog.idempotent("k", request_fingerprint="one") as request:
         things(hosts.here).create(name="lost")
         request.discard()
     assert hosts.keys() == hosts.names() == []
@@ -250,7 +250,7 @@ def test_wrong_use_raises_an_error_that_names_the_mistake(hosts):
     block = raftlog.idempotent("k")
     with block:
         pass
-    with pytest.raises(TypeError, match="of its own"), block:
+    with pytest.raises(TypeError, match="a new one for each"), block:
         pass
     with pytest.raises(InvalidArguments, match="printable"), raftlog.idempotent(""):
         pass

@@ -176,7 +176,7 @@ def test_a_commit_that_the_node_refuses_raises_an_error_with_the_reason(node):
 def test_an_insert_whose_keys_were_perhaps_not_reserved_was_not_proposed(node):
     """The outcome of the reservation would be "applied", although the row does not exist."""
     node.answer_unknown = lambda payloads: any(payload[0] == RESERVE for payload in payloads)
-    with pytest.raises(TransactionNotProposed, match="automatic keys of good could not be reserved"):
+    with pytest.raises(TransactionNotProposed, match="auto-increment keys for good could not be reserved"):
         Good.objects.create(name="ale")
     with pytest.raises(TransactionNotProposed), transaction.atomic():
         Good.objects.get_or_create(name="ale")
@@ -239,5 +239,5 @@ def test_a_function_that_proposed_a_command_is_not_run_again(node):
 
 def test_a_reader_on_a_host_that_waits_to_be_added_gets_database_missing(node):
     node.refuse = lambda payloads: "NoLeader"
-    with pytest.raises(DatabaseMissing, match=r"nothing can be read yet: .*waits to be added.*raft status"):
+    with pytest.raises(DatabaseMissing, match=r"nothing can be read yet: .*waiting to join.*raft status"):
         NodeLog().make_database("the.sqlite3")

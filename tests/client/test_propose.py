@@ -99,7 +99,7 @@ def test_inside_a_command_a_proposal_is_refused_with_the_reason(node):
     command = Command(outer, name="outer")
     registry.add(command)
     try:
-        with pytest.raises(CommandFailed, match=r"InsideTransaction: .*call the other command's function"):
+        with pytest.raises(CommandFailed, match=r"InsideTransaction: .*Call the other command directly"):
             command.propose()
     finally:
         registry.remove(command)
@@ -169,7 +169,7 @@ def test_a_lost_proposal_is_applied_when_it_is_repeated_under_its_id(nails):
     with pytest.raises(OutcomeUnknown, match="no answer") as caught:
         commands.take.propose(name="nail", quantity=1)
     nails.answer_unknown = lambda payloads: False
-    with pytest.raises(OutcomeUnknown, match="not applied on this host so far"):
+    with pytest.raises(OutcomeUnknown, match="not yet applied on this host"):
         raftlog.outcome(caught.value.proposal_id)
     again = commands.take.with_options(proposal_id=caught.value.proposal_id)
     assert again.propose(name="nail", quantity=1) == 99
@@ -230,9 +230,9 @@ def test_the_oldest_proposal_in_doubt_is_given_up_at_a_limit(nails, monkeypatch,
     nails.answer_unknown = lambda payloads: False
     for _ in range(3):
         commands.take.propose(name="nail", quantity=1)
-    with pytest.raises(SessionExpired, match=r"is not kept: it was acknowledged"):
+    with pytest.raises(SessionExpired, match=r"is no longer stored: it was acknowledged"):
         raftlog.outcome(ids[0])
-    with pytest.raises(SessionExpired, match="not known any more"):
+    with pytest.raises(SessionExpired, match="no longer known"):
         commands.take.with_options(proposal_id=ids[0]).propose(name="nail", quantity=1)
     assert stock() == 97
 
@@ -244,7 +244,7 @@ def test_too_many_proposals_without_an_answer_raise_overloaded(nails, monkeypatc
     for thread in threads:
         thread.start()
     wait_until(lambda: len(nails.held) == 3)
-    with pytest.raises(Overloaded, match="3 proposals of this process wait for an answer, the limit is 3"):
+    with pytest.raises(Overloaded, match="3 proposals of this process are pending, and at most 3"):
         commands.take.propose(name="nail", quantity=1)
     nails.release()
     for thread in threads:
@@ -254,7 +254,7 @@ def test_too_many_proposals_without_an_answer_raise_overloaded(nails, monkeypatc
 
 @pytest.mark.parametrize("proposal_id", ["", "x", "00:1", f"{'0' * 32}:0", f"{'0' * 32}:-1", f"{'0' * 32}:{2**63}"])
 def test_an_invalid_proposal_id_is_refused(node, proposal_id):
-    with pytest.raises(ValueError, match="is no proposal id"):
+    with pytest.raises(ValueError, match="is not a proposal ID"):
         raftlog.outcome(proposal_id)
 
 
@@ -304,7 +304,7 @@ def test_a_repeated_proposal_of_an_expired_session_is_not_applied(nails):
         commands.take.propose(name="nail", quantity=1)
     nails.answer_unknown = lambda payloads: False
     nails.log_time += SESSION_TTL + 1
-    with pytest.raises(SessionExpired, match="is not known any more"):
+    with pytest.raises(SessionExpired, match="is no longer known"):
         commands.take.with_options(proposal_id=caught.value.proposal_id).propose(name="nail", quantity=1)
     assert stock() == 100
 
@@ -329,7 +329,7 @@ def test_a_host_that_may_lag_does_not_take_an_unknown_session_for_an_ended_one(n
     """The entry that opened the session may still be on its way to this host."""
     proposal_id = f"{'ab' * 16}:1"
     nails.confirms = lambda: (0, "no leader can be reached")
-    with pytest.raises(OutcomeUnknown, match="not applied on this host so far"):
+    with pytest.raises(OutcomeUnknown, match="not yet applied on this host"):
         raftlog.outcome(proposal_id)
     nails.confirms = lambda: (nails.machine.last_applied, "")
     with pytest.raises(SessionExpired, match="its session has ended"):

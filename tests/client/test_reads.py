@@ -122,10 +122,10 @@ def test_a_decorated_asynchronous_view_stays_asynchronous(node):
 
 def test_asynchronous_code_can_enter_or_await_linearizable(node):
     async def read():
-        async with raftlog.alinearizable() as index:
+        async with raftlog.linearizable() as index:
             assert await Note.objects.acount() == 0
-        assert await raftlog.alinearizable() >= index
-        async with raftlog.amax_staleness(60):
+        assert await raftlog.linearizable() >= index
+        async with raftlog.max_staleness(60):
             assert await Note.objects.acount() == 0
         await raftlog.acatch_up(index)
         with pytest.raises(raftlog.ReadNotConfirmed):

@@ -91,7 +91,7 @@ def test_a_refused_retry_without_a_first_answer_raises_session_expired(node, mon
         node.answer(1, REFUSED, REFUSAL)
 
     monkeypatch.setattr(node, "propose", refuse)
-    with pytest.raises(SessionExpired, match="not known any more"):
+    with pytest.raises(SessionExpired, match="no longer known"):
         COMMAND.with_options(timeout=5, proposal_id=proposal_id).propose(amount=3)
 
 
@@ -119,7 +119,7 @@ def test_a_retry_that_is_not_proposed_leaves_the_outcome_unknown_and_unacknowled
         node.answer(1, NOT_PROPOSED, msgspec.msgpack.encode(("NoLeader", "no leader")))
 
     monkeypatch.setattr(node, "propose", refuse)
-    with pytest.raises(OutcomeUnknown, match=r"could not be proposed again \((down|no leader)\)") as caught:
+    with pytest.raises(OutcomeUnknown, match=r"retry could not be proposed \((down|no leader)\)") as caught:
         COMMAND.with_options(timeout=5, proposal_id=proposal_id).propose(amount=3)
     assert caught.value.proposal_id == proposal_id
     monkeypatch.setattr(node, "propose", ask)

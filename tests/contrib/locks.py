@@ -7,8 +7,7 @@ from django.db import connection
 
 from raftlog import contrib
 from raftlog.client import propose
-from raftlog.contrib.locks import models
-from raftlog.contrib.locks import renew as keeper
+from raftlog.contrib.locks import models, renew
 from raftlog.runtime import clock
 from tests.state_machine.conftest import postgresql_database, sqlite_database
 from tests.state_machine.log import START
@@ -69,7 +68,7 @@ def lock_node(one_lock_node, django_db_blocker):
         yield one_lock_node
         one_lock_node.unavailable, one_lock_node.refuse = False, lambda payloads: ""
         one_lock_node.lose_answer = lambda payloads: False
-        wait_until(lambda: not keeper.keeper._given_up)
-        assert not keeper.keeper._kept, "a test has left a lock behind"
+        wait_until(lambda: not renew.renewer._given_up)
+        assert not renew.renewer._kept, "a test has left a lock behind"
         for model in MODELS:
             model.objects.all().delete()

@@ -8,7 +8,7 @@ from asgiref.sync import markcoroutinefunction
 import raftlog
 from raftlog.contrib import leader, locks
 from raftlog.contrib.locks import acquire as attempt
-from raftlog.contrib.locks import api
+from raftlog.contrib.locks import api, tables
 from raftlog.contrib.locks.models import Claim
 from tests.waiting import wait_until
 
@@ -60,15 +60,15 @@ def test_a_function_is_not_run_while_another_process_leads(standing):
 
 def test_without_a_majority_nobody_leads(standing):
     standing.refuse = lambda payloads: "NoLeader"
-    assert leader.election("x").stand() is None
+    assert leader.election("x").campaign() is None
 
 
 def test_a_process_that_lost_an_election_can_win_it_again(standing):
     election = leader.election("x", ttl=2)
-    first = election.stand()
+    first = election.campaign()
     first.lost("for the test")
     assert not election.is_won
-    second = election.stand()
+    second = election.campaign()
     assert second.token > first.token
     election.resign()
     assert not Claim.objects.exists()
@@ -80,7 +80,7 @@ def test_run_calls_main_again_after_the_lead_was_lost(standing):
     def main(fence):
         fences.append(fence)
         if len(fences) == 1:
-            locks.force_release("leader:x")
+            tables.force_release("leader:x")
             wait_until(lambda: not fence.is_valid)
         fence.check()
         return "done"
@@ -94,7 +94,7 @@ def test_run_calls_main_again_after_the_lead_was_lost(standing):
 
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork.*:DeprecationWarning")
 def test_a_forked_child_does_not_lead(standing):
-    assert leader.election("x").stand()
+    assert leader.election("x").campaign()
     pid = os.fork()
     if not pid:
         os._exit(int(leader.election("x").is_won))
@@ -116,7 +116,7 @@ def test_decorators_refuse_coroutine_functions():
             return work()
 
     for function in (work, View()):
-        with pytest.raises(TypeError, match="is a coroutine function: decorate what sync_to_async"):
+        with pytest.raises(TypeError, match="is a coroutine function. Decorate a synchronous function"):
             raftlog.only_on_leader(function)
         with pytest.raises(TypeError, match="is a coroutine function"):
             raftlog.retry_on_conflict(function)

@@ -13,8 +13,7 @@ import raftlog
 from raftlog import contrib
 from raftlog.contrib import locks
 from raftlog.contrib.locks import acquire as attempt
-from raftlog.contrib.locks import api, tables
-from raftlog.contrib.locks import renew as keeper
+from raftlog.contrib.locks import api, renew, tables
 from raftlog.contrib.locks.fence import Fence
 from raftlog.contrib.locks.models import Claim, NewestToken
 from raftlog.exceptions import InsideTransaction, NodeDiverged, NodeUnavailable, NotMigrated
@@ -169,7 +168,7 @@ def test_a_lock_is_renewed_for_as_long_as_the_block_lasts(lock_node):
 def test_several_locks_are_renewed_in_one_entry(monkeypatch):
     now = [100.0]
     monkeypatch.setattr(clock, "monotonic", lambda: now[0])
-    made = keeper.Keeper()
+    made = renew.Renewer()
     monkeypatch.setattr(made, "_wake", lambda: None)
     for owner, at in (("a", 100.0), ("b", 102.0), ("c", 105.0)):
         now[0] = at
@@ -193,19 +192,19 @@ def test_a_holder_that_cannot_renew_stops_before_the_lock_expires(lock_node):
         with pytest.raises(locks.LockLost):  # for good
             fence.check()
 
-    with pytest.raises(locks.LockLost, match=r"'x' \(token \d+\) is not held any more: it was not renewed in time"):
+    with pytest.raises(locks.LockLost, match=r"'x' \(token \d+\) is no longer held: it was not renewed in time"):
         hold(lose, ttl=1, on_lost=lost.append)
     assert [fence.name for fence in lost] == ["x"]
 
 
 def take_away(fence):
-    assert locks.force_release("x", fence.token) == 1
+    assert tables.force_release("x", fence.token) == 1
     wait_until(lambda: not fence.is_valid)
 
 
 def test_a_lock_that_was_taken_away_is_noticed_at_the_next_renewal(lock_node):
     lost = []
-    with pytest.raises(locks.LockLost, match="had expired, or was taken away"):
+    with pytest.raises(locks.LockLost, match="had expired or been revoked"):
         hold(take_away, ttl=1, on_lost=lost.append)
     assert len(lost) == 1
 
@@ -242,7 +241,7 @@ def test_a_request_whose_answer_was_lost_gets_the_same_token_again(lock_node, mo
 
 def test_a_lock_is_renewed_at_once_after_a_slow_answer():
     fence = Fence(name="x", owner="o", token=1, ttl=30, sent_at=clock.monotonic() - 15, on_lost=None)
-    kept = keeper.Keeper()
+    kept = renew.Renewer()
     kept._wake = lambda: None
     kept.keep(fence)
     assert kept._due() == {"o": fence}
@@ -282,7 +281,7 @@ def test_an_error_that_waiting_cannot_mend_is_raised_at_once(lock_node):
 
 
 def test_a_thread_that_asks_twice_for_a_lock_gets_an_error(lock_node):
-    with raftlog.lock("x"), raftlog.lock("y"), pytest.raises(locks.AlreadyHeld, match="holds 'x' already"):
+    with raftlog.lock("x"), raftlog.lock("y"), pytest.raises(locks.LockError, match="already holds .* 'x'"):
         hold(wait=5)
 
 
@@ -295,10 +294,10 @@ def test_a_lock_inside_a_transaction_is_refused(lock_node):
 @pytest.mark.parametrize(
     ("options", "says"),
     [
-        ({"name": ""}, "give it 1 to 200 characters"),
-        ({"name": "x" * 201}, "give it 1 to 200 characters"),
+        ({"name": ""}, "use 1 to 200 characters"),
+        ({"name": "x" * 201}, "use 1 to 200 characters"),
         ({"name": "x", "ttl": 0.5}, r"ttl of the lock 'x' is 0.5 s; use 1 to 2592000"),
-        ({"name": "x", "wait": -1}, r"use None \(for ever\), 0 \(not at all\)"),
+        ({"name": "x", "wait": -1}, r"use None \(forever\), 0 \(do not wait\)"),
     ],
 )
 def test_errors_name_the_wrong_argument_its_value_and_the_limit(lock_node, options, says):
@@ -320,19 +319,19 @@ def test_a_semaphore_lets_in_as_many_as_its_limit(lock_node):
 
 def test_async_blocks_wait_in_the_same_queue(lock_node):
     async def enter(name, log):
-        async with raftlog.alock("x", ttl=30) as fence:
+        async with raftlog.lock("x", ttl=30) as fence:
             log.append(name)
             fence.check()
             await asyncio.sleep(0.05)
-            with pytest.raises(locks.AlreadyHeld):
-                async with raftlog.alock("x"):
+            with pytest.raises(locks.LockError, match="not reentrant"):
+                async with raftlog.lock("x"):
                     pass
             log.append(name)
 
     async def main():
         log = []
         await asyncio.gather(*(enter(name, log) for name in "abc"))
-        async with raftlog.asemaphore("s", 2):
+        async with raftlog.semaphore("s", 2):
             pass
         return log
 
@@ -344,11 +343,11 @@ def test_async_blocks_wait_in_the_same_queue(lock_node):
 
 def test_a_cancelled_wait_leaves_the_queue(lock_node):
     async def wait():
-        async with raftlog.alock("x"):
+        async with raftlog.lock("x"):
             pytest.fail("it got the lock")
 
     async def main():
-        async with raftlog.alock("x"):
+        async with raftlog.lock("x"):
             task = asyncio.create_task(wait())
             while not await WAITING.acount():
                 await asyncio.sleep(0.01)
@@ -370,14 +369,14 @@ def test_a_forked_child_does_not_hold_the_locks_of_its_parent(lock_node):
                 fence.check()
             except locks.LockLost as error:
                 os.write(write_end, str(error).encode())
-            os.write(write_end, str((len(keeper.keeper._kept), len(api._held))).encode())
+            os.write(write_end, str((len(renew.renewer._kept), len(api._held))).encode())
             os._exit(0)
         os.waitpid(pid, 0)
         fence.check()
         said = os.read(read_end, 1000).decode()
     os.close(read_end)
     os.close(write_end)
-    assert f"process {os.getpid()} holds it, and this one is a fork of that" in said
+    assert f"it belongs to process {os.getpid()}, from which this one was forked" in said
     assert said.endswith("(0, 0)")
 
 
@@ -397,11 +396,11 @@ def test_async_code_in_a_forked_child_releases_no_lock(lock_node):
     fences = []
 
     async def main():
-        async with raftlog.alock("x", ttl=5) as fence:
+        async with raftlog.lock("x", ttl=5) as fence:
             fences.append(fence)
             fence._pid = 0  # as after a fork, which asyncio does not support
 
-    with pytest.raises(locks.LockLost, match="a fork of that"):
+    with pytest.raises(locks.LockLost, match="this one was forked"):
         asyncio.run(main())
     assert HELD.count() == 1
     api.release(fences[0])
@@ -427,7 +426,7 @@ def test_a_guard_refuses_a_token_that_is_older_than_the_newest(lock_node):
         with transaction.atomic():
             locks.guard("stock", token)
     assert NewestToken.objects.get().token == 7
-    with pytest.raises(locks.StaleToken, match="token 6 comes after token 7"), transaction.atomic():
+    with pytest.raises(locks.StaleToken, match="token 6 is older than token 7"), transaction.atomic():
         locks.guard("stock", 6)
     with transaction.atomic():
         locks.guard("other", 1)
@@ -451,13 +450,13 @@ def test_a_fence_guards_in_the_transaction_that_changes_the_resource(lock_node):
 def test_the_list_names_holders_and_waiters(lock_node):
     first, second = Contender(label="one").enters(), Contender(label="two")
     wait_until(lambda: waiting())
-    holds, waits = locks.listing()
+    holds, waits = tables.listing()
     assert (holds["name"], holds["state"], holds["who"], holds["token"]) == ("x", "holds", "one", first.fence.token)
     assert (waits["state"], waits["who"]) == ("waits", "two")
     assert 25 < holds["expires_in"] <= 30
     first.leaves()
     second.enters().leaves()
-    assert locks.listing() == []
+    assert tables.listing() == []
 
 
 def test_errors_name_the_missing_app_or_migration(lock_node, monkeypatch):

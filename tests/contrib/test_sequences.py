@@ -143,7 +143,7 @@ def test_fields_can_stand_in_migrations():
 def test_reset_goes_forward_and_backward_only_where_that_is_said(database):
     sequences.reset("invoice", 1000)
     assert draw() == 1001
-    with pytest.raises(ValueError, match=r"1001 is used, and numbers from 501 on .* may_repeat=True"):
+    with pytest.raises(ValueError, match=r"1001 is used, so numbers from 501 would .* may_repeat=True"):
         sequences.reset("invoice", 500)
     assert draw() == 1002
     sequences.reset("invoice", 500, may_repeat=True)
@@ -180,7 +180,7 @@ def test_errors_name_the_wrong_value_and_no_number_is_drawn(stock_file, call, me
 def test_a_sequence_ends_where_64_bits_do(database):
     sequences.reset("invoice", 2**63 - 2)
     assert draw() == 2**63 - 1
-    with pytest.raises(ValueError, match="is at its end"):
+    with pytest.raises(ValueError, match="is exhausted"):
         draw()
 
 

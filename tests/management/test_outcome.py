@@ -70,4 +70,4 @@ def test_an_outcome_is_found_by_its_idempotency_key(tmp_path, django_db_blocker)
         assert raft("outcome", "--key", "k", "--scope", "ann") == (0, "applied: [1, 'a']\n")
         code, printed = raft("outcome", "--key", "k")
         assert code == 2
-        assert "nothing was done on this host so far" in printed
+        assert "has not yet applied anything with this key" in printed

@@ -1,4 +1,4 @@
-"""`raftlog.middleware.Idempotency` runs a request with a key once. A repeated request gets the first one's response."""
+"""IdempotencyMiddleware runs a request with a key once. A repeated request gets the first one's response."""
 
 import json
 import os
@@ -20,7 +20,7 @@ from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
 from raftlog.contrib.locks.models import Claim
 from raftlog.exceptions import NoLeader
-from raftlog.middleware import Idempotency
+from raftlog.middleware import IdempotencyMiddleware
 from raftlog.middleware import idempotency as module
 from raftlog.models import IdempotencyKey
 from raftlog.state_machine.commands.idempotency_key import IdempotencyName
@@ -142,7 +142,11 @@ class Users:
         return self.get_response(request)
 
 
-MIDDLEWARE = ["raftlog.middleware.RetryConflictsMiddleware", f"{__name__}.Users", "raftlog.middleware.Idempotency"]
+MIDDLEWARE = [
+    "raftlog.middleware.RetryConflictsMiddleware",
+    f"{__name__}.Users",
+    "raftlog.middleware.IdempotencyMiddleware",
+]
 
 
 @pytest.fixture(autouse=True)
@@ -269,7 +273,7 @@ def test_a_repeat_of_a_streaming_or_large_response_gets_no_body(monkeypatch):
     assert post("/stream/").getvalue() == b"1"
     again = post("/stream/")
     assert (again.status_code, again.content, again["Idempotency-Body-Omitted"]) == (200, b"", "true")
-    monkeypatch.setattr(Idempotency, "max_body_bytes", 3)
+    monkeypatch.setattr(IdempotencyMiddleware, "max_body_bytes", 3)
     post(key="l")
     assert post(key="l")["Idempotency-Body-Omitted"] == "true"
     assert Item.objects.count() == 2
@@ -312,7 +316,10 @@ def shop(request):
 def test_a_request_whose_key_was_used_meanwhile_does_not_change_its_session(monkeypatch, query):
     """The view's transaction was rolled back, so that its changes of the session must not be saved either."""
     sessions = {
-        "MIDDLEWARE": ["django.contrib.sessions.middleware.SessionMiddleware", "raftlog.middleware.Idempotency"],
+        "MIDDLEWARE": [
+            "django.contrib.sessions.middleware.SessionMiddleware",
+            "raftlog.middleware.IdempotencyMiddleware",
+        ],
         "SESSION_ENGINE": "django.contrib.sessions.backends.cache",
         "CACHES": {"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache", "LOCATION": query}},
     }
@@ -392,18 +399,18 @@ def test_a_request_with_an_unknown_outcome_gets_503_and_can_be_repeated():
 def test_a_refusal_after_the_commit_does_not_say_that_nothing_was_changed():
     response = post("/fail_after_commit/")
     assert (response.status_code, Item.objects.count()) == (503, 1)
-    assert "Nothing was changed" not in response.json()["title"]
+    assert response.json()["title"] == "The outcome of your request is unknown"
     assert is_replayed(post("/fail_after_commit/"))
 
 
 def test_a_request_whose_key_is_in_use_waits_and_then_gets_409(monkeypatch):
-    monkeypatch.setattr(Idempotency, "wait", 0.05)
+    monkeypatch.setattr(IdempotencyMiddleware, "wait", 0.05)
     name = IdempotencyName("address 127.0.0.1", "k")
     with module._running.alone(name, 0):
         response = post()
         assert (response.status_code, response["Retry-After"]) == (409, "1")
         assert post(key="other").status_code == 200
-    monkeypatch.setattr(Idempotency, "wait", 10)
+    monkeypatch.setattr(IdempotencyMiddleware, "wait", 10)
     entered = threading.Event()
 
     def hold():
@@ -451,7 +458,7 @@ def test_a_proposal_inside_a_transaction_names_non_atomic_requests():
 
 
 def test_a_subclass_can_choose_the_scope():
-    class Own(Idempotency):
+    class Own(IdempotencyMiddleware):
         def scope(self, request):
             return "all"
 

@@ -164,7 +164,7 @@ def test_a_browser_gets_a_page_that_the_project_can_replace(node, client, tmp_pa
     node.unavailable = True
     response = client.post("/write/", headers=HTML)
     assert response["Content-Type"].startswith("text/html")
-    assert b"<h1>This cannot be done at the moment</h1>" in response.content
+    assert b"<h1>Service temporarily unavailable</h1>" in response.content
     assert b"the node is not there" not in response.content  # only the log and DEBUG show the reason
     with override_settings(DEBUG=True):
         assert b"the node is not there" in client.post("/write/", headers=HTML).content
@@ -200,7 +200,7 @@ def test_an_unknown_outcome_gets_503_only_for_methods_that_may_be_repeated(node,
     response = getattr(client, method)(path)
     assert response.status_code == status
     assert response.has_header("Retry-After") == (status == 503)
-    assert ("not known whether this was done" in json.loads(response.content)["title"]) == (status == 500)
+    assert ("outcome of your request is unknown" in json.loads(response.content)["title"]) == (status == 500)
 
 
 def test_a_request_that_has_written_before_it_fails_gets_500(node, client):

@@ -57,7 +57,7 @@ def test_a_browser_that_does_not_read_is_closed_and_misses_nothing_when_it_comes
         slow.recv(30)
         node.manage("shell", "-v", "0", "-c", WRITE, timeout=200)
         seen, why = indices(slow)
-    assert (why.code, why.reason) == (TOO_SLOW, "come back with `since`")
+    assert (why.code, why.reason) == (TOO_SLOW, "too slow; reconnect with `since`")
     assert 0 < len(seen) < ENTRIES
     with browser(node, since=seen[-1]) as again:
         missed = [json.loads(again.recv(30)) for _ in range(1 + ENTRIES - len(seen))]

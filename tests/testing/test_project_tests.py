@@ -95,7 +95,7 @@ class Committed(TransactionTestCase):
 
     def test_lead_until_the_process_exits(self):
         self.assertEqual(names(), ["seed"])
-        self.assertTrue(leader.election().stand())
+        self.assertTrue(leader.election().campaign())
 
 class Live(LiveServerTestCase):
     serialized_rollback = True

@@ -62,8 +62,8 @@ class Mirror:
     def _note(self, *words: object) -> None:
         self._journal.write(" ".join(map(str, words)) + "\n")
 
-    def take(self, value: raftlog.Change | raftlog.Reset | raftlog.Progress) -> None:
-        if isinstance(value, raftlog.Reset):
+    def take(self, value: raftlog.Change | raftlog.FeedReset | raftlog.FeedProgress) -> None:
+        if isinstance(value, raftlog.FeedReset):
             self._note("reset", value.index)
             self._read_all(value.index)
             self.resets += 1
@@ -75,7 +75,7 @@ class Mirror:
                     self._take_row(value.index, row)
         self.index = value.index
         self._unsaved += 1
-        if self._unsaved >= SAVE_EVERY or isinstance(value, raftlog.Progress):
+        if self._unsaved >= SAVE_EVERY or isinstance(value, raftlog.FeedProgress):
             self._save()
 
     def _take_row(self, index: int, row: raftlog.ChangedRow) -> None:
@@ -126,7 +126,7 @@ def read(folder: Path, how: str) -> None:
     async def main() -> None:
         from asgiref.sync import sync_to_async
 
-        async for value in raftlog.achanges(mirror.index, models=models, progress=PROGRESS):
+        async for value in raftlog.changes(mirror.index, models=models, progress=PROGRESS):
             await sync_to_async(again)(mirror.take, value)
 
     asyncio.run(main())

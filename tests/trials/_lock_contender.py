@@ -114,12 +114,12 @@ class Contender(threading.Thread):
 def tell_of_messages(options: dict[str, Any]) -> None:
     """Write a file before each renewal, and before each acquire that can succeed. The trial then stops this process."""
     from raftlog.contrib.locks.acquire import Attempt
-    from raftlog.contrib.locks.renew import Keeper
+    from raftlog.contrib.locks.renew import Renewer
 
-    renew, arguments = Keeper._renew, Attempt.arguments
+    renew, arguments = Renewer._renew, Attempt.arguments
     folder, number = Path(options["folder"]), str(options["number"])
 
-    def renewing(self: Keeper, due: dict[str, Any]) -> None:
+    def renewing(self: Renewer, due: dict[str, Any]) -> None:
         (folder / "renewing").write_text(number)
         renew(self, due)
 
@@ -128,7 +128,7 @@ def tell_of_messages(options: dict[str, Any]) -> None:
             (folder / "asking").write_text(number)
         return arguments(self)
 
-    Keeper._renew = renewing  # type: ignore[method-assign]
+    Renewer._renew = renewing  # type: ignore[method-assign]
     Attempt.arguments = asking  # type: ignore[method-assign]
 
 

@@ -71,7 +71,7 @@ def run_transaction(job: str, key: str) -> int:
     if not key:
         with transaction.atomic():
             return do_job("transactions", job)
-    with raftlog.idempotent(key, asked=job) as request:  # it commits the transaction, too
+    with raftlog.idempotent(key, request_fingerprint=job) as request:  # it commits the transaction, too
         if not request.is_repeat:
             request.result = do_job("transactions", job)
     number: int = request.result

@@ -1,11 +1,65 @@
-"""Locks and semaphores in the replicated log, with fencing tokens: docs/howto/locks.md."""
+"""Cluster-wide locks and semaphores with fencing tokens, stored in the replicated log."""
 
-from raftlog.contrib import public_names
+from __future__ import annotations
 
-__all__, __getattr__ = public_names(
-    __name__,
-    api=("alock", "asemaphore", "lock", "semaphore"),
-    exceptions=("AlreadyHeld", "LockError", "LockLost", "LockNotAcquired", "StaleToken"),
-    fence=("Fence",),
-    tables=("force_release", "guard", "listing"),
-)
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from raftlog.contrib import require_app
+from raftlog.contrib.locks.exceptions import LockError, LockLost, LockNotAcquired, StaleToken
+from raftlog.contrib.locks.fence import Fence, guard
+
+if TYPE_CHECKING:
+    from raftlog.contrib.locks.api import Holding
+
+__all__ = ["Fence", "LockError", "LockLost", "LockNotAcquired", "StaleToken", "guard", "lock", "semaphore"]
+
+
+def lock(
+    name: str,
+    ttl: float = 30.0,
+    wait: float | None = None,
+    *,
+    on_lost: Callable[[Fence], object] | None = None,
+    label: str = "",
+) -> Holding:
+    """Hold a cluster-wide lock for the duration of a block: `with raftlog.lock("report", wait=10) as fence:`.
+
+    Args:
+        name: 1 to 200 characters.
+        ttl: Seconds until the lock is freed if its holder dies, at least 1. It is renewed every third of that time.
+        wait: Seconds to wait for the lock, first come, first served. None waits forever and 0 does not wait.
+        on_lost: Called with the fence, in the renewer thread, if the lock is lost during the block.
+        label: Identifies the holder in `manage.py raft locks`. Defaults to the host, program and process ID.
+
+    Returns:
+        A context manager for `with` or `async with` that gives a `Fence`. Cancelling a waiting task leaves the queue.
+
+    Raises:
+        LockNotAcquired: The lock did not become free in time.
+        LockLost: The lock was lost. Raised at the end of the block, unless the block raised something else.
+        LockError: This thread or task already holds the lock. Locks are not reentrant.
+        ProposalError: The request failed. Temporary failures are raised only with `wait=0`, and otherwise retried.
+        InsideTransaction: Used inside `atomic()` or inside a command.
+        ImproperlyConfigured: `raftlog.contrib.locks` is not in `INSTALLED_APPS`.
+        ValueError: An argument is out of range.
+    """
+    return semaphore(name, 1, ttl, wait, on_lost=on_lost, label=label)
+
+
+def semaphore(
+    name: str,
+    limit: int,
+    ttl: float = 30.0,
+    wait: float | None = None,
+    *,
+    on_lost: Callable[[Fence], object] | None = None,
+    label: str = "",
+) -> Holding:
+    """Like `lock()`, but admit up to `limit` holders (1 to 10,000) at once. All callers must pass the same limit."""
+    require_app(__name__)
+    # These modules import models, which cannot be loaded while Django is importing this app.
+    from raftlog.contrib.locks.acquire import Wanted
+    from raftlog.contrib.locks.api import Holding
+
+    return Holding(Wanted(name, ttl, wait, limit, on_lost, label))

@@ -1,4 +1,4 @@
-"""The Django app of locks: its tables come with `migrate`, through the log."""
+"""The app configuration for locks. `migrate` creates the tables through the log."""
 
 from django.apps import AppConfig
 

@@ -1,23 +1,20 @@
-"""The commands of locks. They read only their entry and the tables, so all nodes decide alike.
+"""The commands behind locks. They read only their entry and the tables, so all nodes make the same decisions.
 
-A lock is a semaphore with the limit 1. Each attempt to hold it has a random id, its `owner`. So a repeated request
-makes no second claim.
-Commands run on each node's thread that applies the log, one at a time.
+A lock is a semaphore with a limit of 1. Each attempt to acquire it has a random ID, its `owner`, so a repeated request
+does not create a second claim. Commands run one at a time, in the thread that applies the log.
 """
 
 from __future__ import annotations
 
-from typing import Any
-
-from raftlog import command
+from raftlog import CommandContext, command
 from raftlog.contrib.locks.exceptions import LockLost
 from raftlog.contrib.locks.models import Claim, Done, LockClock
 
-KEPT_DONE = 100  # keys of `--once` that are remembered of each lock
+KEPT_DONE = 100  # `--once` keys to remember per lock
 
 
-def tick(ctx: Any) -> int:
-    """Advance the lock clock to this entry, and delete expired claims. Returns its time, in microseconds."""
+def tick(ctx: CommandContext) -> int:
+    """Advance the lock clock to this entry, delete expired claims and return the clock's time in microseconds."""
     clock = LockClock.objects.filter(pk=1).first()
     if clock is None:
         clock = LockClock(pk=1, term=ctx.term, log_time=ctx.log_time, elapsed=0)
@@ -31,7 +28,7 @@ def tick(ctx: Any) -> int:
 
 @command(name="raftlog_locks.acquire", auto_idempotency_key=False)
 def acquire(
-    ctx: Any,
+    ctx: CommandContext,
     *,
     name: str,
     owner: str,
@@ -41,16 +38,16 @@ def acquire(
     label: str = "",
     silent: dict[str, int] | None = None,
 ) -> dict[str, int]:
-    """Hold the lock for `ttl` microseconds, or wait in its queue for `patience` (0: do not wait).
+    """Hold the lock for `ttl` microseconds, or queue for it for `patience` microseconds (not at all if 0).
 
-    A holder that asks again keeps its token; a waiter that asks again keeps its place.
+    A holder that repeats the request keeps its token, and a waiter keeps its place.
 
     Args:
-        silent: claims that the caller saw unchanged for their whole lifetime, by its own clock. Owner -> index of the
-            entry that renewed the claim last. They are deleted, unless they were renewed since.
+        silent: Claims that the caller saw unchanged for their whole lifetime by its own clock, as owner -> index of
+            the last renewal. They are deleted unless they have been renewed since.
 
     Returns:
-        The token (0: not held), the lock clock, and how many wait before this owner.
+        The token (0 if not held), the lock clock, and the number of waiters ahead of this owner.
     """
     now = tick(ctx)
     for other, renewed in sorted((silent or {}).items()):
@@ -70,8 +67,8 @@ def acquire(
 
 
 @command(name="raftlog_locks.renew", auto_idempotency_key=False)
-def renew(ctx: Any, *, ttls: dict[str, int]) -> list[str]:
-    """Hold on for a ttl (microseconds) from now: {owner: ttl}. Returns the owners that still hold."""
+def renew(ctx: CommandContext, *, ttls: dict[str, int]) -> list[str]:
+    """Extend each owner's lock to its ttl (in microseconds) from now. Return the owners that still hold theirs."""
     now = tick(ctx)
     held = Claim.objects.filter(token__isnull=False)
     return [
@@ -82,13 +79,13 @@ def renew(ctx: Any, *, ttls: dict[str, int]) -> list[str]:
 
 
 @command(name="raftlog_locks.release", auto_idempotency_key=False)
-def release(ctx: Any, *, owners: list[str]) -> int:
-    """End claims. A lock that was held goes to the first that waits for it, in the same entry. Returns how many."""
+def release(ctx: CommandContext, *, owners: list[str]) -> int:
+    """Delete claims and return how many. A released lock goes to its first waiter in the same entry."""
     claims = Claim.objects.filter(owner__in=owners)
     freed = set(claims.filter(token__isnull=False).values_list("name", flat=True))
     count = claims.delete()[0]
     for name in sorted(freed):
-        # Only one waiter gets the lock, whatever the limit is. So there are no more holders than before.
+        # Only one waiter gets the lock, whatever the limit is, so the number of holders cannot grow.
         waiting = Claim.objects.filter(name=name, token=None).order_by("ticket")
         if waiting.exists():
             now = tick(ctx)
@@ -100,18 +97,18 @@ def release(ctx: Any, *, owners: list[str]) -> int:
 
 
 @command(name="raftlog_locks.force_release", auto_idempotency_key=False)
-def force_release(ctx: Any, *, name: str, token: int = 0) -> int:
-    """Take a lock away from all its holders, or from the one with this token. Returns how many held it."""
+def force_release(ctx: CommandContext, *, name: str, token: int = 0) -> int:
+    """Revoke a lock from all its holders, or from the one with this token. Return how many lost it."""
     held = Claim.objects.filter(name=name, token__isnull=False)
     return (held.filter(token=token) if token else held).delete()[0]
 
 
 @command(name="raftlog_locks.complete", raises=[LockLost], auto_idempotency_key=False)
-def complete(ctx: Any, *, name: str, owner: str, key: str) -> None:
-    """The holder notes that the step `key` is done. Raises LockLost where it does not hold the lock any more."""
+def complete(ctx: CommandContext, *, name: str, owner: str, key: str) -> None:
+    """Record that the step `key` is done. Raises LockLost if `owner` no longer holds the lock."""
     tick(ctx)
     if not Claim.objects.filter(name=name, owner=owner, token__isnull=False).exists():
-        raise LockLost(f"{name!r} was lost before {key!r} could be noted as done: the next holder does it again")
+        raise LockLost(f"{name!r} was lost before {key!r} could be recorded as done, so the next holder will repeat it")
     if not Done.objects.filter(name=name, key=key).exists():
         Done.objects.create(index=ctx.index, name=name, key=key, at=ctx.now)
     kept = Done.objects.filter(name=name).order_by("-index").values_list("index", flat=True)[:KEPT_DONE]

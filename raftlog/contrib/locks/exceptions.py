@@ -1,23 +1,19 @@
-"""Exceptions of locks. Each docstring says what the exception means to the caller."""
+"""The exceptions that locks raise."""
 
 from raftlog.exceptions import RaftlogError
 
 
 class LockError(RaftlogError):
-    """Base of what locks raise."""
+    """Base class of lock errors. Raised directly if a lock is misused."""
 
 
 class LockNotAcquired(LockError):
-    """The lock could not be acquired within `wait` seconds. Nothing is held; the text says who holds it."""
+    """The lock could not be acquired within `wait` seconds. The message names its holder."""
 
 
 class LockLost(LockError):
-    """The lock is not surely held any more, and another process may hold it: stop the work that it protects."""
-
-
-class AlreadyHeld(LockError):
-    """This thread (or task) holds the lock already, and would wait for itself. Locks are not reentrant."""
+    """The lock may have expired, and another process may hold it. Stop the work that it protects."""
 
 
 class StaleToken(LockError):
-    """A later holder of the lock has been at this resource. The caller has lost the lock, and must change nothing."""
+    """A later holder of the lock has used this resource. The caller has lost the lock and must not change anything."""

@@ -1,7 +1,7 @@
-"""The holder's side of a lock: its token, and how long the lock is surely held.
+"""The holder's side of a lock: its fencing token, and how long the lock is guaranteed to be held.
 
-The lock expires by the lock clock, which is at most a tenth faster than real time. The holder counts by the clock of
-its own machine, from *before* it sent the acquire or the renewal. So it stops well before the lock can expire.
+Locks expire by the lock clock, which runs at most 10% faster than real time. The holder counts on its own clock, from
+*before* it sent the request or renewal, so it stops well before the lock can expire.
 """
 
 from __future__ import annotations
@@ -11,11 +11,15 @@ import threading
 from collections.abc import Callable
 from typing import Any, Final
 
-from raftlog import clock
-from raftlog.contrib.locks.exceptions import LockLost
+from django.db import router, transaction
 
-# Part of the ttl that the holder counts on. The log's clock may run a tenth faster than real time (MAX_STEERING of
-# consensus/log_time.py), which leaves 0.909. The rest is for machines whose clocks do not run at the same speed.
+from raftlog import is_applying
+from raftlog.contrib import require_app
+from raftlog.contrib.locks.exceptions import LockError, LockLost, StaleToken
+from raftlog.runtime import clock
+
+# The fraction of the ttl that the holder relies on. Log time may run 10% faster than real time (MAX_STEERING in
+# consensus/log_time.py), which leaves 0.909. The rest allows for clock drift between hosts.
 SURE: Final = 0.85
 
 
@@ -24,20 +28,25 @@ def microseconds(seconds: float) -> int:
 
 
 class Fence:
-    """A lock that is held. Thread-safe. In a forked child it is not held: it is the parent's."""
+    """A held lock, as given by `with raftlog.lock(…) as fence`. Thread-safe. A forked child does not inherit the lock.
+
+    Attributes:
+        name: The name of the lock.
+        token: The fencing token, which increases with each holder across all hosts. Pass it to the protected resource.
+        ttl: The lock's time to live, in seconds.
+    """
 
     def __init__(
         self, *, name: str, owner: str, token: int, ttl: float, sent_at: float, on_lost: Callable[[Fence], Any] | None
     ) -> None:
         self.name = name
-        self.owner = owner  # a random id of this attempt to hold the lock
-        # Grows from holder to holder, over all hosts. Hand it to the resource that the lock protects.
+        self.owner = owner  # the random ID of this attempt to acquire the lock
         self.token = token
-        self.ttl = ttl  # seconds
+        self.ttl = ttl
         self._guard = threading.Lock()  # protects the next three fields
         self._sure_until = sent_at + ttl * SURE  # by clock.monotonic(); renewed() only moves it forward
-        self._lost = ""  # why the lock was lost, which is final; "": not noticed. Changes: lost(), _remaining()
-        self._on_lost = on_lost  # None: there is no callback, or lost() has called it
+        self._lost = ""  # why the lock was lost, which is final, or "" if no loss has been noticed
+        self._on_lost = on_lost  # reset to None once it has been called
         self._pid = os.getpid()
 
     def __repr__(self) -> str:
@@ -45,7 +54,7 @@ class Fence:
 
     @property
     def remaining(self) -> float:
-        """Seconds for which it is surely held without another renewal. 0.0: it is lost."""
+        """Seconds for which the lock is guaranteed to be held without another renewal, or 0.0 if it is lost."""
         if not self.is_mine:  # a thread of the parent may have held _guard when it forked
             return 0.0
         with self._guard:
@@ -53,6 +62,7 @@ class Fence:
 
     @property
     def is_valid(self) -> bool:
+        """Whether the lock is guaranteed to be held right now."""
         return self.remaining > 0
 
     @property
@@ -61,36 +71,31 @@ class Fence:
         return os.getpid() == self._pid
 
     def check(self) -> None:
-        """Raises LockLost if the lock is not surely held now. It only compares two numbers.
+        """Raise `LockLost` unless the lock is guaranteed to be held right now. This check does no I/O.
 
-        The process may be stopped right after it. So a write that must never happen twice has to check the token, with
-        guard() or in the protected resource.
+        The process could be paused immediately afterwards, so a write that must never happen twice also has to check
+        the token, with `guard()` or in the protected resource.
         """
         if self.is_valid:
             return
-        reason = self._lost if self.is_mine else f"process {self._pid} holds it, and this one is a fork of that"
-        raise LockLost(f"the lock {self.name!r} (token {self.token}) is not held any more: {reason}. Stop its work")
+        reason = self._lost if self.is_mine else f"it belongs to process {self._pid}, from which this one was forked"
+        raise LockLost(f"the lock {self.name!r} (token {self.token}) is no longer held: {reason}. Stop its work")
 
     def guard(self, resource: str) -> None:
-        """check(), and guard(resource, token): call it in the transaction that changes the resource.
-
-        Raises LockLost, StaleToken.
-        """
-        from raftlog.contrib.locks.tables import guard  # its models need Django's apps, a Fence does not
-
+        """Call `check()` and then `locks.guard(resource, token)`, which may raise `LockLost` or `StaleToken`."""
         self.check()
         guard(resource, self.token)
 
-    # For the thread that renews locks (renew.py)
+    # For the renewer thread (renew.py)
 
     def renewed(self, sent_at: float) -> None:
-        """A renewal that was sent at `sent_at` is applied."""
+        """Record that a renewal sent at `sent_at` was applied."""
         with self._guard:
             if self._remaining() > 0:
                 self._sure_until = max(self._sure_until, sent_at + self.ttl * SURE)
 
     def lost(self, reason: str) -> None:
-        """It is not held any more. Calls `on_lost`, once, in the thread that renews locks."""
+        """Mark the lock as lost and call `on_lost`, at most once."""
         with self._guard:
             self._lost = self._lost or reason
             on_lost, self._on_lost = self._on_lost, None
@@ -103,3 +108,39 @@ class Fence:
         if not self._lost and left <= 0:
             self._lost = "it was not renewed in time"
         return 0.0 if self._lost else left
+
+
+def guard(resource: str, token: int) -> None:
+    """Record that the holder of `token` is changing `resource`, unless a later holder already has.
+
+    Call it in the transaction or command that changes the resource, so that the check and the change commit together.
+    The token is stored in a row, so two transactions that pass the check concurrently conflict.
+
+    Args:
+        resource: A name of your choice, of up to 200 characters.
+        token: The holder's fencing token.
+
+    Raises:
+        StaleToken: A newer token has been recorded. Let the exception roll back the transaction.
+        LockError: Called outside both `atomic()` and a command, where nothing could be rolled back.
+        ValueError: The name is too long.
+    """
+    require_app("raftlog.contrib.locks")
+    from raftlog.contrib.locks.models import NAME_LENGTH, NewestToken  # models need the app registry
+
+    if len(resource) > NAME_LENGTH:
+        raise ValueError(f"resource has {len(resource)} characters; the limit is {NAME_LENGTH}: shorten it")
+    alias = router.db_for_write(NewestToken)
+    if not is_applying() and not transaction.get_connection(alias).in_atomic_block:
+        raise LockError(
+            f"guard({resource!r}, …) was called outside a transaction. Move it into the atomic() block on "
+            f"DATABASES[{alias!r}] that changes the resource"
+        )
+    newest = NewestToken.objects.select_for_update().filter(resource=resource).first()
+    if newest is None:
+        NewestToken.objects.create(resource=resource, token=token)
+    elif newest.token > token:
+        late = f"token {token} is older than token {newest.token}, which belongs to a later holder of the lock"
+        raise StaleToken(f"{resource}: {late}. Stop this work, or acquire the lock again")
+    elif newest.token < token:
+        NewestToken.objects.filter(resource=resource).update(token=token)

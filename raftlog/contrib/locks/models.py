@@ -1,7 +1,7 @@
-"""Tables of locks: who holds or waits for which lock, and the clock by which claims expire.
+"""The models behind locks: who holds or waits for each lock, and the clock by which claims expire.
 
-guard() of tables.py writes NewestToken, in its caller's transaction. Only commands.py writes the other tables.
-`Claim.expires_at` is in microseconds of the lock clock, `LockClock.elapsed`, which has no meaning elsewhere.
+guard() writes NewestToken in its caller's transaction. Only commands.py writes the other tables. `Claim.expires_at` is
+in microseconds of the lock clock, `LockClock.elapsed`, which has no meaning elsewhere.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ NAME_LENGTH = 200
 
 
 class LockClock(ReplicatedModel):
-    """One row: the time that has passed while one leader led, by its log time.
+    """A single row that sums the log time that has passed within each leader's term.
 
-    The time between two leaders does not count. A new leader's log time begins at its wall clock, which may be ahead:
-    all locks could expire at once. So this clock is never more than a tenth faster than real time.
+    The time between terms does not count, because a new leader's log time starts at its wall clock, which may be ahead
+    and would expire all locks at once. As a result, this clock never runs more than 10% faster than real time.
     """
 
     # tick() stores the term and log time of its entry, and adds to `elapsed`, which never decreases.
@@ -32,23 +32,23 @@ class LockClock(ReplicatedModel):
 
 
 class Claim(ReplicatedModel):
-    """One attempt to hold a lock, or a place of a semaphore: it waits in the queue, or it holds."""
+    """One attempt to acquire a lock or a semaphore, which is either waiting in the queue or holding it."""
 
-    # Index of the entry that made the claim. The queue is in this order.
+    # The index of the entry that created the claim, which orders the queue.
     ticket: models.BigIntegerField[int, int] = models.BigIntegerField(primary_key=True)
-    # The fencing token: index of the entry by which the lock was given. NULL: it waits.
+    # The fencing token, which is the index of the entry that granted the lock. NULL while waiting.
     token: models.BigIntegerField[int | None, int | None] = models.BigIntegerField(null=True)
     name: models.CharField[str, str] = models.CharField(max_length=NAME_LENGTH, db_index=True)
-    # A random id of the attempt.
+    # The random ID of the attempt.
     owner: models.CharField[str, str] = models.CharField(max_length=100, unique=True)
     label: models.CharField[str, str] = models.CharField(max_length=NAME_LENGTH)
-    # Microseconds from a renewal until the claim ends: while it holds, and while it waits.
+    # Microseconds from a renewal until the claim expires, while holding and while waiting respectively.
     ttl: models.BigIntegerField[int, int] = models.BigIntegerField()
     patience: models.BigIntegerField[int, int] = models.BigIntegerField()
     expires_at: models.BigIntegerField[int, int] = models.BigIntegerField(db_index=True)
-    # Index of the entry that renewed it last.
+    # The index of the entry that last renewed it.
     renewed: models.BigIntegerField[int, int] = models.BigIntegerField()
-    # When it got the lock, or began to wait.
+    # When it acquired the lock or started waiting.
     since: models.DateTimeField[datetime, datetime] = models.DateTimeField()
 
     def __str__(self) -> str:
@@ -56,12 +56,12 @@ class Claim(ReplicatedModel):
 
     @property
     def lifetime(self) -> int:
-        """Microseconds after which it ends without a renewal."""
+        """Microseconds after which the claim expires unless it is renewed."""
         return self.ttl if self.token else self.patience
 
 
 class NewestToken(ReplicatedModel):
-    """The newest fencing token that a protected resource has seen: `locks.guard()` only ever raises it."""
+    """The newest fencing token that a protected resource has seen. `locks.guard()` only ever increases it."""
 
     resource: models.CharField[str, str] = models.CharField(max_length=NAME_LENGTH, primary_key=True)
     token: models.BigIntegerField[int, int] = models.BigIntegerField()
@@ -71,7 +71,7 @@ class NewestToken(ReplicatedModel):
 
 
 class Done(ReplicatedModel):
-    """A step that was done under a lock and must not be done again: `raft lock --once KEY`."""
+    """A step that was completed under a lock and must not be repeated (`raft lock --once KEY`)."""
 
     index: models.BigIntegerField[int, int] = models.BigIntegerField(primary_key=True)
     name: models.CharField[str, str] = models.CharField(max_length=NAME_LENGTH)

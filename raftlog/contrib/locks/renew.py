@@ -1,4 +1,4 @@
-"""One thread of each process renews its locks, notices lost ones, and releases those that could not be released."""
+"""One thread per process renews its locks, detects lost ones and retries failed releases."""
 
 from __future__ import annotations
 
@@ -8,42 +8,42 @@ import os
 import threading
 from typing import Any, Final
 
-from raftlog import clock
 from raftlog.contrib.locks import commands
 from raftlog.contrib.locks.fence import SURE, Fence, microseconds
 from raftlog.exceptions import RaftlogError
 from raftlog.log_fields import log_fields
+from raftlog.runtime import clock
 
 logger = logging.getLogger("raftlog.locks")
 
 RETRY_INTERVAL: Final = 0.2  # seconds after a renewal or release that failed
 LONGEST_WAIT: Final = 2.0  # seconds for the answer to one renewal or release
 SHORTEST_WAIT: Final = 0.2
-ANSWER_GRACE: Final = 1.0  # seconds that a proposal may take beyond its time limit
+ANSWER_GRACE: Final = 1.0  # seconds that a proposal may take beyond its timeout
 
 
-class Keeper:
+class Renewer:
     """The locks of this process. Thread-safe. Its thread starts with the first lock."""
 
     def __init__(self) -> None:
         self._start_over()
 
     def _start_over(self) -> None:
-        """Begin without locks. A forked child does that too, because the locks are its parent's."""
+        """Start without locks. A forked child does this too, because the locks belong to its parent."""
         # Guards every change of the fields below. _renew() and _release() each read `_kept` once without the lock.
         self._changed = threading.Condition()
-        # Owner -> the fence, and when to renew it, by clock.monotonic(). Changes: keep(), forget(), _renew(), _main().
+        # Owner -> the fence and when to renew it, by clock.monotonic().
         self._kept: dict[str, tuple[Fence, float]] = {}
-        # Owner -> when to stop trying to release its claim. Changes: release_later(), _release().
+        # Owner -> when to stop trying to release its claim.
         self._given_up: dict[str, float] = {}
-        # None: this process has had no lock yet, or the thread has died. Changes: _wake(), _main().
+        # None until the first lock, and again if the thread has died.
         self._thread: threading.Thread | None = None
-        # Nothing is proposed before this moment, by clock.monotonic(). Changes: _propose(), after a failure.
+        # After a failure, nothing is proposed before this time, by clock.monotonic().
         self._retry_at = 0.0
         self._pid = os.getpid()
 
     def _condition(self) -> threading.Condition:
-        """The condition of this process. uWSGI forks without running Python's fork hooks."""
+        """Return the condition, after checking for a fork, because uWSGI forks without running Python's hooks."""
         if self._pid != os.getpid():
             self._start_over()
         return self._changed
@@ -60,13 +60,13 @@ class Keeper:
             self._kept.pop(fence.owner, None)
 
     def release_later(self, owner: str, seconds: float) -> None:
-        """Release a claim in the background. After so many seconds it has expired."""
+        """Release a claim in the background, trying for the `seconds` until it expires anyway."""
         with self._condition():
             self._given_up[owner] = clock.monotonic() + seconds
             self._wake()
 
     def flush(self, timeout: float) -> None:
-        """Wait until all given-up claims are released, at most so many seconds: at the end of the process."""
+        """Wait up to `timeout` seconds until all abandoned claims are released. Called when the process exits."""
         with self._condition():
             self._changed.wait_for(lambda: not self._given_up, timeout)
 
@@ -101,7 +101,7 @@ class Keeper:
     def _lose(self, fence: Fence, reason: str) -> None:
         self.forget(fence)
         logger.warning(
-            "the lock %r (token %d) is lost: %s. Stop the work under it. If this happens often, raise its ttl",
+            "the lock %r (token %d) is lost: %s. Stop the work that it protects. If this happens often, raise its ttl",
             fence.name,
             fence.token,
             reason,
@@ -109,15 +109,15 @@ class Keeper:
         )
         try:
             fence.lost(reason)
-        except Exception:  # the project's own callback; the other locks go on
+        except Exception:  # an error in the project's callback must not affect the other locks
             logger.exception(
-                "on_lost of the lock %r failed. Mend that function: the work under the lock may still run",
+                "on_lost of the lock %r failed, so the work that the lock protected may still be running",
                 fence.name,
                 extra=log_fields("receiver_failed", about=f"on_lost of {fence.name}"),
             )
 
     def _due(self) -> dict[str, Fence]:
-        """Locks to renew now: owner -> fence. Once one is due, locks that are due soon go into the same entry."""
+        """Return the fences to renew now, by owner. Once one is due, those that are due soon share its entry."""
         with self._changed:
             now = clock.monotonic()
             if now < self._retry_at or all(at > now for _, at in self._kept.values()):
@@ -127,7 +127,7 @@ class Keeper:
     def _renew(self, due: dict[str, Fence]) -> None:
         sent_at = clock.monotonic()
         ttls = {owner: microseconds(fence.ttl) for owner, fence in due.items()}
-        # A missing answer blocks this thread for ANSWER_GRACE longer. Then there must be time left to report a loss.
+        # A missing answer blocks this thread for another ANSWER_GRACE, which must still leave time to report a loss.
         left = min(fence.remaining for fence in due.values()) - ANSWER_GRACE
         held = self._propose(commands.renew, min(LONGEST_WAIT, left), ttls=ttls)
         if held is None:
@@ -139,7 +139,7 @@ class Keeper:
                     if owner in self._kept:
                         self._kept[owner] = (fence, sent_at + fence.ttl / 3)
             elif owner in self._kept:  # otherwise it was released meanwhile
-                self._lose(fence, "it had expired, or was taken away, when it was renewed")
+                self._lose(fence, "it had expired or been revoked when it was renewed")
 
     def _release(self) -> None:
         with self._changed:
@@ -157,11 +157,11 @@ class Keeper:
             self._changed.notify_all()
 
     def _propose(self, command: Any, timeout: float, **arguments: Any) -> Any:
-        """The command's result. None: the proposal has failed, and the next one waits for RETRY_INTERVAL."""
+        """Return the command's result. If the proposal fails, return None and delay the next by RETRY_INTERVAL."""
         try:
             return command.with_options(timeout=max(timeout, SHORTEST_WAIT)).propose(**arguments)
         except RaftlogError as error:
-            logger.info("%s has failed, and is tried again: %s", command.name, error)
+            logger.info("%s failed and will be retried: %s", command.name, error)
             with self._changed:
                 self._retry_at = clock.monotonic() + RETRY_INTERVAL
             return None
@@ -177,6 +177,6 @@ class Keeper:
                 self._changed.wait(min(moments) - now if moments else None)
 
 
-keeper = Keeper()
-os.register_at_fork(after_in_child=keeper._start_over)
-atexit.register(keeper.flush, LONGEST_WAIT)
+renewer = Renewer()
+os.register_at_fork(after_in_child=renewer._start_over)
+atexit.register(renewer.flush, LONGEST_WAIT)

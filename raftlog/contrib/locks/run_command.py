@@ -1,4 +1,4 @@
-"""Run a shell command while a lock is held: for `raft lock` and `raft only-on-leader`."""
+"""Runs a shell command while holding a lock, for `raft lock` and `raft only-on-leader`."""
 
 from __future__ import annotations
 
@@ -11,33 +11,35 @@ from contextlib import contextmanager, suppress
 from types import FrameType
 from typing import Any, Final
 
-from raftlog import clock
 from raftlog.contrib.locks import supervisor
 from raftlog.contrib.locks.fence import Fence
 from raftlog.contrib.locks.supervisor import LOST
+from raftlog.runtime import clock
 
 NOT_HELD: Final = 75  # exit code: the lock was not free, and the command was not run
 
-# Time between SIGTERM and SIGKILL: this part of the ttl, at most LONGEST_GRACE seconds.
+# The time between SIGTERM and SIGKILL is this fraction of the ttl, but at most LONGEST_GRACE seconds.
 GRACE: Final = 0.2
 LONGEST_GRACE: Final = 10.0
-TELL_INTERVAL: Final = 0.1  # seconds between two messages to the warden
+TELL_INTERVAL: Final = 0.1  # seconds between messages to the supervisor
 
 
 class Stopped(BaseException):
-    """A signal came while this process waited for the lock. Signals.received has its number."""
+    """A signal arrived while this process was waiting for the lock. Signals.received has its number."""
 
 
 class Signals:
-    """Handles SIGTERM, SIGINT and SIGHUP inside its block, in the main thread. Remembers the first, and passes all on
-    to the command that runs. Ctrl-C in a terminal reaches the command by itself.
+    """Handles SIGTERM, SIGINT and SIGHUP inside its block, in the main thread.
+
+    It remembers the first signal and forwards all of them to the running command, except for Ctrl-C in a terminal,
+    which reaches the command directly.
     """
 
     def __init__(self) -> None:
-        self.received = 0  # the first signal that came; 0: none. Changes: _take()
-        self.target: subprocess.Popen[bytes] | None = None  # the running command, or None. Changes: run_under()
+        self.received = 0  # the first signal that arrived, or 0
+        self.target: subprocess.Popen[bytes] | None = None  # the running command, set by run_under()
         self._is_waiting = False  # inside end_waiting()
-        self._before: dict[int, Any] = {}  # signal -> the handler that __exit__ puts back
+        self._before: dict[int, Any] = {}  # signal -> the handler that __exit__ restores
 
     def __enter__(self) -> Signals:
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
@@ -72,10 +74,10 @@ def has_terminal() -> bool:
 
 
 def run_under(fence: Fence, command: Sequence[str], signals: Signals, *, say: Callable[[str], None]) -> int:
-    """Run a command to its end. Returns its exit code; 128 + N if signal N ended it; LOST.
+    """Run a command and return its exit code, 128 + N if signal N killed it, or LOST if the lock was lost.
 
-    The command finds the token in RAFTLOG_FENCE, and the lock's name in RAFTLOG_LOCK. Without a terminal, the command
-    has a process group of its own, so its children end with it. With a terminal, its children are not ended.
+    The command gets the token in RAFTLOG_FENCE and the lock's name in RAFTLOG_LOCK. Without a terminal it runs in its
+    own process group, so its children are terminated with it. With a terminal they are not.
     """
     read_end, write_end = os.pipe()
     os.set_blocking(write_end, False)
@@ -87,7 +89,7 @@ def run_under(fence: Fence, command: Sequence[str], signals: Signals, *, say: Ca
         [sys.executable, "-I", "-S", supervisor.__file__, str(read_end), str(grace), str(int(has_group)), *command],
         env=environment,
         pass_fds=[read_end],
-        # The kernel passes on Ctrl-C in a terminal. _take() does so elsewhere.
+        # In a terminal the kernel forwards Ctrl-C. Otherwise _take() does.
         process_group=0 if has_group else None,
     )
     os.close(read_end)
@@ -104,13 +106,13 @@ def run_under(fence: Fence, command: Sequence[str], signals: Signals, *, say: Ca
     finally:
         signals.target = None
         os.close(write_end)
-    if code == LOST and fence.remaining <= grace + TELL_INTERVAL:  # the warden ends a command while that much is left
-        say(f"the lock {fence.name!r} (token {fence.token}) was lost, so {command[0]} was ended. Try a longer --ttl")
-    return 128 - code if code < 0 else code  # below zero: the warden was killed, and the command with it
+    if code == LOST and fence.remaining <= grace + TELL_INTERVAL:  # the supervisor acts while that much time is left
+        say(f"the lock {fence.name!r} (token {fence.token}) was lost, so {command[0]} was stopped. Try a longer --ttl")
+    return 128 - code if code < 0 else code  # negative if the supervisor was killed, and the command with it
 
 
 def _tell(pipe: int, fence: Fence) -> None:
     remaining = fence.remaining
     line = f"{clock.monotonic() + remaining:.3f}\n" if remaining else "lost\n"
-    with suppress(BlockingIOError, BrokenPipeError):  # the warden is stopped, or has ended: process.wait() shows it
+    with suppress(BlockingIOError, BrokenPipeError):  # the supervisor is paused, or has exited as wait() will show
         os.write(pipe, line.encode())

@@ -1,4 +1,4 @@
-"""Blocking and EventLoop are two ways to wait. With them, one coroutine of api.py serves `with` and `async with`.
+"""Blocking and EventLoop are two ways to wait, which let one coroutine in api.py serve both `with` and `async with`.
 
 fence = at_once(_acquire(Blocking(), wanted))
 fence = await _acquire(EventLoop(), wanted)
@@ -12,13 +12,13 @@ from typing import Any, TypeVar
 
 from asgiref.sync import sync_to_async
 
-from raftlog import clock
+from raftlog.runtime import clock
 
 Result = TypeVar("Result")
 
 
 class Blocking:
-    """Blocks the calling thread. So a coroutine that awaits only these methods never suspends."""
+    """Blocks the calling thread, so a coroutine that awaits only these methods never suspends."""
 
     async def propose(self, command: Any, **arguments: Any) -> Any:
         return command.propose(**arguments)
@@ -31,7 +31,7 @@ class Blocking:
 
 
 class EventLoop:
-    """Leaves the event loop free."""
+    """Waits without blocking the event loop."""
 
     async def propose(self, command: Any, **arguments: Any) -> Any:
         return await command.apropose(**arguments)
@@ -47,10 +47,10 @@ Steps = Blocking | EventLoop
 
 
 def at_once(coroutine: Coroutine[Any, Any, Result]) -> Result:
-    """Run a coroutine over Blocking to its end, without an event loop."""
+    """Run a coroutine that uses Blocking to completion, without an event loop."""
     try:
         coroutine.send(None)
     except StopIteration as ended:
         result: Result = ended.value
         return result
-    raise RuntimeError(f"{coroutine} has awaited something else than Blocking: this is a bug in raftlog")
+    raise RuntimeError(f"{coroutine} awaited something other than Blocking: this is a bug in raftlog")

@@ -1,12 +1,12 @@
-"""The small process between `raft lock` and its command. It ends the command before another process gets the lock.
+"""The process between `raft lock` and its command, which terminates the command before anyone else gets the lock.
 
-It is a script with one thread and no site-packages. Over a pipe, its parent says again and again until when the lock
-is surely held. If the parent is stopped, killed or cut off, no newer moment comes. Then the warden sends SIGTERM to the
-command some seconds before that moment, and SIGKILL at that moment. The clock goes on while the machine sleeps.
+It is a single-threaded script without site-packages. Its parent repeatedly sends it, over a pipe, the deadline until
+which the lock is guaranteed. If the parent is paused, killed or partitioned, the deadline stops advancing, and the
+supervisor sends SIGTERM shortly before it and SIGKILL when it arrives. The clock keeps running while the host sleeps.
 
     supervisor.py PIPE GRACE GROUP COMMAND...
 
-Exit code: the command's; 128 + N where signal N ended it; LOST where the warden did.
+The exit code is the command's, 128 + N if signal N killed it, or LOST if the supervisor terminated it.
 """
 
 import ctypes
@@ -18,7 +18,7 @@ import sys
 import time
 from contextlib import suppress
 
-LOST = 76  # the lock was lost, and the command was ended for it
+LOST = 76  # the command was terminated because the lock was lost
 NOT_STARTED = 127
 PASSED_ON = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
@@ -28,15 +28,15 @@ def now() -> float:
     return time.clock_gettime(_CLOCK)
 
 
-class Moments:
-    """The messages of the parent, which read() takes in. The lock is surely held until `until`, unless `is_lost`."""
+class Deadline:
+    """Reads the parent's messages. The lock is guaranteed until `until`, unless `is_lost` is true."""
 
     def __init__(self, pipe: int) -> None:
         self.pipe = pipe
-        self.is_open = True  # False: the parent has closed the pipe, or has died
+        self.is_open = True  # until the parent closes the pipe or dies
         self.is_lost = False
         self.until = now() + 3600.0  # a placeholder: main() reads the first message before the command starts
-        self._rest = b""  # the beginning of a message whose end was not read yet
+        self._rest = b""  # an incomplete message
 
     def read(self) -> None:
         data = os.read(self.pipe, 65_536)
@@ -52,7 +52,7 @@ class Moments:
 
 
 class Supervisor:
-    """One command. `group`: it has a process group of its own, and the whole group is ended."""
+    """Supervises one command. If `group` is true, it gets its own process group, which is signalled as a whole."""
 
     def __init__(self, command: list[str], grace: float, group: bool) -> None:
         self.grace = grace
@@ -68,18 +68,18 @@ class Supervisor:
                 self.child.send_signal(number)
 
     def pass_on(self, number: int) -> None:
-        """Ctrl-C in a terminal reaches the warden's whole process group. A command in that group has it already."""
+        """Forward a signal, except Ctrl-C to a command in our own process group, which has already received it."""
         with suppress(ProcessLookupError):
             if number != signal.SIGINT or os.getpgid(self.child.pid) != os.getpgrp():
                 self.send(number)
 
-    def look(self, moments: Moments) -> float:
-        """Send the signals that are due. Returns the seconds until the next look."""
+    def look(self, deadline: Deadline) -> float:
+        """Send the signals that are due and return the seconds until the next check."""
         at = now()
         if self.kill_at is None:
-            if moments.is_open and not moments.is_lost and at < moments.until - self.grace:
-                return moments.until - self.grace - at
-            self.kill_at = min(at + self.grace, moments.until)
+            if deadline.is_open and not deadline.is_lost and at < deadline.until - self.grace:
+                return deadline.until - self.grace - at
+            self.kill_at = min(at + self.grace, deadline.until)
             self.send(signal.SIGTERM)
         if at >= self.kill_at:
             self.send(signal.SIGKILL)
@@ -97,7 +97,7 @@ class Supervisor:
 
 
 def die_with_parent() -> None:
-    """On Linux: the kernel sends SIGKILL to the command when the warden is killed."""
+    """On Linux, have the kernel send SIGKILL to the command if the supervisor is killed."""
     signal.pthread_sigmask(signal.SIG_UNBLOCK, PASSED_ON)
     with suppress(OSError, AttributeError):
         ctypes.CDLL(None).prctl(1, signal.SIGKILL)
@@ -108,28 +108,28 @@ def main(pipe: int, grace: float, group: bool, command: list[str]) -> int:
     os.set_blocking(wake_write, False)
     signal.set_wakeup_fd(wake_write, warn_on_full_buffer=False)
     signal.signal(signal.SIGCHLD, lambda *_: None)
-    moments = Moments(pipe)
-    moments.read()
-    # Signals that come while the command starts are kept, and passed on to it afterwards.
+    deadline = Deadline(pipe)
+    deadline.read()
+    # Signals that arrive while the command is starting are held and forwarded afterwards.
     signal.pthread_sigmask(signal.SIG_BLOCK, PASSED_ON)
     try:
         supervisor = Supervisor(command, grace, group)
     except OSError as error:
         sys.stderr.write(f"{command[0]}: {error.strerror}. Check the command's name, its mode, and PATH\n")
         return NOT_STARTED
-    if signal.SIGINT in signal.sigpending():  # it may have come before the command was there
+    if signal.SIGINT in signal.sigpending():  # it may have arrived before the command existed
         supervisor.send(signal.sigwait([signal.SIGINT]))
     for number in PASSED_ON:
         signal.signal(number, lambda received, _: supervisor.pass_on(received))
     signal.pthread_sigmask(signal.SIG_UNBLOCK, PASSED_ON)
     while supervisor.child.poll() is None:
-        timeout = supervisor.look(moments)
-        watched = [wake_read, pipe] if moments.is_open else [wake_read]
+        timeout = supervisor.look(deadline)
+        watched = [wake_read, pipe] if deadline.is_open else [wake_read]
         ready, _, _ = select.select(watched, [], [], max(timeout, 0.0))
         if wake_read in ready:
             os.read(wake_read, 4096)
         if pipe in ready:
-            moments.read()
+            deadline.read()
     return supervisor.exit_code()
 
 

@@ -1,13 +1,6 @@
-"""Numbers without gaps. An invoice has its number if and only if its transaction commits: docs/howto/sequences.md.
+"""Gapless sequences, such as invoice numbers. A number is used if and only if its transaction commits."""
 
-with transaction.atomic():
-    Invoice.objects.create(number=sequences.next_number("invoice"), …)
-"""
+from raftlog.contrib.sequences.api import draw, last_number, next_number, reset
+from raftlog.contrib.sequences.fields import SequenceNumberField
 
-from raftlog.contrib import public_names
-
-__all__, __getattr__ = public_names(
-    __name__,
-    api=("draw", "last_number", "next_number", "reset"),
-    fields=("SequenceNumberField",),
-)
+__all__ = ["SequenceNumberField", "draw", "last_number", "next_number", "reset"]

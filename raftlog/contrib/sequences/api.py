@@ -1,20 +1,20 @@
-"""These functions draw gapless numbers. Each number changes one row, in the caller's transaction or command.
-
-Each function runs on the caller's thread, with that thread's connection.
-"""
+"""Draws gapless numbers. Each number updates one row, in the caller's transaction or command."""
 
 from __future__ import annotations
 
 import datetime
-from typing import Any, Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 from django.db import router, transaction
 from django.db.models import F
 from django.db.transaction import TransactionManagementError
 from django.utils import timezone
 
-from raftlog import is_applying
-from raftlog.contrib.sequences.models import Sequence
+from raftlog import CommandContext, is_applying
+from raftlog.contrib import require_app
+
+if TYPE_CHECKING:
+    from raftlog.contrib.sequences.models import Sequence
 
 MAX_NAME: Final = 100  # characters
 LARGEST: Final = 2**63 - 1
@@ -24,20 +24,20 @@ _PERIODS: Final = {"never": "", "year": "%Y", "month": "%Y-%m", "day": "%Y-%m-%d
 
 
 def next_number(name: str, *, restart: Restart = "never", at: datetime.date | None = None) -> int:
-    """The next number of a sequence, from 1, as part of the open transaction: used if and only if that commits.
+    """Return the next number of a sequence, starting at 1. It is used if and only if the open transaction commits.
 
     Args:
-        name: at most 100 characters, without ":". A new name begins a new sequence.
-        restart: "year", "month" or "day": the numbers begin at 1 with each.
-        at: the date or datetime that says which year, month or day. Default: now, in the current time zone.
+        name: Up to 100 characters, without ":". A new name starts a new sequence.
+        restart: Start again at 1 every "year", "month" or "day".
+        at: The date or datetime that selects the year, month or day. Defaults to now, in the current time zone.
 
     Raises:
-        TransactionManagementError: no transaction is open, or a command is being applied. A command uses draw().
-        TransactionConflict: at the commit, if a concurrent transaction drew from the same sequence. Run it again.
-        ValueError: a wrong name, restart or date.
+        TransactionManagementError: Called outside a transaction, or inside a command, which must use `draw()`.
+        TransactionConflict: Raised at commit if a concurrent transaction drew from the same sequence. Retry it.
+        ValueError: An argument is invalid.
     """
     key = key_of(name, restart, at)
-    using = router.db_for_write(Sequence)
+    using = database()
     if is_applying():
         raise TransactionManagementError(
             f"next_number({name!r}) inside a command, which runs on every node: use sequences.draw(ctx, {name!r})"
@@ -46,44 +46,53 @@ def next_number(name: str, *, restart: Restart = "never", at: datetime.date | No
         shown = "" if using == "default" else repr(using)
         raise TransactionManagementError(
             f"next_number({name!r}) outside a transaction: a number is used if and only if its transaction commits. "
-            f"Put it and what it numbers into one `with transaction.atomic({shown}):`"
+            f"Call it and save the numbered row in one `with transaction.atomic({shown}):` block"
         )
     return _advance(key, using)
 
 
-def draw(ctx: Any, name: str, *, restart: Restart = "never", at: datetime.date | None = None) -> int:
-    """The next number, inside a command. It never conflicts, and is used if and only if the command succeeds.
+def draw(ctx: CommandContext, name: str, *, restart: Restart = "never", at: datetime.date | None = None) -> int:
+    """Return the next number inside a command. It never conflicts, and is used if and only if the command succeeds.
 
-    `ctx` is the command's context. `at` is by default its time, in UTC. Raises as next_number().
+    Takes the command's context and the arguments of `next_number()`, except that `at` defaults to `ctx.now`, in UTC.
+    Raises `ValueError` if an argument is invalid.
     """
-    return _advance(key_of(name, restart, at or ctx.now), router.db_for_write(Sequence))
+    return _advance(key_of(name, restart, at or ctx.now), database())
 
 
 def last_number(name: str, *, restart: Restart = "never", at: datetime.date | None = None) -> int:
-    """The number that was used last, as this host's database has it. 0: none."""
+    """Return the last number used according to this host's database, or 0. Takes the arguments of `next_number()`."""
     key = key_of(name, restart, at)
-    return Sequence.objects.filter(pk=key).values_list("last", flat=True).first() or 0
+    return _model().objects.filter(pk=key).values_list("last", flat=True).first() or 0
 
 
 def reset(
     name: str, last: int = 0, *, restart: Restart = "never", at: datetime.date | None = None, may_repeat: bool = False
 ) -> None:
-    """Set the number that counts as used last: the next one is `last` + 1. Part of the open transaction, if any.
+    """Set the last used number of a sequence, as part of the open transaction if there is one.
 
-    A higher `last` leaves a gap. A lower one would give numbers again, so it raises ValueError without `may_repeat`.
+    Args:
+        name: The name of the sequence.
+        last: The next number will be `last + 1`. Increasing it leaves a gap.
+        restart: As for `next_number()`.
+        at: As for `next_number()`.
+        may_repeat: Allow `last` to decrease, so that numbers are issued again.
+
+    Raises:
+        ValueError: An argument is invalid, or `last` would decrease without `may_repeat`.
     """
     if isinstance(last, bool) or not isinstance(last, int) or not 0 <= last < LARGEST:
         raise ValueError(f"reset({name!r}): last is {last!r}; it must be a whole number from 0 to {LARGEST - 1}")
     key = key_of(name, restart, at)
-    using = router.db_for_write(Sequence)
+    using = database()
     with transaction.atomic(using):
-        row, is_new = Sequence.objects.using(using).select_for_update().get_or_create(pk=key, defaults={"last": last})
+        row, is_new = _model().objects.using(using).select_for_update().get_or_create(pk=key, defaults={"last": last})
         if is_new or row.last == last:
             return
         if last < row.last and not may_repeat:
             raise ValueError(
-                f"reset({name!r}): {row.last} is used, and numbers from {last + 1} on would be given again; if they "
-                "are free, say may_repeat=True"
+                f"reset({name!r}): {row.last} is used, so numbers from {last + 1} would be issued again. If they "
+                "are free, pass may_repeat=True"
             )
         row.last = last
         row.save(update_fields=["last"])
@@ -92,19 +101,32 @@ def reset(
 # The rows
 
 
+def _model() -> type[Sequence]:
+    """Import the model on first use, because Django imports this module before the app registry is ready."""
+    require_app("raftlog.contrib.sequences")
+    from raftlog.contrib.sequences.models import Sequence
+
+    return Sequence
+
+
+def database() -> str:
+    """Return the alias of the database that stores the sequences."""
+    return router.db_for_write(_model())
+
+
 def _advance(key: str, using: str) -> int:
-    """Add one to the row. The UPDATE comes first: outside of retries it takes the cluster's write lock."""
-    rows = Sequence.objects.using(using)
+    """Increment the row. The UPDATE comes first so that, outside of retries, it takes the cluster's write lock."""
+    rows = _model().objects.using(using)
     if rows.filter(pk=key, last__lt=LARGEST).update(last=F("last") + 1):
         return int(rows.values_list("last", flat=True).get(pk=key))
     if rows.filter(pk=key).exists():
-        raise ValueError(f"the sequence {key!r} is at its end: {LARGEST} is used. Go on under another name")
-    # If two transactions begin the same sequence, one of them gets a UniqueConflict, and runs again.
+        raise ValueError(f"the sequence {key!r} is exhausted: {LARGEST} is used. Continue under another name")
+    # If two transactions start the same sequence, one of them gets a UniqueConflict and is retried.
     return rows.create(pk=key, last=1).last
 
 
 def key_of(name: str, restart: str, at: datetime.date | None) -> str:
-    """The primary key of its row. Without `at` the period is today's. Raises ValueError."""
+    """Return the primary key of the sequence's row, for today's period if `at` is None. Raises ValueError."""
     if not isinstance(name, str) or not 0 < len(name) <= MAX_NAME or ":" in name or "\0" in name:
         raise ValueError(f"the sequence's name is {name!r}; it must be text of 1 to {MAX_NAME} characters without ':'")
     if restart not in _PERIODS:

@@ -1,4 +1,4 @@
-"""The Django app of gapless numbers: its table comes with `migrate`, through the log."""
+"""The app configuration for gapless sequences. `migrate` creates the table through the log."""
 
 from django.apps import AppConfig
 

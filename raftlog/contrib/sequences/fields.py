@@ -1,28 +1,30 @@
-"""A model field that draws a number when its row is saved for the first time.
-
-The field draws on the caller's thread, with that thread's connection.
-"""
+"""A model field that draws a number when its row is first saved."""
 
 from __future__ import annotations
 
 import datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from django.db import models, router, transaction
+from django.db import models, transaction
 
 from raftlog.contrib.sequences import api
 from raftlog.contrib.sequences.api import Restart
-from raftlog.contrib.sequences.models import Sequence
+
+# Django's fields are generic only in django-stubs.
+if TYPE_CHECKING:
+    _BigIntegerField = models.BigIntegerField[int | None, int]
+else:
+    _BigIntegerField = models.BigIntegerField
 
 
 class _Drawn:
-    """A number that a field has drawn, as a hook of on_commit(). Django drops the hook at a rollback."""
+    """A drawn number, registered as an on_commit() hook to detect a rollback, at which Django drops the hook."""
 
     def __init__(self, number: int) -> None:
         self.number = number
-        self._is_committed = False  # changes: Django, by calling the hook
-        self._using = router.db_for_write(Sequence)
-        # The hook keeps its position, since the rollback of a savepoint drops only the newest hooks.
+        self._is_committed = False
+        self._using = api.database()
+        # The hook keeps its position, because rolling back a savepoint drops only the newest hooks.
         self._position = len(transaction.get_connection(self._using).run_on_commit)
         transaction.on_commit(self, self._using)
 
@@ -35,22 +37,24 @@ class _Drawn:
         return not (self._is_committed or is_pending)
 
 
-class SequenceNumberField(models.BigIntegerField):
-    """`number = SequenceNumberField("invoice")`: 1, 2, 3, … The first save must be in a transaction.
+class SequenceNumberField(_BigIntegerField):
+    """A field that numbers its rows 1, 2, 3, … without gaps: `number = SequenceNumberField("invoice")`.
 
-    The first save draws the value, unless a fixture or a command with draw() has set one. After a rollback or a
-    conflict the next save draws again, since another row may have got the number.
+    The first save, which must be in a transaction, draws the number unless one is already set, for example by a fixture
+    or `draw()`. After a rollback or a conflict the next save draws again, because another row may have taken it.
+
+    Args:
+        sequence: The name of the sequence.
+        restart: Start again at 1 every "year", "month" or "day". The field is unique by default only with "never".
+        date_field: The model field whose date selects the year, month or day. Defaults to the current date.
+
+    Raises:
+        ValueError: `sequence` or `restart` is invalid.
     """
 
     def __init__(
         self, sequence: str, *args: Any, restart: Restart = "never", date_field: str = "", **kwargs: Any
     ) -> None:
-        """
-        Args:
-            sequence: name of the sequence.
-            restart: "never", "year", "month", "day". Numbers are unique by default only with "never".
-            date_field: the model's field whose date says which year, month or day. Default: now.
-        """
         self.sequence = sequence
         self.restart: Restart = restart
         self.date_field = date_field

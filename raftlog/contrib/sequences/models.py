@@ -1,4 +1,4 @@
-"""One row for each sequence and period: the number that was used last."""
+"""Stores the last used number of each sequence and period."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from raftlog.models import ReplicatedModel
 class Sequence(ReplicatedModel):
     """One counter. Only api.py changes it, in the transaction or the command that draws or resets a number."""
 
-    # "invoice", or "invoice:2026" if it begins anew each year.
+    # "invoice", or "invoice:2026" if it restarts every year.
     key: models.CharField[str, str] = models.CharField(max_length=150, primary_key=True)
     # The next number is one more. Only reset() can lower it or leave a gap.
     last: models.BigIntegerField[int, int] = models.BigIntegerField(default=0)

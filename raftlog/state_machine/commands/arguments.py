@@ -1,7 +1,7 @@
-"""Checks the arguments of a command against its signature, in the process that proposes it.
+"""Validates a command's arguments against its signature, in the process that proposes it.
 
-The caller learns of a mistake before anything is proposed. Defaults are filled in here too. So every node runs the
-command with the same arguments, even if the defaults in its own code differ.
+This reports mistakes before anything is proposed. Defaults are filled in here too, so every node runs the command with
+the same arguments even if its own code has different defaults.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ CHECKED_TYPES: Final = (
     datetime.timedelta,
     uuid.UUID,
 )
-# Annotation -> other types that are accepted for it, beside its subclasses
+# Annotation -> types that are accepted in addition to its subclasses
 _ALSO: Final[dict[type, tuple[type, ...]]] = {float: (int,), Decimal: (int,), list: (tuple,), tuple: (list,)}
-# Annotation -> subclasses that are refused
+# Annotation -> subclasses that are rejected
 _NOT: Final[dict[type, tuple[type, ...]]] = {
     int: (bool,),
     float: (bool,),
@@ -49,18 +49,18 @@ _NOT: Final[dict[type, tuple[type, ...]]] = {
 
 
 class Arguments:
-    """Names, types and defaults of a command's arguments (its first parameter, the context, left out). Any thread."""
+    """The names, types and defaults of a command's parameters, excluding the context. Thread-safe."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self._function = function
         parameters = list(inspect.signature(function).parameters.values())
-        self._refuse_table(parameters)
+        self._check_signature(parameters)
         self._parameters = {parameter.name: parameter for parameter in parameters[1:]}
         self.names = frozenset(self._parameters)
-        # Set by the first check(), since annotations may name later imports. Two threads at once set the same.
+        # Set by the first check(), because annotations may be forward references. Racing threads set the same value.
         self._types: dict[str, tuple[type, ...]] | None = None
 
-    def _refuse_table(self, parameters: list[inspect.Parameter]) -> None:
+    def _check_signature(self, parameters: list[inspect.Parameter]) -> None:
         where = f"@command {self._function.__module__}.{self._function.__qualname__}"
         if iscoroutinefunction(self._function) or inspect.isgeneratorfunction(self._function):
             raise TypeError(f"{where} must be a plain function: it runs in the thread that applies the log")
@@ -71,10 +71,19 @@ class Arguments:
             raise TypeError(f"{where} must take the context first: def {self._function.__name__}(ctx, *, …)")
         for parameter in parameters[1:]:
             if parameter.kind not in (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY):
-                raise TypeError(f"{where}: {parameter} is not possible; name each argument")
+                raise TypeError(f"{where}: {parameter} is not supported; name each argument")
+
+    def by_name(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
+        """Return the arguments of a call by name, which is how the log stores them. Raises InvalidArguments."""
+        if not args:
+            return kwargs
+        try:
+            return inspect.Signature(list(self._parameters.values())).bind_partial(*args, **kwargs).arguments
+        except TypeError as error:
+            raise InvalidArguments(f"{self._function.__name__}: {error}; it takes {self._described()}") from None
 
     def check(self, command: str, given: dict[str, Any]) -> dict[str, Any]:
-        """`given` with defaults filled in. Raises InvalidArguments, which names the argument and its expected type."""
+        """Return `given` with defaults filled in. Raises InvalidArguments."""
         if not given.keys() <= self.names:
             self._refuse_unknown(command, given)
         if self._types is None:
@@ -96,7 +105,7 @@ class Arguments:
         return complete
 
     def accepts(self, names: typing.AbstractSet[str]) -> bool:
-        """Whether the function can be called with the arguments of an entry."""
+        """Return whether the function can be called with these argument names."""
         if names == self.names:
             return True
         missing = self.names - names
@@ -127,18 +136,18 @@ class Arguments:
         holder = types.SimpleNamespace(__annotations__={"value": annotation})
         try:
             return typing.get_type_hints(holder, self._function.__globals__)["value"]
-        except NameError:  # imported for type checkers only: not one of the types that are checked
+        except NameError:  # imported only for type checkers, so not one of CHECKED_TYPES
             return Any
 
 
 def _expected_types(annotation: Any) -> tuple[type, ...] | None:
-    """The types that an annotation allows. None: it names a type that is not checked."""
+    """Return the types that an annotation allows, or None if it includes one that is not checked."""
     if annotation is None:
         return (type(None),)
     origin = typing.get_origin(annotation)
     if origin is typing.Union or origin is types.UnionType:
-        parts = [_expected_types(part) for part in typing.get_args(annotation)]
-        return None if None in parts else tuple(kind for part in parts if part is not None for kind in part)
+        members = [_expected_types(member) for member in typing.get_args(annotation)]
+        return None if None in members else tuple(kind for member in members for kind in member or ())
     if origin is typing.Annotated:
         return _expected_types(typing.get_args(annotation)[0])
     kind = origin if origin in (list, dict, tuple) else annotation

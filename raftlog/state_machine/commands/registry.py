@@ -1,6 +1,6 @@
-"""The functions that entries of the log can name: one for each pair of name and version.
+"""The registry of functions that log entries can call, by name and version.
 
-client/command.py makes them with `@command`, and adds `propose()`.
+`@command` in client/command.py registers them and adds `propose()`.
 """
 
 from __future__ import annotations
@@ -16,14 +16,13 @@ from raftlog.exceptions import PayloadTooLarge
 from raftlog.state_machine import failures
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.commands.arguments import Arguments
-from raftlog.state_machine.commands.context import CommandContext
 from raftlog.state_machine.commands.idempotency_key import IdempotencyName
 
 Function = Callable[..., Any]
 
 
 class CommandFunction:
-    """A function that runs on every node, with the name and version under which entries call it."""
+    """A function that runs on every node, with the name and version that identify it in the log."""
 
     def __init__(
         self,
@@ -36,16 +35,16 @@ class CommandFunction:
         auto_idempotency_key: bool = True,
     ) -> None:
         if not isinstance(version, int) or version < 1:
-            raise TypeError(f"@command {function.__qualname__}: version is {version!r}; count from 1")
+            raise TypeError(f"@command {function.__qualname__}: version must be an integer from 1, not {version!r}")
         self.function = function
         self.version = version
-        # Largest body, encoded; None: RAFTLOG["MAX_COMMAND_BYTES"]
+        # The size limit of the encoded body, or None for RAFTLOG["MAX_COMMAND_BYTES"].
         self.max_bytes = max_bytes
-        # Whether raftlog.middleware.Idempotency gives it a key, made from that of the request (numbered_keys()).
+        # Whether IdempotencyMiddleware derives a key for it from the request's key (see numbered_keys()).
         self.auto_idempotency_key = auto_idempotency_key
         self.arguments = Arguments(function)
         self.raises = failures.declare(raises, f"@command {function.__module__}.{function.__qualname__}")
-        self._name = name  # if "", the first use of `name` sets it, alike in any thread. No other field changes
+        self._name = name  # the only mutable field: if "", `name` fills it in, with the same value in any thread
         self.__name__ = function.__name__
         self.__qualname__ = function.__qualname__
         self.__module__ = function.__module__
@@ -54,7 +53,7 @@ class CommandFunction:
 
     @property
     def name(self) -> str:
-        """The name in the log: given, or the app's label (the module where there is no app) and the function's name."""
+        """The name in the log. Defaults to the app label (or the module, outside an app) and the function name."""
         if not self._name:
             app = apps.get_containing_app_config(self.__module__)
             self._name = f"{app.label if app else self.__module__}.{self.__name__}"
@@ -63,11 +62,8 @@ class CommandFunction:
     def __repr__(self) -> str:
         return f"<Command {self.__module__}.{self.__qualname__} version {self.version}>"
 
-    def __call__(self, ctx: CommandContext, /, *args: Any, **arguments: Any) -> Any:
-        return self.function(ctx, *args, **arguments)
-
     def encode(self, arguments: dict[str, Any], max_bytes: int, key: IdempotencyName | None = None) -> bytes:
-        """The body of an entry. `max_bytes` is the limit where the command has none of its own.
+        """Return the body of an entry. `max_bytes` applies unless the command has its own limit.
 
         Raises InvalidArguments, PayloadTooLarge.
         """
@@ -82,7 +78,7 @@ class CommandFunction:
         if len(body) > limit:
             raise PayloadTooLarge(
                 f"{self.name}: the arguments take {len(body)} bytes, the limit is {limit}; "
-                "propose it in parts, or raise RAFTLOG['MAX_COMMAND_BYTES'] or @command(max_bytes=…)"
+                "split it into smaller commands, or raise RAFTLOG['MAX_COMMAND_BYTES'] or @command(max_bytes=…)"
             )
         return body
 
@@ -91,13 +87,13 @@ class Registry:
     """All commands of a process, by name and version. Thread-safe."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()  # held for each change of both fields; readers do without it
+        self._lock = threading.Lock()  # held to change either field, but not to read them
         self._commands: dict[tuple[str, int], CommandFunction] = {}
-        # Declared before Django's apps were loaded, so that their default names are not known yet.
+        # Commands declared before the app registry was ready, whose default names are not known yet.
         self._unnamed: list[CommandFunction] = []
 
     def add(self, command: CommandFunction) -> None:
-        """Raises TypeError where another function has the same name and version."""
+        """Raises TypeError if another function has the same name and version."""
         with self._lock:
             self._unnamed.append(command)
         if apps.apps_ready:
@@ -115,7 +111,7 @@ class Registry:
         return self._commands.get((name, version))
 
     def known(self) -> list[tuple[str, int]]:
-        """(name, version) of every command that this process can apply, sorted."""
+        """Return the sorted (name, version) pairs of the commands that this process can apply."""
         self._name_all()
         return sorted(self._commands)
 
@@ -124,7 +120,7 @@ class Registry:
             while self._unnamed:
                 command = self._unnamed[-1]
                 other = self._commands.setdefault((command.name, command.version), command)
-                self._unnamed.pop()  # only now: get() must find the command in one of the two fields
+                self._unnamed.pop()  # last, so that get() always finds the command in one of the two fields
                 if other is not command:
                     raise TypeError(
                         f"the command {command.name!r} version {command.version} is declared twice: by {other!r} and "
@@ -136,5 +132,5 @@ registry = Registry()
 
 
 def autodiscover() -> None:
-    """Import the module `commands` of every installed app, as the admin does with `admin`."""
+    """Import the `commands` module of every installed app, as the admin does with `admin`."""
     autodiscover_modules("commands")

@@ -6,7 +6,7 @@ import pytest
 from django.db import IntegrityError, connection, models, transaction
 
 import raftlog
-from raftlog import Change, ChangedRow, Reset
+from raftlog import Change, ChangedRow, FeedReset
 from raftlog.client.command import command
 from raftlog.exceptions import ChangeFeedOff, InsideTransaction
 from raftlog.state_machine.metadata import changes as stored
@@ -162,7 +162,7 @@ def test_a_reader_of_one_table_skips_the_changes_of_others(node):
 def test_since_zero_begins_with_the_first_entry(node):
     operations = [row.operation for row in rows(0)]
     assert "schema" in operations
-    assert not any(isinstance(each, Reset) for each in changes_after(0))
+    assert not any(isinstance(each, FeedReset) for each in changes_after(0))
 
 
 def test_the_feed_is_not_read_inside_a_transaction(node):

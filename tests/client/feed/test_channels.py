@@ -11,7 +11,7 @@ from django.db import OperationalError
 from raftlog import channels
 from raftlog.channels import ChangesConsumer
 from raftlog.client import changes as reading
-from raftlog.client.changes import Change, ChangedRow, Reset
+from raftlog.client.changes import Change, ChangedRow, FeedReset
 from tests.client.feed.models import MODELS, Article, Page
 
 LABELS = {model._meta.label_lower: model for model in MODELS}
@@ -283,7 +283,7 @@ def test_a_browser_gets_a_reset_when_the_log_goes_back(node):
     async def main():
         browser, _ = await subscribed(since=1_000)
         (queue,) = channels._broadcasts[asyncio.get_running_loop()]._queues
-        queue.put_nowait(Reset(500))
+        queue.put_nowait(FeedReset(500))
         assert await browser.receive_json_from(5) == {"type": "reset", "index": 500}
         queue.put_nowait(Change(501, (ChangedRow(Article._meta.db_table, "insert", (7,)),)))
         assert (await browser.receive_json_from(5))["index"] == 501

@@ -7,7 +7,7 @@ import pytest
 from django.db import connection
 
 import raftlog
-from raftlog import Change, Reset
+from raftlog import Change, FeedReset
 from raftlog.client import changes as reading
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.snapshots import make as snapshots
@@ -44,7 +44,7 @@ def test_a_reader_whose_changes_were_pruned_gets_one_reset(any_node):
     for number in range(40):
         Article.objects.create(title=str(number))
     reset, *others = changes_after(start)
-    assert reset == Reset(any_node.machine.last_applied)
+    assert reset == FeedReset(any_node.machine.last_applied)
     assert others == []
     Article.objects.create(title="new")
     [change] = changes_after(reset.index)
@@ -54,7 +54,7 @@ def test_a_reader_whose_changes_were_pruned_gets_one_reset(any_node):
         count, oldest = cursor.fetchone()
     assert 5 <= count <= 12
     # A reader that has seen all pruned changes gets no reset.
-    assert not [each for each in changes_after(oldest - 1) if isinstance(each, Reset)]
+    assert not [each for each in changes_after(oldest - 1) if isinstance(each, FeedReset)]
 
 
 def test_the_feed_has_a_limit_in_bytes(node, monkeypatch):
@@ -66,7 +66,7 @@ def test_the_feed_has_a_limit_in_bytes(node, monkeypatch):
         size, count = cursor.fetchone()
     assert size <= 2_000
     assert count > 5
-    assert isinstance(changes_after(0)[0], Reset)
+    assert isinstance(changes_after(0)[0], FeedReset)
 
 
 def test_the_feed_is_written_in_the_transaction_that_applies_the_entry(node, monkeypatch):
@@ -96,7 +96,7 @@ def test_a_reader_gets_a_reset_after_a_time_without_the_feed(any_node, settings)
     restarted(any_node, settings, 100)
     Article.objects.create(title="cider")
     reset, *others = changes_after(saved)
-    assert isinstance(reset, Reset)
+    assert isinstance(reset, FeedReset)
     assert others == []
     assert changes_after(reset.index) == []
 
@@ -152,8 +152,8 @@ def test_a_reader_gets_one_reset_after_a_snapshot_was_installed(any_node, tmp_pa
     assert header.rows.get("raftlog_change", 0) == 0
     connection.close()
     any_node.call(lambda: snapshots.install_into(machine, tmp_path / "snapshot"))
-    assert list(live) == [Reset(header.index)]
-    assert changes_after(saved) == [Reset(header.index)]
+    assert list(live) == [FeedReset(header.index)]
+    assert changes_after(saved) == [FeedReset(header.index)]
     article = Article.objects.create(title="cider")
     assert [row.pk for change in changes_after(header.index) for row in change.rows] == [article.pk]
     assert [row.pk for change in live for row in change.rows] == [article.pk]
@@ -167,6 +167,6 @@ def test_a_reader_gets_a_reset_when_the_log_belongs_to_another_cluster(node):
     node.settle()
     node.call(lambda: node.machine.apply(another_cluster(node.machine)))
     assert read_applied(connection).cluster_id == "d" * 32
-    assert list(live) == [Reset(node.machine.last_applied)]
-    assert changes_after(saved) == [Reset(node.machine.last_applied)]
+    assert list(live) == [FeedReset(node.machine.last_applied)]
+    assert changes_after(saved) == [FeedReset(node.machine.last_applied)]
     assert changes_after(node.machine.last_applied) == []

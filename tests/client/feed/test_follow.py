@@ -10,7 +10,7 @@ from asgiref.sync import async_to_sync, sync_to_async
 from django.db import connections
 
 import raftlog
-from raftlog import Progress, follow_changes, signals
+from raftlog import FeedProgress, follow_changes, signals
 from raftlog.client import changes as reading
 from raftlog.client import follow as following
 from raftlog.runtime import clock
@@ -60,10 +60,10 @@ def test_a_reader_of_other_tables_gets_progress(node):
         Article.objects.create(title=title)
         written = read_applied(connections["default"]).index
         while (received := next(feed)).index < written:
-            assert isinstance(received, Progress)
-        assert received == Progress(feed.index)
-    # Progress is no change: the iteration still ends after its timeout.
-    assert set(raftlog.changes(feed.index, models=[Page], timeout=0.1, progress=0.02)) >= {Progress(feed.index)}
+            assert isinstance(received, FeedProgress)
+        assert received == FeedProgress(feed.index)
+    # FeedProgress is no change: the iteration still ends after its timeout.
+    assert set(raftlog.changes(feed.index, models=[Page], timeout=0.1, progress=0.02)) >= {FeedProgress(feed.index)}
 
 
 def test_asynchronous_readers_wait_without_a_thread_each(node):
@@ -74,7 +74,7 @@ def test_asynchronous_readers_wait_without_a_thread_each(node):
 
     async def main():
         before = threading.active_count()
-        readers = [asyncio.create_task(read(raftlog.achanges(start, timeout=1.0))) for _ in range(50)]
+        readers = [asyncio.create_task(read(raftlog.changes(start, timeout=1.0))) for _ in range(50)]
         await asyncio.sleep(0.1)
         more = threading.active_count() - before
         await sync_to_async(Article.objects.create)(title="ale")
@@ -90,7 +90,7 @@ def test_an_asynchronous_reader_without_an_index_begins_when_it_is_first_awaited
     Article.objects.create(title="ale")
 
     async def main():
-        feed = raftlog.achanges(timeout=0)
+        feed = raftlog.changes(timeout=0)
         return [change async for change in feed], feed.index
 
     assert async_to_sync(main)() == ([], node.machine.last_applied)

@@ -81,7 +81,7 @@ def test_an_answer_that_was_lost_is_found_by_the_key(nails, table):
     assert asyncio.run(raftlog.aoutcome(key="k", timeout=1)) == 97
     with pytest.raises(OutcomeUnknown, match="with key 'other'"):
         raftlog.outcome(key="other")
-    with pytest.raises(ValueError, match="and not both"):
+    with pytest.raises(ValueError, match="key, not both"):
         raftlog.outcome("x:1", key="k")
     nails.lose_answer = lambda payloads: False
     another_process()

@@ -71,8 +71,8 @@ def generator(ctx):
     [
         (lambda: None, "must take the context first"),
         (lambda *, ctx: None, "must take the context first"),
-        (lambda ctx, *args: None, r"\*args is not possible; name each argument"),
-        (lambda ctx, **options: None, r"\*\*options is not possible"),
+        (lambda ctx, *args: None, r"\*args is not supported; name each argument"),
+        (lambda ctx, **options: None, r"\*\*options is not supported"),
         (coroutine, "must be a plain function"),
         (generator, "must be a plain function"),
     ],

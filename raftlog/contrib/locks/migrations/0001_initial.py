@@ -1,4 +1,4 @@
-"""This migration makes the tables of locks. ../models.py explains the columns."""
+"""Creates the tables for locks. See ../models.py for the columns."""
 
 from django.db import migrations, models
 

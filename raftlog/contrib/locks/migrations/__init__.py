@@ -1,1 +1,1 @@
-"""The migrations that make the tables of locks."""
+"""Migrations of the locks app."""

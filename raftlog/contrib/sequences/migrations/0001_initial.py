@@ -1,4 +1,4 @@
-"""This migration makes the table of gapless numbers. ../models.py explains the columns."""
+"""Creates the table for gapless sequences. See ../models.py for the columns."""
 
 from django.db import migrations, models
 

@@ -1,1 +1,1 @@
-"""The migrations that make the table of gapless numbers."""
+"""Migrations of the sequences app."""

@@ -1,0 +1,83 @@
+"""The names that `raftlog` exports are typed, documented and importable before Django is set up."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import raftlog
+
+ROOT = Path(__file__).parents[1]
+
+# Each line that mypy must reject ends in its error code.
+SAMPLE = """
+from typing import assert_type
+
+import raftlog
+from raftlog.contrib import leader, sequences
+
+
+@raftlog.command
+def buy(ctx: raftlog.CommandContext, item_id: int, *, quantity: int = 1) -> str:
+    return f"{sequences.draw(ctx, 'order')} at {ctx.now}"
+
+
+@raftlog.command(raises=[KeyError])
+def cancel(ctx: raftlog.CommandContext, *, order: str) -> bool:
+    return bool(buy(ctx, 3))
+
+
+@raftlog.only_on_leader(name="report")
+@raftlog.linearizable
+@raftlog.max_staleness(5)
+@raftlog.retry_on_conflict
+@raftlog.idempotent(lambda day: str(day))
+def report(day: int) -> float:
+    return day / 2
+
+
+async def view() -> None:
+    assert_type(await cancel.with_options(timeout=2).apropose(order="a"), bool)
+    async with raftlog.lock("x") as fence, raftlog.linearizable(timeout=1) as index:
+        assert_type(fence.token + index, int)
+
+
+assert_type(buy.propose(item_id=3), str)
+assert_type(report(1), float | None)
+assert_type(leader.run(lambda fence: fence.name), str)
+buy.propose(item_id="3")  # arg-type
+cancel.with_options(timeout=2).propose(order=3)  # arg-type
+raftlog.no_such_name  # attr-defined
+"""
+
+
+def test_mypy_reports_the_mistakes_in_a_project_and_nothing_else(tmp_path):
+    source = SAMPLE + "".join(f"raftlog.{name}\n" for name in raftlog.__all__)
+    (tmp_path / "shop.py").write_text(source)
+    # On PYTHONPATH, mypy treats raftlog as an installed package, which must therefore be marked as typed.
+    ended = subprocess.run(
+        [sys.executable, "-m", "mypy", "--strict", "--config-file=", f"--cache-dir={os.devnull}", "shop.py"],
+        cwd=tmp_path,
+        env=os.environ | {"PYTHONPATH": str(ROOT)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    lines = enumerate(source.splitlines(), 1)
+    expected = [(f"shop.py:{number}", line.partition("  # ")[2]) for number, line in lines if "  # " in line]
+    assert re.findall(r"^(\S+): error: .*\[([\w-]+)\]$", ended.stdout, re.M) == expected, ended.stdout + ended.stderr
+
+
+def test_every_name_can_be_imported_before_django_is_set_up():
+    code = "from raftlog import *; from raftlog.contrib.locks import *; from raftlog.contrib.sequences import *"
+    environment = {name: value for name, value in os.environ.items() if name != "DJANGO_SETTINGS_MODULE"}
+    ended = subprocess.run([sys.executable, "-c", code], cwd=ROOT, env=environment, capture_output=True, check=False)
+    assert ended.returncode == 0, ended.stderr.decode()
+    assert not hasattr(raftlog, "no_such_name")
+
+
+def test_every_name_is_in_the_reference():
+    pages = "".join((ROOT / "docs/reference" / page).read_text() for page in ("api.md", "exceptions.md"))
+    documented = set(re.findall(r"^::: [\w.]+\.(\w+)$", pages, re.M))
+    assert set(raftlog.__all__) - documented == set()
