@@ -49,10 +49,6 @@ class ConfigurationChangeRefused(NotProposed):
     """A membership change was rejected, because it is invalid or another change came first."""
 
 
-class ClocksDisagree(NotProposed):
-    """Log time was not set back, because no majority of the members agrees on the current time."""
-
-
 class PayloadTooLarge(NotProposed):
     """The encoded command exceeds a size limit."""
 
@@ -216,10 +212,6 @@ class SnapshotError(RaftlogError):
     """A database snapshot could not be created, read or installed."""
 
 
-class SnapshotDamaged(SnapshotError):
-    """A snapshot file is corrupt."""
-
-
 # Transport
 
 
@@ -269,10 +261,6 @@ class DatabaseNotAdopted(ApplyStopped):
     def __init__(self, found: str) -> None:
         self.found = found
         super().__init__(f"{found}. To create a cluster from this data, run: manage.py raft init --adopt")
-
-
-class DatabaseLost(ApplyStopped):
-    """The database lacks entries that neither the log nor any other member still has."""
 
 
 class NeedsSnapshot(ApplyStopped):

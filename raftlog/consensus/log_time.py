@@ -18,7 +18,7 @@ from raftlog.consensus import clocks
 from raftlog.consensus.entries import TIME_SET_BACK_PAYLOAD
 from raftlog.consensus.quorum import majority_of
 from raftlog.consensus.server_state import ServerState
-from raftlog.exceptions import ClocksDisagree
+from raftlog.exceptions import NotProposed
 
 # Seconds of correction for each second. Forward, this makes locks expire earlier (contrib/locks/fence.py).
 MAX_STEERING: Final = 0.1
@@ -45,13 +45,13 @@ def next_log_time(state: ServerState, now: float) -> int:
 def set_back(state: ServerState, now: float) -> int:
     """As the leader, set log time back to the majority's time if it is far ahead, by an entry.
 
-    Returns by how many microseconds it went back; 0 if it is right. Raises NotLeader, ClocksDisagree.
+    Returns by how many microseconds it went back; 0 if it is right. Raises NotLeader, NotProposed.
     """
     state.latest_now = now
     leadership = state.must_lead()
     right = set(state.configuration.voters) - leadership.wrong_clocks
     if len(right) < majority_of(len(state.configuration.voters)):
-        raise ClocksDisagree(
+        raise NotProposed(
             f"the clocks of {' and '.join(sorted(leadership.wrong_clocks))} disagree, so the correct log time is "
             "unknown; set those clocks first"
         )

@@ -2,7 +2,7 @@
 
 A client sends a request name, with arguments as plain data. A request may run on any thread, and only "metrics" waits
 for other nodes. A membership change continues after the response, and its progress is shown in the status.
-Changes raise NotLeader, ConfigurationChangeRefused, ClocksDisagree or InvalidEntry.
+Changes raise NotProposed (such as NotLeader or ConfigurationChangeRefused) or InvalidEntry.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ from typing import IO, Any, Final, NamedTuple
 import msgspec
 
 from raftlog.consensus.log_base import LogBase
-from raftlog.exceptions import SnapshotDamaged, SnapshotError
+from raftlog.exceptions import SnapshotError
 from raftlog.snapshots.signing import SIGNATURE_BYTES, check_signed, signature
 from raftlog.state_machine.dispatch import REBUILD_ADVICE
 from raftlog.storage.filesystem import RealFileSystem
@@ -152,13 +152,13 @@ def rename_durably(old: Path, new: Path) -> None:
 
 
 def read_header(path: str | Path) -> SnapshotHeader:
-    """Raises SnapshotError if the file is not a snapshot that this version can read, SnapshotDamaged or OSError."""
+    """Raises SnapshotError if the file is corrupt or is not a snapshot that this version can read, and OSError."""
     encoded, _ = _read_tail(path)
     try:
         return msgspec.msgpack.decode(encoded, type=SnapshotHeader)
     except msgspec.DecodeError as error:
         # The checksum matched, so the file is intact.
-        raise SnapshotDamaged(f"{path} is from another version of raftlog: use that version ({error})") from error
+        raise SnapshotError(f"{path} is from another version of raftlog: use that version ({error})") from error
 
 
 def verify_snapshot(path: str | Path, on_progress: Progress = ignore_progress) -> SnapshotHeader:
@@ -166,7 +166,7 @@ def verify_snapshot(path: str | Path, on_progress: Progress = ignore_progress) -
     header = read_header(path)
     with Path(path).open("rb") as file:
         if digest_content(file, header.content_bytes, on_progress) != header.digest:
-            raise SnapshotDamaged(f"{path} does not match its checksum; {_INSTEAD}")
+            raise SnapshotError(f"{path} does not match its checksum; {_INSTEAD}")
     return header
 
 
@@ -186,5 +186,5 @@ def _read_tail(path: str | Path) -> tuple[bytes, bytes]:
         file.seek(max(0, start - size))
         encoded = file.read(min(size, MAX_HEADER_BYTES))
     if _tail_digest(encoded, signed) != digest:
-        raise SnapshotDamaged(f"{path}: the header does not match its checksum; {_INSTEAD}")
+        raise SnapshotError(f"{path}: the header does not match its checksum; {_INSTEAD}")
     return encoded, signed

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftlog.consensus.raft import Raft
-from raftlog.exceptions import DatabaseLost, DatabaseReplaced, SnapshotError
+from raftlog.exceptions import ApplyStopped, DatabaseReplaced, SnapshotError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.runtime.ports import Outcome
@@ -87,7 +87,7 @@ class Healing:
         """See ports.MaintenanceHooks.
 
         Raises:
-            DatabaseLost, ApplyStopped: no node has the missing entries, or the database is unusable.
+            ApplyStopped: no node has the missing entries, or the database is unusable.
             IdentityMismatch: the database belongs to another cluster.
             DatabaseNotAdopted: the database was never replicated.
         """
@@ -153,9 +153,9 @@ class Healing:
 
 
 def refuse_lost(raft: Raft, last_applied: int) -> None:
-    """Raises DatabaseLost if the database lacks entries that neither this log nor another member has."""
+    """Raises ApplyStopped if the database lacks entries that neither this log nor another member has."""
     if last_applied < raft.log.base.index and set(raft.configuration.servers) <= {raft.node_id}:
-        raise DatabaseLost(
+        raise ApplyStopped(
             f"the database has applied entry {last_applied}, the log begins after entry {raft.log.base.index}, and "
             "no other member has the entries in between. Put back the database that belongs to this log, or a newer "
             "copy of it. Alternatively, create a new cluster from a backup with `manage.py raft restore`"

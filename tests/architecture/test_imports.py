@@ -131,7 +131,7 @@ PUBLIC = {"exceptions", "log_fields", "signals", "models", "middleware", "runtim
 
 
 def test_batteries_use_the_public_api_only():
-    allowed = PUBLIC | set(raftlog.__all__)
+    allowed = PUBLIC | set(raftlog.__all__) | {"runtime"}  # the package itself, for `from raftlog.runtime import clock`
     assert [
         f"{path.relative_to(PACKAGE)}: {name}"
         for path in sorted((PACKAGE / "contrib").rglob("*.py"))

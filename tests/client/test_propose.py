@@ -46,6 +46,22 @@ def test_a_proposal_returns_the_result_and_the_next_read_sees_it(node):
     assert commands.take.propose(name="nail", quantity=2) == 3
 
 
+def test_a_proposal_takes_positional_arguments_if_its_function_does(node):
+    @raftlog.command
+    def subtract(ctx, first: int, second: int = 1, *, third: int = 0) -> int:
+        return first - second - third
+
+    try:
+        assert subtract.propose(10, 3, third=2) == 5
+        assert subtract.with_options(timeout=5).propose(10) == 9
+        with pytest.raises(InvalidArguments, match="too many positional arguments"):
+            subtract.propose(10, 3, 2)
+        with pytest.raises(InvalidArguments, match="multiple values for argument 'first'"):
+            subtract.propose(10, first=3)
+    finally:
+        registry.remove(subtract)
+
+
 @pytest.mark.parametrize(
     ("command", "arguments", "error", "message"),
     [

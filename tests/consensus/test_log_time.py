@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftlog.exceptions import ClocksDisagree, NotLeader
+from raftlog.exceptions import NotLeader, NotProposed
 from tests.consensus.test_clocks import DECADE, HOUR, SECOND, Cluster, set_clock, true_time, with_clocks
 
 
@@ -117,7 +117,7 @@ def test_log_time_is_not_set_back_while_the_clocks_disagree():
     log_time(cluster, "a")
     set_clock(cluster, "b", 0)
     cluster.run(0.2)
-    with pytest.raises(ClocksDisagree, match="the clocks of a and b disagree"):
+    with pytest.raises(NotProposed, match="the clocks of a and b disagree"):
         cluster.do("a", lambda raft: raft.set_log_time_back(cluster.now))
     cluster.rafts["a"].resign(cluster.now, "a test")
     with pytest.raises(NotLeader):

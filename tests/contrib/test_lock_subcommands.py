@@ -113,7 +113,7 @@ def test_a_lost_lock_ends_the_command_and_gives_exit_code_76(lock_node, tmp_path
     assert log.read_text().split()[:2] == ["started", "term"]
     assert took >= 1
     assert row.ttl == 2_000_000  # it is still there: nobody else could have had it
-    assert "was lost, so sh was ended" in errors
+    assert "was lost, so sh was stopped" in errors
 
 
 def test_signals_are_passed_on_to_the_command(lock_node, tmp_path):

@@ -11,6 +11,8 @@ from django.db import connections, models
 from django.http import HttpResponse, JsonResponse
 from django.test import AsyncClient, Client, override_settings
 from django.urls import path
+from django.utils import translation
+from django.utils.translation import trans_real
 
 from raftlog.client.command import command
 from raftlog.exceptions import CommandNotSupported, NotProposed
@@ -174,6 +176,16 @@ def test_a_browser_gets_a_page_that_the_project_can_replace(node, client, tmp_pa
         response = client.post("/write/", headers=HTML)
     assert (response.status_code, response["Retry-After"]) == (503, "1")
     assert response.content == b"<p>Our shop: Nothing was changed. Please try again."
+
+
+def test_the_page_is_translated(node, client, monkeypatch):
+    node.unavailable = True
+    catalog = {"Service temporarily unavailable": "Dienst nicht verfügbar"}
+    monkeypatch.setattr(trans_real.translation("de"), "gettext", lambda text: catalog.get(text, text))
+    with translation.override("de"):
+        page = client.post("/write/", headers=HTML).content.decode()
+    assert '<html lang="de">' in page
+    assert "<h1>Dienst nicht verfügbar</h1>" in page
 
 
 def test_a_session_that_cannot_be_saved_gets_503_instead_of_400(node, client):

@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
-from raftlog.exceptions import DatabaseLost, DiskFull, SnapshotError
+from raftlog.exceptions import ApplyStopped, DiskFull, SnapshotError
 from raftlog.snapshots.compact import LogFile, keep_from, why_compact
 from raftlog.snapshots.heal import refuse_lost
 from tests.snapshots.cluster import SnapshotCluster
@@ -100,5 +100,5 @@ def test_an_only_member_without_its_database_gets_an_error_with_the_ways_out(tmp
         refuse_lost(raft, 0)  # the log can still rebuild the database
         cluster.compact("a")
         refuse_lost(raft, raft.log.base.index)
-        with pytest.raises(DatabaseLost, match="raft restore"):
+        with pytest.raises(ApplyStopped, match="raft restore"):
             refuse_lost(raft, 3)

@@ -9,7 +9,7 @@ from raftlog import conf
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.state import HardState
-from raftlog.exceptions import DatabaseLost, DatabaseReplaced
+from raftlog.exceptions import ApplyStopped, DatabaseReplaced
 from raftlog.node.node import Node
 from raftlog.snapshots.heal import Healing
 from raftlog.storage import open_storage
@@ -32,7 +32,7 @@ def test_a_node_without_its_database_starts_only_if_there_are_other_members(
         node = Node(conf.load_settings(options))
         try:
             if is_refused:
-                with pytest.raises(DatabaseLost, match="raft restore"):
+                with pytest.raises(ApplyStopped, match="raft restore"):
                     node.start()
             else:
                 node.start()

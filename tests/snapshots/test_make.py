@@ -12,7 +12,7 @@ from django.db import connection
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
 from raftlog.consensus.log_base import LogBase
-from raftlog.exceptions import SnapshotDamaged, SnapshotError
+from raftlog.exceptions import SnapshotError
 from raftlog.snapshots import make as snapshots
 from raftlog.snapshots import sqlite
 from raftlog.snapshots.file import TAIL, read_header, verify_snapshot
@@ -120,7 +120,7 @@ def test_a_damaged_snapshot_is_named_and_not_installed(machine, tmp_path):
     content = bytearray(path.read_bytes())
     content[5_000] ^= 1
     path.write_bytes(content)
-    with pytest.raises(SnapshotDamaged, match="snapshot does not match its checksum"):
+    with pytest.raises(SnapshotError, match="snapshot does not match its checksum"):
         snapshots.install_into(machine, path)
     assert names() == ["nut", "screw", "washer"]
     add(machine, "bolt")

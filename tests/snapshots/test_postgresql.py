@@ -12,7 +12,7 @@ from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.node_log import log_for
 from raftlog.consensus.entries import NO_OP_PAYLOAD
 from raftlog.consensus.log_base import LogBase
-from raftlog.exceptions import SnapshotDamaged, SnapshotError
+from raftlog.exceptions import SnapshotError
 from raftlog.snapshots import make as snapshots
 from raftlog.snapshots import postgresql as module
 from raftlog.snapshots.file import verify_snapshot
@@ -191,7 +191,7 @@ def test_a_failed_install_leaves_the_database_as_it_was(database, tmp_path, monk
     content = bytearray((tmp_path / "snapshot").read_bytes())
     content[200] ^= 1
     (tmp_path / "snapshot").write_bytes(content)
-    with pytest.raises(SnapshotDamaged, match="does not match its checksum"):
+    with pytest.raises(SnapshotError, match="does not match its checksum"):
         snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
 
 
