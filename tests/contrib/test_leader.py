@@ -116,7 +116,7 @@ def test_decorators_refuse_coroutine_functions():
             return work()
 
     for function in (work, View()):
-        with pytest.raises(TypeError, match="is a coroutine function. Decorate a synchronous function"):
+        with pytest.raises(TypeError, match=r"is a coroutine function. Decorate a synchronous function"):
             raftlog.only_on_leader(function)
         with pytest.raises(TypeError, match="is a coroutine function"):
             raftlog.retry_on_conflict(function)

@@ -281,7 +281,7 @@ def test_an_error_that_waiting_cannot_mend_is_raised_at_once(lock_node):
 
 
 def test_a_thread_that_asks_twice_for_a_lock_gets_an_error(lock_node):
-    with raftlog.lock("x"), raftlog.lock("y"), pytest.raises(locks.LockError, match="already holds .* 'x'"):
+    with raftlog.lock("x"), raftlog.lock("y"), pytest.raises(locks.LockError, match=r"already holds .* 'x'"):
         hold(wait=5)
 
 
