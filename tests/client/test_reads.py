@@ -188,7 +188,7 @@ def test_an_unfinished_query_makes_no_linearizable_read_stale(node, engine):
 
 def test_linearizable_without_a_leader_or_node_raises_an_error_with_advice(node):
     node.confirms = lambda: (0, "no leader confirmed its leadership in time")
-    with pytest.raises(raftlog.ReadNotConfirmed, match=r"no leader confirmed .* Try again"), raftlog.linearizable():
+    with pytest.raises(raftlog.ReadNotConfirmed, match=r"no leader confirmed .* Retry"), raftlog.linearizable():
         pytest.fail("entered")
     node.unavailable = True
     with pytest.raises(raftlog.NodeUnavailable), raftlog.linearizable():

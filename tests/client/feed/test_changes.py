@@ -167,7 +167,7 @@ def test_since_zero_begins_with_the_first_entry(node):
 
 def test_the_feed_is_not_read_inside_a_transaction(node):
     feed = raftlog.changes(0)
-    with transaction.atomic(), pytest.raises(InsideTransaction, match="leave atomic"):
+    with transaction.atomic(), pytest.raises(InsideTransaction, match="outside atomic"):
         next(feed)
 
 

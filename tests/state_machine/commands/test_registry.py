@@ -90,7 +90,7 @@ def test_exceptions_that_cannot_be_declared_are_refused(kind):
 
 
 def test_a_version_counts_from_one():
-    with pytest.raises(TypeError, match="version is 0"):
+    with pytest.raises(TypeError, match="integer from 1, not 0"):
         Command(lambda ctx: None, version=0)
 
 
