@@ -19,6 +19,7 @@ plugins:
             show_root_full_path: false
             show_source: false
             separate_signature: true
+            show_signature_annotations: true
             members_order: source
             docstring_section_style: list
             docstring_options:
