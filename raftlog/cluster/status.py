@@ -338,7 +338,8 @@ def write_lock_sentence(report: dict[str, Any]) -> str:
     write_lock = report["write_lock"] or {}
     if not write_lock.get("holder"):
         return ""
-    return f"{write_lock['holder']} has the write lock{' for a schema change' if write_lock.get('fence') else ''}."
+    purpose = " for a schema change" if write_lock.get("schema_lock") else ""
+    return f"{write_lock['holder']} has the write lock{purpose}."
 
 
 def snapshot_of(row: dict[str, Any]) -> dict[str, Any] | None:

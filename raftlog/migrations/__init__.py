@@ -1,1 +1,1 @@
-"""The migrations make only the table of IdempotencyKey. state_machine/metadata/tables.py makes raftlog's other tables."""
+"""Migrations create only the table of IdempotencyKey. state_machine/metadata/tables.py creates the others."""

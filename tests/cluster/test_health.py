@@ -8,7 +8,7 @@ import pytest
 from raftlog.cluster.picture import picture
 from raftlog.cluster.status import health, kind_of
 from raftlog.node.live import group, quantiles
-from raftlog.runtime.measures import BUCKETS, Histogram, Versions
+from raftlog.runtime.measures import BUCKETS, Histogram, StageTimer
 
 
 @pytest.mark.parametrize(
@@ -61,23 +61,23 @@ def test_labels_are_drawn_away_from_the_links():
 
 
 def test_marks_count_every_entry_of_a_batch_once():
-    marks = Versions()
-    marks.reached(after=10, index=13, now=1.0)  # entries 11 to 13
-    marks.reached(after=13, index=14, now=2.0)
-    marks.passed(index=13, now=1.5)
-    assert (sum(marks.histogram.counts), round(marks.histogram.total, 3)) == (3, 1.5)
-    marks.passed(index=20, now=2.25)
-    assert sum(marks.histogram.counts) == 4
+    timer = StageTimer()
+    timer.reached(after=10, index=13, now=1.0)  # entries 11 to 13
+    timer.reached(after=13, index=14, now=2.0)
+    timer.passed(index=13, now=1.5)
+    assert (sum(timer.histogram.counts), round(timer.histogram.total, 3)) == (3, 1.5)
+    timer.passed(index=20, now=2.25)
+    assert sum(timer.histogram.counts) == 4
 
 
 def test_entries_that_take_truncated_indices_are_counted():
-    marks = Versions()
-    marks.reached(after=10, index=20, now=1.0)
-    marks.passed(index=20, now=1.5)
-    marks.forget()  # leadership was lost, and the log cut to 12
-    marks.reached(after=12, index=16, now=2.0)
-    marks.passed(index=16, now=2.5)
-    assert sum(marks.histogram.counts) == 10 + 4
+    timer = StageTimer()
+    timer.reached(after=10, index=20, now=1.0)
+    timer.passed(index=20, now=1.5)
+    timer.forget()  # leadership was lost, and the log cut to 12
+    timer.reached(after=12, index=16, now=2.0)
+    timer.passed(index=16, now=2.5)
+    assert sum(timer.histogram.counts) == 10 + 4
 
 
 def test_quantiles_lie_within_the_bucket():

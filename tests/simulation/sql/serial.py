@@ -119,7 +119,8 @@ class _Check:
     def check_refusal(self, index: int, apply_result: ApplyResult, attempt: Attempt) -> None:
         """5. A transaction is refused only if an entry that it could not know of had an effect."""
         if attempt.base >= 0 and not any(attempt.base < other < index for other in self.effective):
-            text = f"entry {index} got {apply_result.kind.name} ({apply_result.reason}), and none came between:\n{attempt.text()}"
+            got = f"{apply_result.kind.name} ({apply_result.reason})"
+            text = f"entry {index} got {got}, and none came between:\n{attempt.text()}"
             raise Violation("refused for a reason", text)
 
     def count_keys(self, attempt: Attempt, index: int) -> None:
