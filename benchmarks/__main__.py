@@ -96,17 +96,17 @@ def measure(cases: dict[str, Case], options: argparse.Namespace) -> Report:
     def tell(text: str) -> None:
         print(f"[{time.monotonic() - started:6.1f} s] {text}", file=sys.stderr, flush=True)
 
-    with tempfile.TemporaryDirectory(prefix="raftlog-bench-", dir=options.dir) as folder:
-        machine = describe(Path(folder))
+    with tempfile.TemporaryDirectory(prefix="raftlog-bench-", dir=options.dir) as directory:
+        machine = describe(Path(directory))
         expected = sum(case.quick_seconds if options.quick else case.seconds for case in cases.values())
         tell(f"{len(cases)} cases, estimated to take {expected:.0f} s")
         for name, case in cases.items():
             tell(f"{name}: {case.text}")
             began = time.monotonic()
-            found, why = attempt(case, options, Path(folder) / name, tell)
+            found, why = attempt(case, options, Path(directory) / name, tell)
             if why and case.by_default:
                 again[name] = why
-                found, why = attempt(case, options, Path(folder) / f"{name}-again", tell)
+                found, why = attempt(case, options, Path(directory) / f"{name}-again", tell)
             if why:
                 failed[name] = why
             rows += found
@@ -118,14 +118,14 @@ def measure(cases: dict[str, Case], options: argparse.Namespace) -> Report:
 
 
 def attempt(
-    case: Case, options: argparse.Namespace, folder: Path, tell: Callable[[str], None]
+    case: Case, options: argparse.Namespace, directory: Path, tell: Callable[[str], None]
 ) -> tuple[list[Row], str]:
     """(the rows of the case, as far as it came; its error, or "")."""
-    folder.mkdir()
+    directory.mkdir()
     rows: list[Row] = []
     given = {name: getattr(options, name) for name in ("quick", "repeats", "seconds", "minutes")}
     try:
-        rows.extend(case.measure(Run(folder=folder, tell=tell, **given)))
+        rows.extend(case.measure(Run(directory=directory, tell=tell, **given)))
     except Exception as error:  # noqa: BLE001 - a case that fails is reported; hours of others are not lost
         tell(f"{case.name} failed: {type(error).__name__}: {error}")
         return rows, f"{type(error).__name__}: {last_line(error)}"

@@ -145,9 +145,9 @@ def _try(run: Run, table: Table, repeat: int, system: System, loads: Sequence[Lo
     """Start the system, and measure all loads that it supports. Returns the failures, which the table notes too."""
     failed: Failures = []
     waiting = list(loads)
-    folder = run.folder / f"{repeat}-{system.name.replace(' ', '-')}{'-again' if again else ''}"
+    directory = run.directory / f"{repeat}-{system.name.replace(' ', '-')}{'-again' if again else ''}"
     try:
-        with system.start(folder, NODES) as target:
+        with system.start(directory, NODES) as target:
             waiting = [load for load in loads if load.has_latencies or isinstance(target, Pipelines)]
             while waiting:
                 load = waiting[0]
@@ -241,7 +241,7 @@ def etcd_check(run: Run) -> Iterator[Row]:
         yield not_measured("etcd check perf", name, "etcd", "per second", why, params)
         return
     try:
-        with etcd.start(run.folder, NODES) as target:
+        with etcd.start(run.directory, NODES) as target:
             assert isinstance(target, EtcdTarget)
             run.note(f"etcdctl check perf --load={load}: {CHECK_SECONDS} s")
             found = throughput(check_perf(target, load))

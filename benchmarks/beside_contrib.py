@@ -22,7 +22,7 @@ APPS = {"locks": locks, "sequences": sequences}
 def contrib(run: Run) -> Iterator[Row]:
     gathered = Gathered(CASE)
     failed: list[Row] = []
-    with started(run.folder, 3, "database", settings_module="benchmarks.contrib.settings") as cluster:
+    with started(run.directory, 3, "database", settings_module="benchmarks.contrib.settings") as cluster:
         for app, module in APPS.items():
             run.note(app)
             try:

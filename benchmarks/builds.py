@@ -31,13 +31,13 @@ FIGURES = {"rate": "a second", "cpu": "CPU, µs", "applications": "applications"
 FIGURES |= {"followers": "followers", "memory": "memory, MiB"}
 
 
-def check_out(commit: str, folder: Path) -> None:
-    """Put the package of `commit` into `folder`, beside today's benchmarks."""
+def check_out(commit: str, directory: Path) -> None:
+    """Put the package of `commit` into `directory`, beside today's benchmarks."""
     archive = subprocess.check_output(["git", "archive", commit, "raftlog"], cwd=ROOT)
-    subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
-    if not (folder / NODE_SETTINGS).exists():  # a build from before the layout changed
-        shutil.copy(ROOT / NODE_SETTINGS, folder / NODE_SETTINGS)
-    (folder / "benchmarks").symlink_to(ROOT / "benchmarks")
+    subprocess.run(["tar", "-x"], input=archive, cwd=directory, check=True)
+    if not (directory / NODE_SETTINGS).exists():  # a build from before the layout changed
+        shutil.copy(ROOT / NODE_SETTINGS, directory / NODE_SETTINGS)
+    (directory / "benchmarks").symlink_to(ROOT / "benchmarks")
 
 
 def start(build: Path, turns: int, loads: list[str]) -> Any:
@@ -71,10 +71,10 @@ def main() -> None:
     parser.add_argument("--pairs", type=int, default=15)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_intermixed_args()
-    with tempfile.TemporaryDirectory(prefix="raftlog-builds-") as folder:
-        check_out(options.commit, Path(folder))
+    with tempfile.TemporaryDirectory(prefix="raftlog-builds-") as directory:
+        check_out(options.commit, Path(directory))
         found, pairs = {}, options.pairs
-        with start(Path(folder), pairs, options.loads) as earlier, start(ROOT, pairs, options.loads) as this:
+        with start(Path(directory), pairs, options.loads) as earlier, start(ROOT, pairs, options.loads) as this:
             for load in options.loads:
                 print(f"measuring {load}", file=sys.stderr)
                 turns = in_turns([earlier, this], pairs)

@@ -108,7 +108,7 @@ class Run:
         quick: measure fewer circumstances, with one repeat.
         repeats: how often each figure is measured.
         seconds: of one measurement.
-        folder: an empty folder on a real file system. It is removed after the case.
+        directory: an empty directory on a real file system. It is removed after the case.
         minutes: of the case "soak".
         tell: shows one line of progress.
     """
@@ -116,7 +116,7 @@ class Run:
     quick: bool
     repeats: int
     seconds: float
-    folder: Path
+    directory: Path
     minutes: float = 30.0
     tell: Callable[[str], None] = lambda text: None
 

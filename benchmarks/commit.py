@@ -29,11 +29,11 @@ def limit(measured: Measured) -> str:
 @case("latency", "one client, one put at a time, beside one message and one sync", seconds=25, quick_seconds=7)
 def latency(run: Run) -> Iterator[Row]:
     gathered = Gathered("latency")
-    with LOG.start(run.folder / "nodes", 3) as target:
+    with LOG.start(run.directory / "nodes", 3) as target:
         for repeat in range(run.repeats):
             run.note(f"one client, repeat {repeat + 1}")
             # The floor of each repeat is measured beside it: the machine's moods meet both.
-            floor = sum(floor_ms(run.folder / "floor", FLOOR_SECONDS))
+            floor = sum(floor_ms(run.directory / "floor", FLOOR_SECONDS))
             measured = closed_loop(target, 1, run.seconds)
             for name, share in QUANTILES:
                 beside = FLOOR if name == "p50" else ""
@@ -52,7 +52,7 @@ def latency(run: Run) -> Iterator[Row]:
 )
 def clients(run: Run) -> Iterator[Row]:
     gathered = Gathered("clients")
-    with LOG.start(run.folder / "nodes", 3) as target:
+    with LOG.start(run.directory / "nodes", 3) as target:
         for repeat in range(run.repeats):
             for count in (1, 16, 64) if run.quick else CLIENTS:
                 run.note(f"{count} clients, repeat {repeat + 1}")
@@ -72,7 +72,7 @@ def clients(run: Run) -> Iterator[Row]:
 )
 def open_rates(run: Run) -> Iterator[Row]:
     gathered = Gathered("open")
-    with LOG.start(run.folder / "nodes", 3) as target:
+    with LOG.start(run.directory / "nodes", 3) as target:
         run.note(f"what {OPEN_CLIENTS} clients in a closed loop reach")
         most = closed_loop(target, OPEN_CLIENTS, run.seconds).per_second
         for repeat in range(run.repeats):
@@ -91,7 +91,7 @@ def open_rates(run: Run) -> Iterator[Row]:
 @case("pipelined", "many puts in flight, from one process and from two", seconds=25, quick_seconds=6)
 def many_at_once(run: Run) -> Iterator[Row]:
     gathered = Gathered("pipelined")
-    with LOG.start(run.folder / "nodes", 3) as target:
+    with LOG.start(run.directory / "nodes", 3) as target:
         for repeat in range(run.repeats):
             for processes in (1,) if run.quick else (1, 2):
                 run.note(f"{processes} processes, repeat {repeat + 1}")
@@ -110,7 +110,7 @@ def many_at_once(run: Run) -> Iterator[Row]:
 )
 def sizes(run: Run) -> Iterator[Row]:
     gathered = Gathered("sizes")
-    with LOG.start(run.folder / "nodes", 3) as target:
+    with LOG.start(run.directory / "nodes", 3) as target:
         for repeat in range(run.repeats):
             for size in (16, 65536) if run.quick else SIZES:
                 run.note(f"{size:,} bytes, repeat {repeat + 1}")
@@ -132,7 +132,7 @@ def sizes(run: Run) -> Iterator[Row]:
 )
 def read_index(run: Run) -> Iterator[Row]:
     gathered = Gathered("read index")
-    with LOG.cluster(run.folder / "nodes", 3) as cluster:
+    with LOG.cluster(run.directory / "nodes", 3) as cluster:
         leader = cluster.wait_for_leader(60)
         follower = next(node for node in cluster if node.node_id != leader)
         for repeat in range(run.repeats):
@@ -159,7 +159,7 @@ def more_nodes(run: Run) -> Iterator[Row]:
     for repeat in range(run.repeats):
         for count in (3, 7) if run.quick else (3, 5, 7):
             run.note(f"{count} nodes, repeat {repeat + 1}")
-            with LOG.cluster(run.folder / f"{count}-{repeat}", count) as cluster:
+            with LOG.cluster(run.directory / f"{count}-{repeat}", count) as cluster:
                 leader = cluster[cluster.wait_for_leader(60)]
                 cluster.wait_all_applied(60)
                 target: RaftlogTarget = LOG.target(leader)

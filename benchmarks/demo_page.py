@@ -34,7 +34,7 @@ def demo_page(run: Run) -> Iterator[Row]:
         return
     gathered = Gathered("demo")
     with patch.dict(os.environ, DJANGO_SETTINGS_MODULE="demo_site.settings"):
-        demo = Demo(run.folder, nodes=7)
+        demo = Demo(run.directory, nodes=7)
     with closing(demo), sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=chromium, args=["--disable-gpu"])
         page = RoomPage(browser, demo.address()).open().page

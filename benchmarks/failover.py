@@ -21,7 +21,7 @@ from raftlog.testing.processes import NodeProcess, ProcessCluster
 
 ROUNDS: Final = 50
 QUICK_ROUNDS: Final = 4
-CALM: Final = 0.3  # seconds of writes before the leader goes
+WARM_UP: Final = 0.3  # seconds of writes before the leader goes
 PERCENTS: Final = (10, 25, 50, 75, 90, 95, 100)
 PAUSE: Final = 0.002  # seconds between two writes: the client is not to compete with the election for the machine
 
@@ -91,22 +91,22 @@ def outages(
 ) -> tuple[list[float], list[float]]:
     """(seconds without writes of each round, seconds of each write while no failure)."""
     found: list[float] = []
-    calm: list[float] = []
+    healthy: list[float] = []
     for number in range(rounds):
         leader = cluster[settle(cluster)]
         survivors = [node for node in cluster if node is not leader]
         prober = Prober(survivors[number % len(survivors)])
         prober.start()
         try:
-            clock.sleep(CALM)
-            calm += prober.latencies()
+            clock.sleep(WARM_UP)
+            healthy += prober.latencies()
             struck = clock.monotonic()
             strike(leader)
             found.append(prober.first_begun_after(struck) - struck)
         finally:
             heal(leader)
             prober.stop()
-    return found, calm
+    return found, healthy
 
 
 def rows(name: str, seconds: list[float], note: str) -> Iterator[Row]:
@@ -128,18 +128,18 @@ def rows(name: str, seconds: list[float], note: str) -> Iterator[Row]:
 )
 def failover(run: Run) -> Iterator[Row]:
     rounds = QUICK_ROUNDS if run.quick else ROUNDS
-    with started(run.folder) as cluster:
+    with started(run.directory) as cluster:
         timeout = next(iter(cluster)).settings.election_timeout
         note = f"{rounds} times; election timeout {1000 * timeout:g} ms"
         run.note(f"the leader is killed {rounds} times")
-        killed, calm = outages(cluster, rounds, lambda leader: leader.kill(), lambda leader: None)
+        killed, healthy = outages(cluster, rounds, lambda leader: leader.kill(), lambda leader: None)
         yield Row(
             "failover",
             "one write through a follower's host, no failure",
             FLOOR,
             {},
             "ms",
-            [round(1000 * quantile(calm, 0.5), 3)],
+            [round(1000 * quantile(healthy, 0.5), 3)],
         )
         yield from rows("first write after a kill", killed, note)
         run.note(f"the leader's host falls silent {rounds} times")

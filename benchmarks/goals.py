@@ -14,7 +14,7 @@ UNHARMED = 0.9  # how much is to be left of what one slow node of three is not t
 
 @dataclasses.dataclass(frozen=True)
 class Judged:
-    """One goal, in words. `is_reached` is None where this run has no figure for it."""
+    """One goal, formatted for display. `is_reached` is None where this run has no figure for it."""
 
     text: str
     goal: str
@@ -23,7 +23,7 @@ class Judged:
     is_reached: bool | None
 
     @property
-    def verdict(self) -> str:
+    def status(self) -> str:
         return NOT_MEASURED if self.is_reached is None else "yes" if self.is_reached else "no"
 
 

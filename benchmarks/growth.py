@@ -55,9 +55,9 @@ def restart(cluster: ProcessCluster, node: NodeProcess) -> tuple[float, float]:
     quick_seconds=40,
 )
 def growth(run: Run) -> Iterator[Row]:
-    floors = [round(1000 * sync_of_a_small_append(run.folder, run.seconds), 4) for _ in range(run.repeats)]
+    floors = [round(1000 * sync_of_a_small_append(run.directory, run.seconds), 4) for _ in range(run.repeats)]
     yield Row("growth", "fdatasync of a small append", FLOOR, {}, "ms", floors)
-    with started(run.folder, **NEVER) as cluster:
+    with started(run.directory, **NEVER) as cluster:
         for entries in QUICK_ENTRIES if run.quick else ENTRIES:
             run.note(f"{entries:,} entries")
             yield from measure(run, cluster, entries)

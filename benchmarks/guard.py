@@ -52,25 +52,25 @@ RATIOS = {
 Parts = dict[str, list[tuple[float, float]]]
 
 
-def measure(folder: Path) -> Parts:
+def measure(directory: Path) -> Parts:
     """The parts of each ratio, of each try. Takes about 12 s on two cores at rest."""
     found: Parts = defaultdict(list)
-    with LOG.cluster(folder / "nodes", 3) as cluster:
+    with LOG.cluster(directory / "nodes", 3) as cluster:
         proposer = cluster[cluster.wait_for_leader(60)].client()
 
         def cpu() -> float:
             return sum(node_cpu(cluster).values()) + time.process_time()
 
         for _ in range(TRIES):
-            for name, above, below in one_try(proposer, folder, cpu):
+            for name, above, below in one_try(proposer, directory, cpu):
                 found[name].append((above, below))
     return dict(found)
 
 
-def one_try(proposer: Proposer, folder: Path, cpu: Callable[[], float]) -> Iterator[tuple[str, float, float]]:
+def one_try(proposer: Proposer, directory: Path, cpu: Callable[[], float]) -> Iterator[tuple[str, float, float]]:
     """The work of threads of this process, beside the floor. `cpu` gives seconds that all processes have used."""
     one = run_blocking([one_by_one(proposer, VALUE_BYTES)], SECONDS)
-    yield "latency", floor_seconds(folder), sorted(one.latencies)[len(one.latencies) // 10]
+    yield "latency", floor_seconds(directory), sorted(one.latencies)[len(one.latencies) // 10]
     thousand_turns = 1000 * turn_seconds()
     before = cpu()
     many = run_blocking([one_by_one(proposer, VALUE_BYTES) for _ in range(16)], SECONDS)
@@ -81,8 +81,8 @@ def one_try(proposer: Proposer, folder: Path, cpu: Callable[[], float]) -> Itera
     yield "pipelined", thousand_turns, (after - between) / stream.count
 
 
-def floor_seconds(folder: Path) -> float:
-    return consumer_round_trip(SECONDS / 4) + sync_of_a_small_append(folder, SECONDS / 4)
+def floor_seconds(directory: Path) -> float:
+    return consumer_round_trip(SECONDS / 4) + sync_of_a_small_append(directory, SECONDS / 4)
 
 
 def turn_seconds() -> float:
@@ -118,8 +118,8 @@ def show(found: Parts, recorded: Mapping[str, float], console: Console) -> None:
     for name, before in recorded.items():
         now = best(found[name])
         tries = " ".join(f"{above / below:.3g}" for above, below in found[name])
-        verdict = "COLLAPSED" if name in fallen else "ok"
-        table.add_row(f"{name}: {RATIOS[name]}", tries, f"{now:.3g}", f"{before:.3g}", f"{now / before:.2f}", verdict)
+        status = "COLLAPSED" if name in fallen else "ok"
+        table.add_row(f"{name}: {RATIOS[name]}", tries, f"{now:.3g}", f"{before:.3g}", f"{now / before:.2f}", status)
     console.print(table)
 
 
@@ -129,8 +129,8 @@ def main() -> int:
     options = parser.parse_args()
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", SETTINGS)
     started = time.monotonic()
-    with tempfile.TemporaryDirectory(prefix="raftlog-guard-") as folder:
-        found = measure(Path(folder))
+    with tempfile.TemporaryDirectory(prefix="raftlog-guard-") as directory:
+        found = measure(Path(directory))
     if options.record:
         rounded = {name: float(f"{best(found[name]):.3g}") for name in RATIOS}
         RECORDED.write_text(json.dumps(rounded, indent=1) + "\n")

@@ -33,7 +33,7 @@ PLANS = [
     Plan("get() by key", "read", 16),
 ]
 QUICK_PLANS = [PLANS[1]]
-CALM = 1.0  # seconds of writes before the server goes
+WARM_UP = 1.0  # seconds of writes before the server goes
 OUTAGE = 20.0  # seconds in which a write must succeed again
 
 
@@ -67,8 +67,8 @@ class Raftlog:
         return ""
 
     @contextmanager
-    def start(self, folder: Path) -> Iterator[RaftlogHosts]:
-        with started(folder, 3, "database", PROPOSAL_TIMEOUT=int(TIMEOUT)) as cluster:
+    def start(self, directory: Path) -> Iterator[RaftlogHosts]:
+        with started(directory, 3, "database", PROPOSAL_TIMEOUT=int(TIMEOUT)) as cluster:
             yield RaftlogHosts(cluster)
 
 
@@ -97,9 +97,9 @@ class Stock:
         return ""
 
     @contextmanager
-    def start(self, folder: Path) -> Iterator[StockHosts]:
-        folder.mkdir()
-        hosts = StockHosts(folder / "stock.sqlite3")
+    def start(self, directory: Path) -> Iterator[StockHosts]:
+        directory.mkdir()
+        hosts = StockHosts(directory / "stock.sqlite3")
         migrate(hosts.application("a"))
         yield hosts
 
@@ -115,7 +115,7 @@ SYSTEMS: tuple[Replicated, ...] = (Raftlog(), PostgreSQL(), MariaDB(), Stock())
     in_quick=False,
 )
 def ha(run: Run) -> Iterator[Row]:
-    run.folder.parent.chmod(0o711)  # the servers of databases run as users of their own, and must get through
+    run.directory.parent.chmod(0o711)  # the servers of databases run as users of their own, and must get through
     gathered = Gathered("ha")
     for system in SYSTEMS:
         if why := system.missing():
@@ -125,7 +125,7 @@ def ha(run: Run) -> Iterator[Row]:
             if system.missing():
                 continue
             run.note(f"{system.name}, repeat {repeat + 1}")
-            with system.start(run.folder / f"{repeat}-{type(system).__name__}") as hosts:
+            with system.start(run.directory / f"{repeat}-{type(system).__name__}") as hosts:
                 for plan in QUICK_PLANS if run.quick else PLANS:
                     measure(run, gathered, system, hosts, plan)
                 if system.name != STOCK:
@@ -159,9 +159,9 @@ def measure(run: Run, gathered: Gathered, system: Replicated, hosts: Hosts, plan
 def lose_a_server(hosts: Hosts) -> float:
     """Milliseconds from the loss of a until a write that b's application began after it is committed."""
     lost: list[float] = []
-    killer = threading.Timer(HEAD_START + CALM, lambda: lost.append(hosts.lose_first()))
+    killer = threading.Timer(HEAD_START + WARM_UP, lambda: lost.append(hosts.lose_first()))
     target = SurvivorTarget(hosts.application("b"), Plan("", "create", 1))
-    measured = merged(run_jobs([Closed(target, 1, CALM + OUTAGE, 0)], killer.start))
+    measured = merged(run_jobs([Closed(target, 1, WARM_UP + OUTAGE, 0)], killer.start))
     killer.join()
     return 1000 * min(ended - lost[0] for begun, ended in measured.records if begun >= lost[0])
 

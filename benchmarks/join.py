@@ -86,8 +86,8 @@ def peak_of(node: NodeProcess) -> float:
     return round(peak_memory(node.pid), 1)
 
 
-def measure(rows: int, seconds: float, folder: Path) -> dict[str, Any]:
-    with started(folder, machine="database", **COMPACTS) as cluster:
+def measure(rows: int, seconds: float, directory: Path) -> dict[str, Any]:
+    with started(directory, machine="database", **COMPACTS) as cluster:
         leader = cluster[cluster.wait_for_leader()]
         fill(leader, 1, rows + 1)
         cluster.wait_all_applied(TIMEOUT)
@@ -101,7 +101,7 @@ def measure(rows: int, seconds: float, folder: Path) -> dict[str, Any]:
         try:
             cluster.wait_for(lambda found: writer.count > 100, 60, "it writes")
             before = writer.rate(seconds)
-            Path(f"/proc/{leader.pid}/clear_refs").write_text("5")  # the peak is taken anew
+            Path(f"/proc/{leader.pid}/clear_refs").write_text("5")  # reset the peak
             giver_before = peak_of(leader)
             count, began = writer.count, clock.monotonic()
             leader.manage("raft", "add", "d", new.address, timeout=TIMEOUT)
@@ -151,7 +151,7 @@ def stamp(line: str) -> float:
 def snapshot(run: Run) -> Iterator[Row]:
     rows = QUICK_ROWS if run.quick else ROWS
     run.note(f"{rows:,} rows")
-    found = measure(rows, min(run.seconds, 3.0), run.folder)
+    found = measure(rows, min(run.seconds, 3.0), run.directory)
     snapshot = snapshot_seconds(found["snapshot"])
     note = f"{rows:,} rows, {found['database_mib']:g} MiB, beside {WRITER_THREADS} threads that write"
 

@@ -194,10 +194,10 @@ def connected(port: int, timeout: float = 15.0) -> ClientConnection:
             clock.sleep(0.05)
 
 
-def sync_of_a_small_append(folder: Path, seconds: float) -> float:
+def sync_of_a_small_append(directory: Path, seconds: float) -> float:
     """Median seconds to write 256 bytes and sync them. The file has its full size before, as a log segment has."""
     files = RealFileSystem()
-    path = str(folder / "floor")
+    path = str(directory / "floor")
     file = files.create(path, FILE_BYTES)
     try:
         file.pwrite(bytes(FILE_BYTES), 0)

@@ -126,7 +126,7 @@ class WorkClient(DjangoClient):
 )
 def locked(run: Run) -> Iterator[Row]:
     gathered = Gathered(CASE)
-    with both_sides(run.folder) as sides:
+    with both_sides(run.directory) as sides:
         for system, host in (("stock SQLite", sides.stock), ("raftlog", sides.leader)):
             run.note(system)
             host.manage("shell", "-v", "0", "-c", FILL)

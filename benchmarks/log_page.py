@@ -60,14 +60,14 @@ class Browser:
 )
 def log_page(run: Run) -> Iterator[Row]:
     entries = 10_000 if run.quick else 100_000
-    for name, seconds in measure(run.folder, entries).items():
+    for name, seconds in measure(run.directory, entries).items():
         milliseconds = [round(1000 * one, 1) for one in seconds]
         yield Row("log page", name, "raftlog", {"entries": entries}, "ms", milliseconds)
 
 
-def measure(folder: Path, entries: int) -> dict[str, list[float]]:
+def measure(directory: Path, entries: int) -> dict[str, list[float]]:
     """Page -> seconds of each request."""
-    with ProcessCluster(1, folder, settings_module="demo_site.settings") as cluster:
+    with ProcessCluster(1, directory, settings_module="demo_site.settings") as cluster:
         cluster.start()
         cluster.wait_for_leader(30)
         cluster.migrate()

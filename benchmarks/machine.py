@@ -38,15 +38,15 @@ class Machine:
         return self.load_before > BUSY * self.cores
 
 
-def describe(folder: Path) -> Machine:
-    """The machine as it is now; `folder` is on the file system that is measured."""
+def describe(directory: Path) -> Machine:
+    """The machine as it is now; `directory` is on the file system that is measured."""
     return Machine(
         cores=len(os.sched_getaffinity(0)),
         model=_field(Path("/proc/cpuinfo"), "model name") or platform.machine(),
         memory_gib=round(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30, 1),
         kernel=f"{platform.system()} {platform.release()}",
-        file_system=file_system(folder),
-        sync_ms=round(1000 * sync_of_a_small_append(folder, SYNC_SECONDS), 3),
+        file_system=file_system(directory),
+        sync_ms=round(1000 * sync_of_a_small_append(directory, SYNC_SECONDS), 3),
         versions=versions(),
         load_before=round(os.getloadavg()[0], 2),
     )
@@ -65,9 +65,9 @@ def versions() -> dict[str, str]:
     return {name: version for name, version in found.items() if version}
 
 
-def file_system(folder: Path) -> str:
-    """The kind of the file system that holds `folder`; "unknown" where the system does not say."""
-    path = os.path.realpath(folder)
+def file_system(directory: Path) -> str:
+    """The kind of the file system that holds `directory`; "unknown" where the system does not say."""
+    path = os.path.realpath(directory)
     best, kind = "", "unknown"
     try:
         lines = Path("/proc/self/mounts").read_text().splitlines()

@@ -64,7 +64,7 @@ class Steps:
         rate = (len(self.writer.acknowledged) - before) / STABILIZATION_PERIOD
         self.rows.append(Row("membership", f"writes with {name}", "raftlog", {}, "per second", [rate]))
 
-    def let_go(self, *names: str) -> None:
+    def stop_nodes(self, *names: str) -> None:
         self.raft("remove", *names, "--noinput")
         for name in names:
             node = self.cluster.nodes.pop(name)
@@ -92,17 +92,17 @@ class Steps:
 )
 def membership(run: Run) -> Iterator[Row]:
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", SETTINGS)
-    with ProcessCluster(1, run.folder, settings_module=SETTINGS) as cluster:
+    with ProcessCluster(1, run.directory, settings_module=SETTINGS) as cluster:
         steps = Steps(cluster, run.tell)
         for names in ("bc", "defg"):
             steps.start(*names)
             addresses = [word for name in names for word in (name, cluster[name].address)]
             steps.raft("add", *addresses)
             steps.stabilize(f"{len(cluster)} nodes")
-        steps.let_go("f", "g")
+        steps.stop_nodes("f", "g")
         steps.stabilize("5 nodes")
         steps.raft("transfer", "b")
-        steps.let_go("b", "e")
+        steps.stop_nodes("b", "e")
         steps.stabilize("3 nodes")
         steps.raft("transfer", "c")
         steps.end()

@@ -26,7 +26,7 @@ COMPACTS_OFTEN = {
 
 @contextmanager
 def started(
-    folder: Path,
+    directory: Path,
     count: int = 3,
     machine: Literal["log", "database"] = "log",
     *,
@@ -51,7 +51,7 @@ def started(
     shared = {"CLUSTER": "bench", "STATE_MACHINE": machine, "PROPOSAL_TIMEOUT": 20, **options}
     with ProcessCluster(
         count,
-        folder,
+        directory,
         settings_module=settings_module,
         command=command,
         options=shared,

@@ -133,8 +133,8 @@ def main(turns: int, loads: list[str]) -> None:
     for is_put, some in itertools.groupby(loads, lambda load: load.startswith("put:")):
         options = {"STATE_MACHINE": "log" if is_put else "database", "PROPOSAL_TIMEOUT": TIMEOUT}
         with (
-            tempfile.TemporaryDirectory(prefix="raftlog-build-") as folder,
-            ProcessCluster(3, Path(folder), settings_module=SETTINGS, options=options) as cluster,
+            tempfile.TemporaryDirectory(prefix="raftlog-build-") as directory,
+            ProcessCluster(3, Path(directory), settings_module=SETTINGS, options=options) as cluster,
         ):
             cluster.start()
             if not is_put:

@@ -38,18 +38,20 @@ DATABASES["default"]["OPTIONS"] = {"init_command": "PRAGMA journal_mode=WAL; PRA
 """
 
 
-def measure(folder: Path, settings: str) -> dict[str, float]:
+def measure(directory: Path, settings: str) -> dict[str, float]:
     """Step -> its seconds."""
-    folder.mkdir(parents=True)
+    directory.mkdir(parents=True)
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
     environment.pop("DJANGO_SETTINGS_MODULE", None)  # manage.py names its own
 
     def run(*arguments: str) -> str:
         command = [sys.executable, *arguments]
-        return subprocess.run(command, cwd=folder, env=environment, check=True, capture_output=True, text=True).stdout
+        return subprocess.run(
+            command, cwd=directory, env=environment, check=True, capture_output=True, text=True
+        ).stdout
 
     run("-m", "django", "startproject", "project", ".")
-    with (folder / "project" / "settings.py").open("a") as file:
+    with (directory / "project" / "settings.py").open("a") as file:
         file.write(settings)
     started = time.perf_counter()
     run("manage.py", "migrate", "-v0")
@@ -67,7 +69,7 @@ def one_voter(run: Run) -> Iterator[Row]:
     gathered = Gathered("one voter")
     for repeat in range(run.repeats):
         for system, settings, beside in (("stock SQLite", STOCK, ""), ("raftlog", OURS, "stock SQLite")):
-            folder = run.folder / f"{system} {repeat}"
-            for name, seconds in measure(folder, settings).items():
+            directory = run.directory / f"{system} {repeat}"
+            for name, seconds in measure(directory, settings).items():
                 gathered.add(name, system, {}, "ms", 1000 * seconds, beside=beside)
     yield from gathered.rows()

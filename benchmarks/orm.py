@@ -45,7 +45,7 @@ def in_turns(run: Run, gathered: Gathered, sides: Sides, plan: Plan, params: dic
 )
 def writers(run: Run) -> Iterator[Row]:
     gathered = Gathered("transactions")
-    with both_sides(run.folder) as sides:
+    with both_sides(run.directory) as sides:
         for _ in range(run.repeats):
             for hosts in (1,) if run.quick else (1, 3):
                 for count in (1, 16) if run.quick else [n for n in WRITERS if n >= hosts]:
@@ -71,7 +71,7 @@ def orm(run: Run) -> Iterator[Row]:
         Plan("get() by key", "read", 4),
     ]
     always = [Plan("bulk_create(1,000)", "bulk", 1), Plan("get() by key", "read", 1)]
-    with both_sides(run.folder) as sides:
+    with both_sides(run.directory) as sides:
         for _ in range(run.repeats):
             for plan in always if run.quick else [*plans, *always]:
                 window = in_turns(run, gathered, sides, plan, {"writers": plan.writers})
@@ -93,7 +93,7 @@ def commands(run: Run) -> Iterator[Row]:
     gathered = Gathered("commands")
     loads = [("one row a command", 1, clients) for clients in ((64,) if run.quick else (1, 16, 64))]
     loads.append((f"{BULK_ROWS} rows a command", BULK_ROWS, 8))
-    with ORM.cluster(run.folder / "nodes", 3) as cluster:
+    with ORM.cluster(run.directory / "nodes", 3) as cluster:
         leader = cluster[cluster.wait_for_leader(60)]
         for repeat in range(run.repeats):
             for name, rows, clients in loads:
@@ -115,7 +115,7 @@ def commands(run: Run) -> Iterator[Row]:
 def reads(run: Run) -> Iterator[Row]:
     gathered = Gathered("reads")
     for leases in (False,) if run.quick else (False, True):
-        with started(run.folder / f"leases {leases}", 3, "database", READ_LEASE=leases) as cluster:
+        with started(run.directory / f"leases {leases}", 3, "database", READ_LEASE=leases) as cluster:
             leader = cluster[cluster.wait_for_leader(60)]
             follower = next(node for node in cluster if node is not leader)
             for repeat in range(run.repeats):

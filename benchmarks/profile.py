@@ -25,7 +25,7 @@ from rich.table import Table
 from benchmarks.loops import closed_loop
 from benchmarks.machine import describe
 from benchmarks.nodes import SETTINGS, TIMEOUT, node_cpu, started
-from benchmarks.report import figure, machine_words
+from benchmarks.report import describe_machine, figure
 from benchmarks.systems.raftlog import LOG
 from benchmarks.threads import Used, by_name, of_process, since, whole
 from benchmarks.transactions import Plan, both_sides
@@ -55,7 +55,7 @@ def main() -> None:
     options = parser.parse_args()
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", SETTINGS)
     with tempfile.TemporaryDirectory(prefix="raftlog-profile-") as name:
-        machine = machine_words(describe(Path(name)))
+        machine = describe_machine(describe(Path(name)))
         shown = list(of_puts(Path(name) / "log", options))
         if options.orm:
             shown += of_transactions(Path(name) / "orm", options.seconds)
@@ -73,9 +73,9 @@ def main() -> None:
     console.print(machine, highlight=False)
 
 
-def of_puts(folder: Path, options: argparse.Namespace) -> Iterator[Shown]:
+def of_puts(directory: Path, options: argparse.Namespace) -> Iterator[Shown]:
     """Entries that no database applies, from clients beside the leader."""
-    with started(folder) as cluster:
+    with started(directory) as cluster:
         leader = cluster[cluster.wait_for_leader(TIMEOUT)]
         for clients in map(int, options.clients.split(",")):
             tell(f"{clients} clients")
@@ -139,9 +139,9 @@ def used_row(name: str, used: Used, count: int) -> Row:
     return [name, f"{1e6 * used.cpu / count:.0f}", f"{1e6 * used.waited / count:.0f}", f"{used.switches / count:.2f}"]
 
 
-def of_transactions(folder: Path, seconds: float) -> Iterator[Shown]:
+def of_transactions(directory: Path, seconds: float) -> Iterator[Shown]:
     """The stages of a `create()` of one writer, and the CPU time of 1 and of 16 writers."""
-    with both_sides(folder) as sides:
+    with both_sides(directory) as sides:
         tell("create()")
         found = sides.stages(sides.run(Plan("create()", "create", 1), seconds, is_traced=True))
         rows = [[stage, f"{ms:.3f}"] for stage, ms in found.items()]
@@ -157,17 +157,17 @@ def of_transactions(folder: Path, seconds: float) -> Iterator[Shown]:
         yield Shown("CPU time of a create(), ms", columns, rows)
 
 
-def flame(cluster: ProcessCluster, leader: NodeProcess, folder: Path, seconds: float) -> None:
+def flame(cluster: ProcessCluster, leader: NodeProcess, directory: Path, seconds: float) -> None:
     """Let py-spy record the leader and one follower, while clients write."""
     program = shutil.which("py-spy")
     if program is None:
         tell("no flame graphs: py-spy is not installed (pip install py-spy)")
         return
-    folder.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(parents=True, exist_ok=True)
     follower = next(node for node in cluster if node is not leader)
     recorders = {}
     for name, node in (("leader", leader), ("follower", follower)):
-        path = folder / f"{name}.svg"
+        path = directory / f"{name}.svg"
         command = [program, "record", "--threads", "-r", str(SAMPLES_A_SECOND), "-d", str(round(seconds))]
         recorders[path] = subprocess.Popen(
             [*command, "-o", str(path), "-p", str(node.pid)], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE

@@ -59,7 +59,7 @@ def figure(value: float | None) -> str:
     return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:,.3g}"
 
 
-def words(params: Mapping[str, Any]) -> str:
+def format_params(params: Mapping[str, Any]) -> str:
     return ", ".join(
         f"{name} {value:,}" if isinstance(value, int) else f"{name} {value}" for name, value in params.items()
     )
@@ -74,7 +74,7 @@ def cells(row: Row, rows: Iterable[Row]) -> list[str]:
     found = ratio(row, rows)
     against = f"{found:.3g} × {row.beside}" if found is not None else ""
     spread = [figure(low), figure(row.median), figure(high)]
-    return [row.name, row.system, words(row.params), row.unit, *spread, against, row.note]
+    return [row.name, row.system, format_params(row.params), row.unit, *spread, against, row.note]
 
 
 def show(report: Report, console: Console) -> None:
@@ -90,13 +90,13 @@ def show(report: Report, console: Console) -> None:
         console.print("[bold]goals[/bold]")
         console.print(_goals(report.goals), "")
     machine = report.machine
-    console.print(machine_words(machine), highlight=False)
+    console.print(describe_machine(machine), highlight=False)
     if machine.was_busy:
         console.print("The machine was busy before the run began: compare ratios, not figures.", style="yellow")
 
 
 def failures(report: Report) -> list[str]:
-    """In words, which cases failed, and which did at first."""
+    """Describe the cases that failed, and those that only passed when retried."""
     lines = [f"{name} failed: {why}" for name, why in report.failed.items()]
     return lines + [
         f"{name} failed once, its figures are of a second run: {why}"
@@ -105,7 +105,7 @@ def failures(report: Report) -> list[str]:
     ]
 
 
-def machine_words(machine: Machine) -> str:
+def describe_machine(machine: Machine) -> str:
     versions = ", ".join(f"{name} {version}" for name, version in machine.versions.items())
     return (
         f"{machine.cores} cores ({machine.model}), {machine.memory_gib:g} GiB, {machine.kernel}, "
@@ -131,7 +131,7 @@ def _goals(goals: list[Judged]) -> Table:
         table.add_column(column)
     for judged in goals:
         style = {True: "green", False: "red", None: "dim"}[judged.is_reached]
-        table.add_row(judged.text, judged.goal, judged.reached, judged.ratio, judged.verdict, style=style)
+        table.add_row(judged.text, judged.goal, judged.reached, judged.ratio, judged.status, style=style)
     return table
 
 

@@ -24,7 +24,7 @@ OURS: Final = "raftlog"
 ROWS: Final = (10_000, 100_000, 1_000_000)
 QUICK_ROWS: Final = (10_000, 100_000)
 COMMITTED: Final = "propose until committed"
-BEYOND: Final = 1_000_000_000  # a key of which create() goes on, so that the keys below can be filled in
+BEYOND: Final = 1_000_000_000  # create() continues from this key, so that the keys below can be filled in
 SETTLE: Final = 5.0  # seconds for the disk, after many rows were written
 TIMEOUT: Final = 600.0  # seconds
 
@@ -65,7 +65,7 @@ class ItemsClient(DjangoClient):
 )
 def rows(run: Run) -> Iterator[Row]:
     gathered = Gathered(CASE)
-    with both_sides(run.folder) as sides:
+    with both_sides(run.directory) as sides:
         fill(sides.leader, BEYOND, BEYOND + 1)
         filled = 0
         for count in QUICK_ROWS if run.quick else ROWS:

@@ -37,7 +37,7 @@ TIMEOUT: Final = 60.0  # seconds
 def scrubber(run: Run) -> Iterator[Row]:
     gathered = Gathered(CASE)
     command = (sys.executable, "-m", "benchmarks.scrubbing")
-    with started(run.folder, command=command) as cluster:
+    with started(run.directory, command=command) as cluster:
         leader = cluster.wait_for_leader(TIMEOUT)
         target = LOG.target(cluster[leader])
         closed_loop(target, CLIENTS, FILL)

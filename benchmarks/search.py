@@ -36,7 +36,7 @@ connection.cursor().executescript({!r}.format(items=Item._meta.db_table))
 @case("search", "save() with a full-text index and without; a search", seconds=70, quick_seconds=15, in_quick=False)
 def search(run: Run) -> Iterator[Row]:
     gathered = Gathered("search")
-    with both_sides(run.folder) as sides:
+    with both_sides(run.directory) as sides:
         on_both(sides, FILL)
         for repeat in range(run.repeats):
             run.note(f"repeat {repeat + 1}")

@@ -82,11 +82,11 @@ def over(pairs: list[dict[bool, float]]) -> list[float]:
     quick_seconds=20,
 )
 def slow_follower(run: Run) -> Iterator[Row]:
-    run.folder.mkdir(parents=True, exist_ok=True)
+    run.directory.mkdir(parents=True, exist_ok=True)
     names = node_names(NODES)
-    disks = Disks(run.folder, names)
+    disks = Disks(run.directory, names)
     with started(
-        run.folder / "nodes", NODES, environments={name: disks.environment(name) for name in names}
+        run.directory / "nodes", NODES, environments={name: disks.environment(name) for name in names}
     ) as cluster:
         leader = cluster.wait_for_leader(TIMEOUT)
         victim = next(name for name in names if name != leader)

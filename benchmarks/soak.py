@@ -38,9 +38,9 @@ MARGIN = 30.0  # seconds around the middle of the run without a kill, so that li
 class App:
     """An application process on the host of `node`."""
 
-    def __init__(self, node: NodeProcess, folder: Path) -> None:
+    def __init__(self, node: NodeProcess, directory: Path) -> None:
         self.name = f"application on {node.node_id}"
-        self.errors = folder / f"application-{node.node_id}.log"
+        self.errors = directory / f"application-{node.node_id}.log"
         self._output: IO[bytes] = self.errors.open("wb")
         self.process = subprocess.Popen(
             [sys.executable, "-m", "benchmarks.soak_client", node.node_id],
@@ -88,7 +88,7 @@ class Soak:
         self.followers = [name for name in cluster.nodes if name != leader]
         self.kills: collections.Counter[str] = collections.Counter()
 
-    def go_on(self) -> None:
+    def keep_going(self) -> None:
         began = clock.monotonic()
         next_sample, next_kill, starts_at = 0.0, KILL_EVERY, 0.0
         killed: str | None = None
@@ -129,14 +129,14 @@ class Soak:
         self.run.note(f"{moment / 60:.2f} min, MiB resident: {', '.join(memory)}")
 
     def rows(self) -> Iterator[Row]:
-        """A verdict for each process and measure."""
-        for (process, measure), verdict in self.samples.verdicts(self.seconds).items():
+        """A trend for each process and measure."""
+        for (process, measure), trend in self.samples.trends(self.seconds).items():
             name, unit, params = f"{measure}, slope", f"{ALLOWED[measure][0]} an hour", {"process": process}
-            if verdict.slope is None:
-                yield Row("soak", name, "raftlog", params, unit, [], note=f"{verdict.word}: {verdict.why}")
+            if trend.slope is None:
+                yield Row("soak", name, "raftlog", params, unit, [], note=f"{trend.word}: {trend.why}")
             else:
-                note = f"{verdict.word}: {verdict.allowed:g} an hour are allowed in the second half of its life"
-                yield Row("soak", name, "raftlog", params, unit, [round(verdict.slope, 2)], note=note)
+                note = f"{trend.word}: {trend.allowed:g} an hour are allowed in the second half of its life"
+                yield Row("soak", name, "raftlog", params, unit, [round(trend.slope, 2)], note=note)
 
 
 def fill(cluster: ProcessCluster, run: Run) -> None:
@@ -156,14 +156,14 @@ def fill(cluster: ProcessCluster, run: Run) -> None:
     by_default=False,
 )
 def soak(run: Run) -> Iterator[Row]:
-    with started(run.folder, machine="database", **COMPACTS_OFTEN) as cluster:
+    with started(run.directory, machine="database", **COMPACTS_OFTEN) as cluster:
         apps: list[App] = []
         try:
             if run.minutes >= FILLS_FROM:
                 fill(cluster, run)
-            apps += [App(node, run.folder) for node in cluster]
+            apps += [App(node, run.directory) for node in cluster]
             found = Soak(cluster, apps, run)
-            found.go_on()
+            found.keep_going()
             counts = collections.Counter[str]()
             for app in apps:
                 said = app.stop()

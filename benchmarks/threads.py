@@ -47,9 +47,9 @@ def of_process(pid: int) -> dict[int, Used]:
     """Thread id -> what it has used since it began. Threads may come and go meanwhile. Raises OSError."""
     found = {}
     for name in os.listdir(f"/proc/{pid}/task"):
-        folder = Path(f"/proc/{pid}/task/{name}")
+        directory = Path(f"/proc/{pid}/task/{name}")
         try:
-            found[int(name)] = parse((folder / "schedstat").read_text(), (folder / "status").read_text())
+            found[int(name)] = parse((directory / "schedstat").read_text(), (directory / "status").read_text())
         except (FileNotFoundError, ProcessLookupError):
             continue  # it has ended since it was listed
     return found

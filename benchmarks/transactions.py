@@ -236,13 +236,17 @@ def stock_application(node: NodeProcess, database: Path) -> NodeProcess:
 
 
 @contextmanager
-def both_sides(folder: Path) -> Iterator[Sides]:
+def both_sides(directory: Path) -> Iterator[Sides]:
     """Run three nodes inside the block, and prepare a database for Django's own backend."""
-    trace = folder / "trace"
+    trace = directory / "trace"
     with started(
-        folder / "nodes", 3, "database", environment={"RAFTLOG_BENCH_APPLY": str(trace)}, PROPOSAL_TIMEOUT=int(TIMEOUT)
+        directory / "nodes",
+        3,
+        "database",
+        environment={"RAFTLOG_BENCH_APPLY": str(trace)},
+        PROPOSAL_TIMEOUT=int(TIMEOUT),
     ) as cluster:
-        yield Sides(cluster, trace, folder / "stock.sqlite3")
+        yield Sides(cluster, trace, directory / "stock.sqlite3")
 
 
 def processes(writers: int) -> list[int]:

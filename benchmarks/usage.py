@@ -33,7 +33,7 @@ Sample = tuple[float, float]  # seconds, value
 
 
 @dataclasses.dataclass(frozen=True)
-class Verdict:
+class Trend:
     """Of one life. `slope`: units an hour, None where it is not judged, and then `why` says why."""
 
     measure: str
@@ -54,16 +54,16 @@ class Verdict:
         return {None: "not judged", True: "bounded", False: "grows"}[self.is_bounded]
 
 
-def judge(measure: str, life: Sequence[Sample], run_seconds: float) -> Verdict:
+def judge(measure: str, life: Sequence[Sample], run_seconds: float) -> Trend:
     """By the rule above. Raises KeyError: there is no such measure."""
     lasted = length(life)
     if lasted < JUDGED_SHARE * run_seconds:
-        return Verdict(measure, why=f"its longest life had {lasted / 60:.1f} of {run_seconds / 60:.1f} minutes")
+        return Trend(measure, why=f"its longest life had {lasted / 60:.1f} of {run_seconds / 60:.1f} minutes")
     middle = life[0][0] + lasted / 2
     last = [sample for sample in life if sample[0] >= middle]
     if len(last) < MIN_SAMPLES:
-        return Verdict(measure, why=f"{len(last)} samples in the second half of its life, {MIN_SAMPLES} are needed")
-    return Verdict(measure, 3600 * slope(last))
+        return Trend(measure, why=f"{len(last)} samples in the second half of its life, {MIN_SAMPLES} are needed")
+    return Trend(measure, 3600 * slope(last))
 
 
 def slope(samples: Sequence[Sample]) -> float:
@@ -131,10 +131,10 @@ def peak_memory(pid: int) -> float:
     return int(fields["VmHWM"].split()[0]) / 1024
 
 
-def disk(folder: Path) -> float:
-    """MiB that the files under `folder` take, as allocated. Files may come and go meanwhile."""
+def disk(directory: Path) -> float:
+    """MiB that the files under `directory` take, as allocated. Files may come and go meanwhile."""
     total = 0
-    for parent, _, names in os.walk(folder):
+    for parent, _, names in os.walk(directory):
         for name in names:
             try:
                 total += os.stat(os.path.join(parent, name)).st_blocks * 512
@@ -150,10 +150,10 @@ class Samples:
         self.lives: dict[tuple[str, str], list[list[Sample]]] = {}
         self._pids: dict[str, int] = {}
 
-    def take(self, moment: float, process: str, pid: int | None, folder: Path | None = None) -> None:
-        """One sample of what runs; what does not run has none, but its `folder` has."""
-        if folder is not None:
-            self.lives.setdefault((process, "disk"), [[]])[-1].append((moment, disk(folder)))
+    def take(self, moment: float, process: str, pid: int | None, directory: Path | None = None) -> None:
+        """One sample of what runs; what does not run has none, but its `directory` has."""
+        if directory is not None:
+            self.lives.setdefault((process, "disk"), [[]])[-1].append((moment, disk(directory)))
         if pid is None:
             return
         try:
@@ -168,7 +168,7 @@ class Samples:
                 lives.append([])
             lives[-1].append((moment, value))
 
-    def verdicts(self, run_seconds: float) -> dict[tuple[str, str], Verdict]:
+    def trends(self, run_seconds: float) -> dict[tuple[str, str], Trend]:
         """Of the longest life of each process."""
         return {
             (process, measure): judge(measure, max(lives, key=length), run_seconds)

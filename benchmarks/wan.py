@@ -66,7 +66,7 @@ def timing(round_trips: RoundTrips) -> dict[str, float]:
 
 
 @contextmanager
-def apart(folder: Path, round_trips: RoundTrips, leader: str, loss: float = 0.0) -> Iterator[ProcessCluster]:
+def apart(directory: Path, round_trips: RoundTrips, leader: str, loss: float = 0.0) -> Iterator[ProcessCluster]:
     """Started nodes with these round trips between them, of which `leader` leads."""
     names = sorted({name for pair in round_trips for name in pair})
     seconds = {frozenset(pair): ms / 1000 for pair, ms in round_trips.items()}
@@ -74,7 +74,7 @@ def apart(folder: Path, round_trips: RoundTrips, leader: str, loss: float = 0.0)
     network = WideAreaNetwork(names, free_ports(2 * len(names)), links)
     try:
         with started(
-            folder,
+            directory,
             len(names),
             node_options=network.node_options(),
             MEMBERS=network.members,
@@ -147,11 +147,11 @@ def loads(run: Run, cluster: ProcessCluster, place: str, floor: tuple[RoundTrips
 )
 def wan(run: Run) -> Iterator[Row]:
     for loss in (0.0, 0.01) if run.quick else (0.0, 0.001, 0.01):
-        with apart(run.folder / f"regions-{loss}", BETWEEN_REGIONS, VIRGINIA, loss) as cluster:
+        with apart(run.directory / f"regions-{loss}", BETWEEN_REGIONS, VIRGINIA, loss) as cluster:
             yield from loads(run, cluster, "regions", (BETWEEN_REGIONS, VIRGINIA), loss)
             if not loss:
                 yield failover(run, cluster)
-    with apart(run.folder / "zones", BETWEEN_ZONES, node_names(3)[0]) as cluster:
+    with apart(run.directory / "zones", BETWEEN_ZONES, node_names(3)[0]) as cluster:
         yield from loads(run, cluster, "zones", (BETWEEN_ZONES, node_names(3)[0]), 0.0)
 
 

@@ -5,4 +5,4 @@ from django.apps import AppConfig
 
 class ContribConfig(AppConfig):
     name = "benchmarks.contrib"
-    label = "bench_batteries"
+    label = "bench_contrib"

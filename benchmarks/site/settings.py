@@ -1,4 +1,4 @@
-"""Settings of the nodes and applications of the benchmarks: those of raftlog.testing, and the app of this folder."""
+"""Settings of the nodes and applications of the benchmarks: those of raftlog.testing, and the app of this directory."""
 
 import json
 import os

@@ -50,8 +50,8 @@ class System(Protocol):
     def missing(self) -> str:
         """The reason why it cannot be measured on this machine. "" if it can."""
 
-    def start(self, folder: Path, nodes: int) -> AbstractContextManager[Target]:
-        """Run its processes inside the block, with their files in `folder`."""
+    def start(self, directory: Path, nodes: int) -> AbstractContextManager[Target]:
+        """Run its processes inside the block, with their files in `directory`."""
 
 
 def find() -> dict[str, System]:

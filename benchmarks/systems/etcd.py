@@ -176,15 +176,15 @@ class Etcd(Launched):
         return what_is_missing(["etcd"], ["grpcio"] if self.protocol == "grpc" else [])
 
     @contextmanager
-    def launch(self, folder: Path, nodes: int) -> Iterator[Running]:
+    def launch(self, directory: Path, nodes: int) -> Iterator[Running]:
         """Members with etcd's own defaults. Raises ServerFailed."""
         clients, peers = addresses(nodes)
         cluster = ",".join(f"{name}=http://{address}" for name, address in peers.items())
-        with Servers(folder) as servers:
+        with Servers(directory) as servers:
             for name in clients:
                 options = {
                     "name": name,
-                    "data-dir": str(folder / name),
+                    "data-dir": str(directory / name),
                     "listen-client-urls": f"http://{clients[name]}",
                     "advertise-client-urls": f"http://{clients[name]}",
                     "listen-peer-urls": f"http://{peers[name]}",

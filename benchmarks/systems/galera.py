@@ -20,8 +20,8 @@ MAX_CONNECTIONS: Final = 200
 class Galera:
     """The servers a, b and c. All of them take writes."""
 
-    def __init__(self, folder: Path, servers: Servers) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path, servers: Servers) -> None:
+        self._directory = directory
         self._servers = servers
         ports = free_ports(9)
         # Host -> ports for replication, for increments, and for a whole copy of the database.
@@ -29,8 +29,8 @@ class Galera:
 
     def begin(self) -> None:
         for host in "abc":
-            give(self._folder / host, USER)
-            data = f"--datadir={self._folder / host}"
+            give(self._directory / host, USER)
+            data = f"--datadir={self._directory / host}"
             install = ["/usr/bin/mariadb-install-db", "--no-defaults", data, "--auth-root-authentication-method=normal"]
             run(as_user(USER, [*install, "--skip-test-db"]))
             self._serve(host)
@@ -48,7 +48,7 @@ class Galera:
         return self._servers.lose("a")
 
     def _socket(self, host: str) -> str:
-        return str(self._folder / host / "socket")
+        return str(self._directory / host / "socket")
 
     def _serve(self, host: str) -> None:
         replication, increments, copies = self._ports[host]
@@ -57,7 +57,7 @@ class Galera:
             f"base_port={replication};ist.recv_addr={HOST}:{increments};gmcast.listen_addr=tcp://{HOST}:{replication}"
         )
         options = {
-            "datadir": self._folder / host,
+            "datadir": self._directory / host,
             "socket": self._socket(host),
             "max-connections": MAX_CONNECTIONS,
             "binlog-format": "ROW",
@@ -107,5 +107,5 @@ class MariaDB:
             return "apt install mariadb-server galera-4 rsync"
         return "apt install libmariadb-dev; pip install mysqlclient" if what_is_missing([], ["mysqlclient"]) else ""
 
-    def start(self, folder: Path) -> AbstractContextManager[Hosts]:
-        return served(Galera, folder)
+    def start(self, directory: Path) -> AbstractContextManager[Hosts]:
+        return served(Galera, directory)

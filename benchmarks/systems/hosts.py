@@ -46,7 +46,7 @@ class Replicated(Protocol):
     def missing(self) -> str:
         """The command that installs what it lacks on this machine. "": it can be measured."""
 
-    def start(self, folder: Path) -> AbstractContextManager[Hosts]:
+    def start(self, directory: Path) -> AbstractContextManager[Hosts]:
         """Run its servers inside the block. The database has the tables of benchmarks.site. Raises ServerFailed."""
 
 
@@ -56,10 +56,10 @@ class Servable(Hosts, Protocol):
 
 
 @contextmanager
-def served(make: Callable[[Path, Servers], Servable], folder: Path) -> Iterator[Hosts]:
+def served(make: Callable[[Path, Servers], Servable], directory: Path) -> Iterator[Hosts]:
     """Run the servers inside the block. Their database has the tables. Raises ServerFailed."""
-    with Servers(folder) as servers:
-        hosts = make(folder, servers)
+    with Servers(directory) as servers:
+        hosts = make(directory, servers)
         hosts.begin()
         migrate(hosts.application("a"))
         yield hosts
@@ -98,8 +98,8 @@ def as_user(user: str, command: Sequence[str]) -> list[str]:
     return ["/usr/bin/setpriv", f"--reuid={user}", f"--regid={user}", "--init-groups", "--pdeathsig=KILL", *command]
 
 
-def give(folder: Path, user: str) -> None:
-    """Make the folder, for this user if root runs the benchmark."""
-    folder.mkdir(parents=True)
+def give(directory: Path, user: str) -> None:
+    """Make the directory, for this user if root runs the benchmark."""
+    directory.mkdir(parents=True)
     if not os.geteuid():
-        shutil.chown(folder, user)
+        shutil.chown(directory, user)

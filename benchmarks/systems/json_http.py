@@ -12,7 +12,7 @@ class Refused(Exception):
 
 
 class JsonConnection:
-    """Raises Refused, OSError or http.client.HTTPException; the next request connects anew."""
+    """Raises Refused, OSError or http.client.HTTPException; the next request reconnects."""
 
     def __init__(self, address: str, timeout: float = 20.0) -> None:
         host, port = address.rsplit(":", 1)

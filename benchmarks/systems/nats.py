@@ -145,15 +145,15 @@ class Nats(Launched):
         return why
 
     @contextmanager
-    def launch(self, folder: Path, nodes: int) -> Iterator[Running]:
+    def launch(self, directory: Path, nodes: int) -> Iterator[Running]:
         """Raises ServerFailed."""
         import nats.errors
 
         clients, routes = addresses(nodes)
-        with Servers(folder) as servers:
+        with Servers(directory) as servers:
             for name, client in clients.items():
-                config = folder / f"{name}.conf"
-                config.write_text(_config(name, client, routes, folder / name, self.syncs_always))
+                config = directory / f"{name}.conf"
+                config.write_text(_config(name, client, routes, directory / name, self.syncs_always))
                 servers.start(name, [str(shutil.which("nats-server")), "-c", str(config)])
             found: list[str] = []
 
@@ -166,9 +166,9 @@ class Nats(Launched):
             yield Running(NatsTarget(places), servers, followers)
 
 
-def _config(name: str, client: str, routes: Mapping[str, str], folder: Path, syncs_always: bool) -> str:
+def _config(name: str, client: str, routes: Mapping[str, str], directory: Path, syncs_always: bool) -> str:
     """JSON is read by nats-server as its own format is. `routes`: where each server finds the others, by name."""
-    store: dict[str, Any] = {"store_dir": str(folder)}
+    store: dict[str, Any] = {"store_dir": str(directory)}
     if syncs_always:
         store["sync_interval"] = "always"
     config = {
@@ -188,9 +188,9 @@ def _config(name: str, client: str, routes: Mapping[str, str], folder: Path, syn
 
 def _knows_sync_interval() -> bool:
     """Whether the server accepts the option: asked, not told from its version. Raises ServerFailed."""
-    with tempfile.TemporaryDirectory() as folder:
-        config = Path(folder) / "asked.conf"
-        config.write_text(_config("a", f"{HOST}:1", {"a": f"{HOST}:2"}, Path(folder) / "a", True))
+    with tempfile.TemporaryDirectory() as directory:
+        config = Path(directory) / "asked.conf"
+        config.write_text(_config("a", f"{HOST}:1", {"a": f"{HOST}:2"}, Path(directory) / "a", True))
         command = [str(shutil.which("nats-server")), "-t", "-c", str(config)]
         asked = subprocess.run(command, capture_output=True, text=True, timeout=20, check=False)
     if asked.returncode != 0 and "sync_interval" not in asked.stdout + asked.stderr:

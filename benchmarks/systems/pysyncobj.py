@@ -47,14 +47,14 @@ class Job(msgspec.Struct):
     address: str
     others: list[str]
     port: int  # of its application
-    folder: str
+    directory: str
     batches: bool
 
 
 class Question(msgspec.Struct, array_like=True):
     """ "put", "get", "status", or "pipeline" (then `value` is as long as a put's, and `seconds` says for how long)."""
 
-    verb: str
+    operation: str
     key: str = ""
     value: bytes = b""
     seconds: float = 0.0
@@ -141,15 +141,15 @@ class PySyncObj(Launched):
         return what_is_missing(packages=["pysyncobj"])
 
     @contextmanager
-    def launch(self, folder: Path, nodes: int) -> Iterator[Running]:
+    def launch(self, directory: Path, nodes: int) -> Iterator[Running]:
         """Raises ServerFailed."""
         applications, peers = addresses(nodes)
         names = {address: name for name, address in peers.items()}
-        with Servers(folder) as servers:
+        with Servers(directory) as servers:
             for address, name in names.items():
-                (folder / name).mkdir()
+                (directory / name).mkdir()
                 others = [other for other in names if other != address]
-                job = Job(address, others, port_of(applications[name]), str(folder / name), self.batches)
+                job = Job(address, others, port_of(applications[name]), str(directory / name), self.batches)
                 command = [sys.executable, "-m", "benchmarks.systems.pysyncobj", msgspec.json.encode(job).decode()]
                 servers.start(name, command)
             found: set[str] = set()
@@ -203,8 +203,8 @@ class Application:
 
         self.store = _store()
         conf = SyncObjConf(
-            journalFile=f"{job.folder}/journal",
-            fullDumpFile=f"{job.folder}/dump",
+            journalFile=f"{job.directory}/journal",
+            fullDumpFile=f"{job.directory}/dump",
             appendEntriesUseBatch=job.batches,
             connectionRetryTime=0.5,
             # By default it rewrites journal and dump every 5,000 entries. That took most of its time in a pipeline.
@@ -245,11 +245,11 @@ class Handler(socketserver.StreamRequestHandler):
     def handle(self) -> None:
         while (frame := _read_frame(self.rfile)) is not None:
             question = msgspec.msgpack.decode(frame, type=Question)
-            if question.verb == "put":
+            if question.operation == "put":
                 self.application.store.put(question.key, question.value, callback=self.answer)
-            elif question.verb == "get":
+            elif question.operation == "get":
                 self.application.store.read(question.key, callback=self.answer)
-            elif question.verb == "status":
+            elif question.operation == "status":
                 self.send(Answer(leader=self.application.leader()))
             else:
                 self.send(self.application.pipeline(question))

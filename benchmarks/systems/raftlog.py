@@ -170,12 +170,12 @@ class Raftlog:
         return ""
 
     @contextmanager
-    def start(self, folder: Path, nodes: int) -> Iterator[RaftlogTarget]:
-        with self.cluster(folder, nodes) as cluster:
+    def start(self, directory: Path, nodes: int) -> Iterator[RaftlogTarget]:
+        with self.cluster(directory, nodes) as cluster:
             yield self.target(cluster[cluster.wait_for_leader(60)])
 
-    def cluster(self, folder: Path, nodes: int) -> AbstractContextManager[ProcessCluster]:
-        return started(folder, nodes, self.machine)
+    def cluster(self, directory: Path, nodes: int) -> AbstractContextManager[ProcessCluster]:
+        return started(directory, nodes, self.machine)
 
     def target(self, node: NodeProcess) -> RaftlogTarget:
         """An application process beside this node."""

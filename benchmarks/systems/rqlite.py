@@ -95,14 +95,14 @@ class Rqlite(Launched):
         return what_is_missing(["rqlited"])
 
     @contextmanager
-    def launch(self, folder: Path, nodes: int) -> Iterator[Running]:
+    def launch(self, directory: Path, nodes: int) -> Iterator[Running]:
         """Nodes that find each other as the clustering guide says: -bootstrap-expect and -join. Raises ServerFailed."""
         clients, rafts = addresses(nodes)
-        with Servers(folder) as servers:
+        with Servers(directory) as servers:
             for name, raft in rafts.items():
                 options = [f"-node-id={name}", f"-http-addr={clients[name]}", f"-raft-addr={raft}"]
                 joins = [f"-bootstrap-expect={nodes}", f"-join={','.join(rafts.values())}"]
-                servers.start(name, [str(shutil.which("rqlited")), *options, *joins, str(folder / name)])
+                servers.start(name, [str(shutil.which("rqlited")), *options, *joins, str(directory / name)])
             found: list[str] = []
             wait_until(
                 lambda: bool(found or _leader(next(iter(clients.values())), nodes, found)),

@@ -1,6 +1,6 @@
 """Server processes of a system beside ours: started, asked until they are ready, killed by pid.
 
-with Servers(folder) as servers:
+with Servers(directory) as servers:
     servers.start("a", ["etcd", "--name=a"])
     wait_until(lambda: is_ready(), servers)
 """
@@ -37,12 +37,12 @@ class ServerFailed(Exception):
 class Servers:
     """Processes that end with the block, and with this process. For the thread that started them."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
 
     def __enter__(self) -> Servers:
-        self.folder.mkdir(parents=True, exist_ok=True)
+        self.directory.mkdir(parents=True, exist_ok=True)
         return self
 
     def __exit__(self, *exc_info: object) -> None:
@@ -50,7 +50,7 @@ class Servers:
             self.kill(name)
 
     def start(self, name: str, command: Sequence[str], environment: Mapping[str, str] | None = None) -> None:
-        """Start a server. Its output goes to NAME.log in the folder."""
+        """Start a server. Its output goes to NAME.log in the directory."""
         with self._log_file(name).open("ab") as output:
             self.processes[name] = subprocess.Popen(
                 [sys.executable, "-c", LAUNCHER, str(os.getpid()), *command],
@@ -76,13 +76,13 @@ class Servers:
         """Raises ServerFailed where one has ended."""
         for name, process in self.processes.items():
             if process.poll() is not None:
-                raise ServerFailed(f"{name} ended with {process.returncode}; it said: {self.last_words(name)}")
+                raise ServerFailed(f"{name} ended with {process.returncode}; its output: {self.last_output(name)}")
 
-    def last_words(self, name: str) -> str:
+    def last_output(self, name: str) -> str:
         return self._log_file(name).read_text(errors="replace")[-1000:].strip() or "nothing"
 
     def _log_file(self, name: str) -> Path:
-        return self.folder / f"{name}.log"
+        return self.directory / f"{name}.log"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -98,11 +98,11 @@ class Launched:
     """A system whose servers are ours to start and to end."""
 
     @contextmanager
-    def start(self, folder: Path, nodes: int) -> Iterator[Target]:
-        with self.launch(folder, nodes) as running:
+    def start(self, directory: Path, nodes: int) -> Iterator[Target]:
+        with self.launch(directory, nodes) as running:
             yield running.target
 
-    def launch(self, folder: Path, nodes: int) -> AbstractContextManager[Running]:
+    def launch(self, directory: Path, nodes: int) -> AbstractContextManager[Running]:
         """Raises ServerFailed."""
         raise NotImplementedError
 
@@ -127,7 +127,7 @@ def leader_first(places: Mapping[str, str], leader: str) -> tuple[tuple[str, ...
 
 
 def what_is_missing(programs: Sequence[str] = (), packages: Sequence[str] = ()) -> str:
-    """In words, which of the programs and packages of Python is not installed here; "" where all are."""
+    """Describe the programs and Python packages that are not installed, or return "" if all are."""
     missing = [name for name in programs if shutil.which(name) is None]
     missing += [name for name in packages if not version_installed(name)]
     return f"{missing[0]} is not installed" if missing else ""
@@ -165,5 +165,5 @@ def wait_until(
         except errors as error:
             said = f"{type(error).__name__}: {error}"
         time.sleep(POLL_INTERVAL)
-    words = "; ".join(f"{name}: {servers.last_words(name)[-300:]}" for name in servers.processes)
+    words = "; ".join(f"{name}: {servers.last_output(name)[-300:]}" for name in servers.processes)
     raise ServerFailed(f"not ready after {timeout:g} s {said}; {words}")

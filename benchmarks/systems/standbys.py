@@ -23,7 +23,7 @@ SETTINGS: Final = {
 
 
 def programs() -> Path | None:
-    """The folder with the newest server's programs, as Debian installs them."""
+    """The directory with the newest server's programs, as Debian installs them."""
     found = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"), key=lambda path: int(path.parts[4]))
     return found[-1].parent if found else None
 
@@ -31,8 +31,8 @@ def programs() -> Path | None:
 class Standbys:
     """The servers a, b and c. At first a is the primary, and the others follow it."""
 
-    def __init__(self, folder: Path, servers: Servers) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path, servers: Servers) -> None:
+        self._directory = directory
         self._servers = servers
         self._bin = programs()
 
@@ -41,8 +41,8 @@ class Standbys:
 
     def begin(self) -> None:
         for host in "abc":
-            give(self._folder / f"socket-{host}", USER)
-        give(self._folder / "data", USER)
+            give(self._directory / f"socket-{host}", USER)
+        give(self._directory / "data", USER)
         self.tool("initdb", "-D", str(self.data("a")), "-U", USER, "--auth=trust", "--encoding=UTF8", "--no-locale")
         self._serve("a")
         for host in "bc":
@@ -53,7 +53,7 @@ class Standbys:
         wait_until(lambda: self._count("SELECT count(*) FROM pg_stat_replication") == 2, self._servers)
 
     def data(self, host: str) -> Path:
-        return self._folder / "data" / host
+        return self._directory / "data" / host
 
     def application(self, host: str) -> dict[str, str]:
         """libpq looks for the server that takes writes, and tries that of this host first."""
@@ -64,7 +64,7 @@ class Standbys:
                 "ENGINE": "django.db.backends.postgresql",
                 "NAME": USER,
                 "USER": USER,
-                "HOST": ",".join(str(self._folder / f"socket-{place}") for place in places),
+                "HOST": ",".join(str(self._directory / f"socket-{place}") for place in places),
                 "PORT": ",".join([str(PORT)] * len(places)),
                 "OPTIONS": options,
             }
@@ -90,10 +90,10 @@ class Standbys:
             file.write(f"primary_conninfo = '{self._address(primary)} application_name={host}'\n")
 
     def _address(self, host: str) -> str:
-        return f"host={self._folder / f'socket-{host}'} port={PORT} user={USER} dbname={USER}"
+        return f"host={self._directory / f'socket-{host}'} port={PORT} user={USER} dbname={USER}"
 
     def _serve(self, host: str) -> None:
-        settings = {**SETTINGS, "unix_socket_directories": str(self._folder / f"socket-{host}")}
+        settings = {**SETTINGS, "unix_socket_directories": str(self._directory / f"socket-{host}")}
         options = [f"--{name}={value}" for name, value in settings.items()]
         command = [str(self._bin / "postgres"), "-D", str(self.data(host)), *options]  # type: ignore[operator]
         self._servers.start(host, as_user(USER, command))
@@ -121,5 +121,5 @@ class PostgreSQL:
     def missing(self) -> str:
         return "" if programs() else what_is_missing(["postgres"]) and "apt install postgresql"
 
-    def start(self, folder: Path) -> AbstractContextManager[Hosts]:
-        return served(Standbys, folder)
+    def start(self, directory: Path) -> AbstractContextManager[Hosts]:
+        return served(Standbys, directory)

@@ -112,10 +112,10 @@ class Stock:
         return ""
 
     @contextmanager
-    def start(self, folder: Path, nodes: int) -> Iterator[Target]:
+    def start(self, directory: Path, nodes: int) -> Iterator[Target]:
         """`nodes` says nothing: there is one file. Raises subprocess.CalledProcessError."""
-        folder.mkdir(parents=True, exist_ok=True)
-        database = str(folder / "stock.sqlite3")
+        directory.mkdir(parents=True, exist_ok=True)
+        database = str(directory / "stock.sqlite3")
         subprocess.run([sys.executable, "-m", "benchmarks.systems.stock", database], check=True, timeout=60)
         yield StockTarget(database)
 

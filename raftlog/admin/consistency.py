@@ -94,5 +94,5 @@ def hashes() -> dict[str, Any]:
         "node_id": status["node_id"],
         "applied": status["last_applied"],
         "divergence": status.get("divergence"),
-        "alike": sorted(fingerprint["alike"].items()),
+        "in_sync": sorted(fingerprint["in_sync"].items()),
     }

@@ -120,7 +120,7 @@ class Change:
         """Describe the change for the admin history."""
         return f"{ACTIONS[self.action] % self._names}: {describe(self.target or self.before)}"
 
-    def carry_out(self, asked_by: str) -> None:
+    def begin(self, asked_by: str) -> None:
         """Start the change. Raises RaftlogError."""
         if self.action == "transfer":
             self.cluster.hand_over(self.node_id, f"{asked_by} in the admin")
@@ -189,7 +189,7 @@ def begin_and_record(request: HttpRequest, change: Change) -> None:
         )
         raise ConfigurationChangeRefused(message % {"error": error}) from error
     try:
-        change.carry_out(request.user.get_username())
+        change.begin(request.user.get_username())
     except RaftlogError as error:
         outcome = "not confirmed" if isinstance(error, ChangeUnconfirmed) else "failed"
         complete(row, f"{change.summary} ({outcome}: {error})")

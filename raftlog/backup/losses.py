@@ -22,7 +22,7 @@ from raftlog.cluster.survivors import SurvivorError, read_directory
 from raftlog.conf import Settings
 from raftlog.consensus.entries import COMMAND, SCHEMA, TRANSACTION
 from raftlog.exceptions import IdentityMismatch, RaftlogError, StorageError
-from raftlog.snapshots.unreplicated import Found, count_rows, look, rows_in_words
+from raftlog.snapshots.unreplicated import Found, count_rows, describe_rows, look
 from raftlog.state_machine.failures import is_damage
 from raftlog.state_machine.metadata.position import check_position
 from raftlog.state_machine.port import port_of
@@ -110,7 +110,7 @@ def _look(alias: str) -> Found:
 
 def _all(alias: str, tables: list[tuple[str, str]], why: str) -> Loss:
     rows = count_rows(alias, tables)
-    return Loss(rows, f"{rows_in_words(len(tables), rows)}: {why}") if rows else Loss()
+    return Loss(rows, f"{describe_rows(len(tables), rows)}: {why}") if rows else Loss()
 
 
 def _changed(settings: Settings, member: Member | None, found: Found) -> Loss:

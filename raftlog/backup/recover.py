@@ -104,7 +104,7 @@ def can_elect(configuration: Configuration, names: set[str]) -> bool:
     )
 
 
-def carry_out(plan: Plan, settings: Settings) -> Configuration:
+def execute_plan(plan: Plan, settings: Settings) -> Configuration:
     """Start the new cluster in this node's data directory and return its configuration. The node must be stopped.
 
     Raises DirectoryInUse, StorageError, and SurvivorError if the directory has changed since the plan was made.

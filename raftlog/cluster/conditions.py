@@ -167,7 +167,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
         "{detail}",
         "Deploy the newer code on its host, then restart the node:",
         (_STOP, _RUN),
-        reported_as=r"\bentry \d+(:| is) .*(does not know|code differs|cannot apply)",
+        reported_as=r"\bentry \d+(:| is) .*(does not know|cannot apply)",
     ),
     "snapshot_needed": Condition("{detail}", "It fetches one automatically.", reported_as=r"a snapshot is needed$"),
     "write_lock_held": Condition(

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from raftlog.cluster.conditions import CONDITIONS, describe_condition, readable_on_the_wire
-from raftlog.consensus.clocks import duration_in_words, error_in_words
+from raftlog.consensus.clocks import describe_clock_error, format_duration
 from raftlog.transport.close_codes import WRONG_CLUSTER, WRONG_SECRET
 
 SILENT: Final = 2.0  # seconds without contact to the leader after which a member is not up, even if it responds to us
@@ -66,7 +66,7 @@ def _seen_by_others(row: dict[str, Any]) -> Iterator[Cause]:
     if row["lacks"]:
         yield "older_code", " and ".join(row["lacks"])
     if row["has_wrong_clock"]:
-        yield "wrong_clock", error_in_words(round(row["clock_error"] * 1e6))
+        yield "wrong_clock", describe_clock_error(round(row["clock_error"] * 1e6))
     if row["silent"]:
         yield "silent", f"last contact {row['last_contact']:.0f} s ago"
 
@@ -144,7 +144,7 @@ def when_all_diverged(found: list[Found], report: dict[str, Any]) -> list[Found]
 
 def _of_cluster(report: dict[str, Any]) -> Iterator[Found]:
     if ahead := report["log_time_ahead"]:
-        yield describe_condition("time_ahead", member=report["leader_id"], detail=duration_in_words(ahead))
+        yield describe_condition("time_ahead", member=report["leader_id"], detail=format_duration(ahead))
     releases = {row["node_id"]: row["database"] for row in report["members"] if row["database"]}
     if len(set(releases.values())) > 1:
         yield describe_condition("mixed_releases", detail=", ".join(map(" has ".join, sorted(releases.items()))))

@@ -47,7 +47,7 @@ class PeerAddresses:
         settings: This node's settings.
         configuration: Returns the configuration in effect.
         note_address: RaftServer.note_address(), which takes the monitor's lock itself.
-        look_again: Reconnects to a peer immediately. It may wait for the monitor.
+        reconnect: Reconnects to a peer immediately. It may wait for the monitor.
     """
 
     def __init__(
@@ -55,14 +55,14 @@ class PeerAddresses:
         settings: Settings,
         configuration: Callable[[], Configuration],
         note_address: Callable[[str, str], None],
-        look_again: Callable[[str], None],
+        reconnect: Callable[[str], None],
     ) -> None:
         self._own_id = settings.node_id
         self._own_address = settings.address
         self._members = settings.members
         self._configuration = configuration
         self._note_address = note_address
-        self._look_again = look_again
+        self._reconnect = reconnect
         # Protects the fields below; reading a single item needs no lock. No callback is called while it is held.
         self._lock = threading.Lock()
         # Member -> the address it announced, and the address where it was last found.
@@ -155,7 +155,7 @@ class PeerAddresses:
             return
         node_id, began = remote.node_id, clock.monotonic()
         if self._must_look(remote):
-            await asyncio.to_thread(self._look_again, node_id)
+            await asyncio.to_thread(self._reconnect, node_id)
         while (answering := self._answering.get(node_id)) is None:
             if clock.monotonic() > began + MAX_LOOK:
                 raise HandshakeRefused(TIMEOUT, f"probing the address of {node_id} took over {MAX_LOOK} s; try again")

@@ -343,12 +343,12 @@ def write_lock_sentence(report: dict[str, Any]) -> str:
 
 
 def snapshot_of(row: dict[str, Any]) -> dict[str, Any] | None:
-    """Return {"words", "percent" (or None)} for the snapshot that a member is fetching or creating, if any."""
+    """Return {"text", "percent" (or None)} for the snapshot that a member is fetching or creating, if any."""
     snapshots = row["snapshots"] or {}
     if pulling := snapshots.get("pulling"):
-        words = f"{pulling.get('step', 'pulling a snapshot')} {pulling.get('from', '')}".strip()
-        return {"words": words, "percent": pulling.get("percent")}
+        text = f"{pulling.get('step', 'pulling a snapshot')} {pulling.get('from', '')}".strip()
+        return {"text": text, "percent": pulling.get("percent")}
     if making := (snapshots.get("serving") or {}).get("making"):
         done, total = making.get("bytes", 0), making.get("total", 0)
-        return {"words": "making a snapshot", "percent": round(100 * done / total, 1) if total else None}
+        return {"text": "making a snapshot", "percent": round(100 * done / total, 1) if total else None}
     return None

@@ -73,7 +73,7 @@ def next_append_entries(
     With `urgent`, the message carries no entries.
     """
     progress = state.progress.get(peer)
-    if progress is None or (peer not in state.configuration.servers and membership.let_go(state, peer, now)):
+    if progress is None or (peer not in state.configuration.servers and membership.drop_removed_peer(state, peer, now)):
         return None
     if now >= progress.retry_at:
         progress.on_retry_deadline()
@@ -227,7 +227,7 @@ def _store(state: ServerState, entries: EntryBatch, message: AppendEntries, now:
         if conflict_index <= log.last_index and conflict_index <= entries.last_index:
             if conflict_index <= state.commit_index:
                 raise ProtocolViolation(
-                    f"{message.sender} wants to replace entry {conflict_index}, which is committed here "
+                    f"{message.sender} tried to replace entry {conflict_index}, which is committed here "
                     f"(commit_index={state.commit_index}): committed entries never change (§5.4)"
                 )
             state.events.append(LogTruncated(state.current_term, conflict_index, log.last_index))

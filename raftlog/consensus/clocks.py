@@ -100,17 +100,17 @@ def judge_clocks(state: ServerState, now: float) -> None:
     }
     for node_id in sorted(wrong ^ leadership.wrong_clocks):
         leadership.next_check_at = now  # another server may have to lead
-        reason = error_in_words(leadership.clock_errors.get(node_id, 0)) if node_id in wrong else ""
+        reason = describe_clock_error(leadership.clock_errors.get(node_id, 0)) if node_id in wrong else ""
         state.events.append(ClockJudged(state.current_term, node_id, reason))
     leadership.wrong_clocks = wrong
 
 
-def error_in_words(error: int) -> str:
+def describe_clock_error(error: int) -> str:
     """Describe a clock that is wrong by `error`."""
     side = "ahead of" if error > 0 else "behind"
-    return f"{duration_in_words(abs(error) / SECOND)} {side} the median of the voters' clocks"
+    return f"{format_duration(abs(error) / SECOND)} {side} the median of the voters' clocks"
 
 
-def duration_in_words(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     size, unit = next(((size, unit) for size, unit in _UNITS if seconds >= 2 * size), (1, "seconds"))
     return f"{seconds / size:.0f} {unit}"

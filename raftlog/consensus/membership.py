@@ -244,14 +244,14 @@ def _write_addresses(state: ServerState, now: float) -> None:
 def after_response(state: ServerState, peer: str, now: float) -> None:
     """After a follower's response, advance a membership change or stop replicating to a removed server."""
     if peer not in state.configuration.servers:
-        let_go(state, peer, now)
+        drop_removed_peer(state, peer, now)
     if state.configuration.goal_voters:
         advance(state, now)
     elif state.moved:
         _write_addresses(state, now)
 
 
-def let_go(state: ServerState, peer: str, now: float) -> bool:
+def drop_removed_peer(state: ServerState, peer: str, now: float) -> bool:
     """Stop replicating to the removed `peer` once it knows of its removal or time runs out. Returns whether it did."""
     leadership, progress = state.as_leader, state.progress[peer]
     knows = min(progress.match_index, progress.sent_commit) >= state.configuration_index

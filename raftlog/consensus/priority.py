@@ -23,7 +23,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from math import inf
 
-from raftlog.consensus.clocks import error_in_words
+from raftlog.consensus.clocks import describe_clock_error
 from raftlog.consensus.log_time import is_late
 from raftlog.consensus.progress import Progress, ProgressState
 from raftlog.consensus.server_state import ServerState
@@ -95,7 +95,7 @@ def _why_untimely(state: ServerState, now: float) -> str:
     """Why another server should lead because of clocks or log time; "" if it need not."""
     leadership = state.as_leader
     if state.node_id in leadership.wrong_clocks:
-        return f"its own clock is {error_in_words(leadership.clock_errors[state.node_id])}"
+        return f"its own clock is {describe_clock_error(leadership.clock_errors[state.node_id])}"
     return "log time is far behind the majority's, which a new leader will correct" if is_late(state, now) else ""
 
 

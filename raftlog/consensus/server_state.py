@@ -246,7 +246,7 @@ class ServerState:
         # Changes: roles.py. Invariant: set exactly while role is PRE_CANDIDATE or CANDIDATE.
         self.candidacy: Candidacy | None = None
         # Invariant: set exactly while role is LEADER. `progress` is empty on all other servers.
-        # Changes: roles.py. membership.let_go() also removes a peer from `progress`.
+        # Changes: roles.py. membership.drop_removed_peer() also removes a peer from `progress`.
         self.leadership: Leadership | None = None
         self.progress: dict[str, Progress] = {}
 

@@ -129,7 +129,7 @@ class Comparison(Component):
                 "index": index,
                 "value": (history.value_at(index) or b"").hex(),
                 "since": self._machine.fingerprint_since,
-                "alike": dict(self.in_sync),
+                "in_sync": dict(self.in_sync),
             },
             "divergence": msgspec.to_builtins(self.divergence) if self.divergence is not None else None,
             "differing_peers": dict(self.differing),

@@ -122,16 +122,16 @@ def shown(value: Any) -> str:
 # Conditions (cluster/conditions.py): the description, followed by the commands that fix the problem
 
 
-def in_words(condition: dict[str, Any]) -> RenderableType:
+def render_condition(condition: dict[str, Any]) -> RenderableType:
     """Render a result of describe_condition(). Each command gets its own line so that it can be copied."""
     heading = " ".join(filter(None, [condition["node_id"], condition["text"]]))
     lines: list[RenderableType] = [Text(heading, style="yellow")]
     if condition["advice"]:
         lines.append(Padding(Text(condition["advice"]), (0, 0, 0, 2)))
-    return Group(*lines, steps_in_words(condition["steps"]))
+    return Group(*lines, render_steps(condition["steps"]))
 
 
-def steps_in_words(steps: Sequence[dict[str, str]]) -> RenderableType:
+def render_steps(steps: Sequence[dict[str, str]]) -> RenderableType:
     lines: list[RenderableType] = []
     for host, on_host in groupby(steps, key=lambda step: step["on"]):
         lines.append(Text(f"  on {host}:", style="dim"))
@@ -142,8 +142,8 @@ def steps_in_words(steps: Sequence[dict[str, str]]) -> RenderableType:
 
 
 def in_plain_text(condition: dict[str, Any]) -> str:
-    """Like in_words(), but return unwrapped plain text for an error message."""
-    return _as_text(in_words(condition), 100_000, soft_wrap=True)  # rich crops indented text at the width
+    """Like render_condition(), but return unwrapped plain text for an error message."""
+    return _as_text(render_condition(condition), 100_000, soft_wrap=True)  # rich crops indented text at the width
 
 
 def _as_text(renderable: RenderableType, width: int, *, soft_wrap: bool = False) -> str:

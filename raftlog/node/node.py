@@ -105,7 +105,7 @@ class Node:
             settings,
             lambda: self.service.state.raft.configuration,
             note_address=lambda *moved: self.service.note_address(*moved),
-            look_again=lambda peer: self.service.look_again(peer),
+            reconnect=lambda peer: self.service.reconnect(peer),
         )
         self._peers = Connections(settings, self.peer_addresses.of)
         self._keeps_backups = keeps_backups
@@ -114,7 +114,7 @@ class Node:
         self._storage: Storage
         self._started_at = clock.monotonic()
         # The commands that each member can apply. None until start(), or if the state machine has no commands.
-        self._abilities: KnownCommands | None = None
+        self._known_commands: KnownCommands | None = None
         self._count_sessions: Callable[[], int] = lambda: 0  # counts the state machine's sessions; set by start()
         # The event thread's queue: Raft events, and lists of members' commands to save. None ends the thread.
         self._events: queue.SimpleQueue[Event | MemberCommands | None] = queue.SimpleQueue()
@@ -315,7 +315,7 @@ class Node:
         self._count_sessions = lambda: machine.session_count
         remembered = load_members(storage.filesystem, storage.directory)
         state = service.state
-        self._abilities = state.proposals.abilities = KnownCommands(
+        self._known_commands = state.proposals.known_commands = KnownCommands(
             state.raft, state.monitor, self.identity.commands, remembered, self._events.put
         )
         comparison = Comparison(service, machine, self._peers.ask, self._has_diverged, service.died)
@@ -370,8 +370,8 @@ class Node:
         self._learn_commands(remote)
 
     def _learn_commands(self, remote: RemoteHello) -> None:
-        if self._abilities is not None:
-            self._abilities.hear(remote.node_id, remote.commands)
+        if self._known_commands is not None:
+            self._known_commands.hear(remote.node_id, remote.commands)
 
     def _handle_events(self) -> None:
         """Run the event thread. Django signals are sent from here so that slow receivers block no other thread."""

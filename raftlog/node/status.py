@@ -97,7 +97,7 @@ def former_members(history: list[Configuration]) -> dict[str, dict[str, Any]]:
 def describe_recovery(raft: Raft) -> str:
     """Describe the state of a node whose data directory was repaired. The caller must hold the monitor."""
     barrier = raft.recovery_index if raft.recovery_term == raft.current_term else 0
-    until = f"entry {barrier} is here and committed" if barrier else "a leader has said what it lacks"
+    until = f"entry {barrier} is here and committed" if barrier else "a leader has reported which entries it lacks"
     return f"repairing: does not vote or count until {until} (its log ends at {raft.log.last_index})"
 
 
@@ -133,7 +133,7 @@ def _member(state: ConsensusState, peers: Mapping[str, Peer], node_id: str, now:
         "voter": raft.configuration.is_voter(node_id),
         "learner": node_id in raft.configuration.learners,
         # This node's commands that were not in the member's last hello.
-        "lacks": state.proposals.abilities.lacking(node_id) if state.proposals.abilities is not None else [],
+        "lacks": state.proposals.known_commands.lacking(node_id) if state.proposals.known_commands is not None else [],
         "connected": is_own or (node_id in peers and peers[node_id].connected),
         "last_error": peers[node_id].last_error if node_id in peers else "",
         "last_contact": None if is_own or heard_at == -math.inf else round(now - heard_at, 3),

@@ -263,7 +263,7 @@ class Peer:
             self._retry_at = 0.0
             self._retry.notify()
 
-    def look_again(self) -> None:
+    def reconnect(self) -> None:
         """Reconnect immediately, because another process may now be at the peer's address. Monitor: takes it."""
         if self.connected:
             self._channel.close()

@@ -86,7 +86,7 @@ class Proposals:
         # The cluster's write lock, if this server leads. It keeps some proposals from being appended.
         self.write_locks = WriteLockQueue()
         # The commands that the voters can apply. node/node.py sets it once. None: no command is checked.
-        self.abilities: KnownCommands | None = None
+        self.known_commands: KnownCommands | None = None
         # Calls for proposals that were refused while they were placed. ConsensusState.settle() empties it.
         self.refused: DeferredCalls = []
         # Whether committed proposals outlive their deadlines. node/node.py sets it once, if there is a database.
@@ -150,10 +150,10 @@ class Proposals:
 
     def _unsupported(self, payloads: list[bytes]) -> dict[bytes, str]:
         """On the leader, map the key of each payload that some voter could not apply to the reason."""
-        abilities = self.abilities
-        if abilities is None or self._raft.role is not Role.LEADER:
+        known_commands = self.known_commands
+        if known_commands is None or self._raft.role is not Role.LEADER:
             return {}
-        return {payload[KEY]: reason for payload in payloads if (reason := abilities.refusal(payload))}
+        return {payload[KEY]: reason for payload in payloads if (reason := known_commands.refusal(payload))}
 
     def _partition(self, payloads: list[bytes]) -> tuple[list[bytes], list[bytes]]:
         """Returns the payloads that may be appended now, and those that the write lock holds back."""

@@ -274,10 +274,10 @@ class RaftServer:
         if (peer := self.peers.get(peer_id)) is not None:
             peer.retry_now()
 
-    def look_again(self, peer_id: str) -> None:
-        """See Peer.look_again(). Monitor: takes it."""
+    def reconnect(self, peer_id: str) -> None:
+        """See Peer.reconnect(). Monitor: takes it."""
         if (peer := self.peers.get(peer_id)) is not None:
-            peer.look_again()
+            peer.reconnect()
 
     def peer_disconnected(self, peer_id: str) -> None:
         """Handle the end of this peer's inbound connection. Monitor: takes it.

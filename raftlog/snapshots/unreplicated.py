@@ -72,7 +72,7 @@ def count_rows(alias: str, tables: list[tuple[str, str]]) -> int:
         return sum(query(f"SELECT count(*) FROM {quoted(schema)}.{quoted(name)}")[0][0] for schema, name in tables)
 
 
-def rows_in_words(tables: int, rows: int) -> str:
+def describe_rows(tables: int, rows: int) -> str:
     """Return a phrase such as "14 tables with 3,456 rows"."""
     return f"{tables} table{'s' * (tables != 1)} with {rows:,} row{'s' * (rows != 1)}"
 
@@ -88,7 +88,7 @@ def refuse_unreplicated(settings: Settings) -> None:
     found = look(alias)
     if not found.tables or found.applied_index:
         return
-    rows = rows_in_words(len(found.tables), count_rows(alias, found.tables))
+    rows = describe_rows(len(found.tables), count_rows(alias, found.tables))
     text = f"DATABASES[{alias!r}] contains data that raftlog has not replicated ({rows}). Nothing was changed"
     if _has_log(settings):
         text += " (`raft repair --database` would move the data aside and rebuild the database from this node's log)"

@@ -36,7 +36,7 @@ from raftlog.state_machine.commands.call import run as run_command
 from raftlog.state_machine.commands.context import CommandContext, applying
 from raftlog.state_machine.commands.registry import Registry
 from raftlog.state_machine.connection import ApplyConnection
-from raftlog.state_machine.failures import encode_failure, refusal_words
+from raftlog.state_machine.failures import describe_refusal, encode_failure
 from raftlog.state_machine.held import Held, Watch
 from raftlog.state_machine.metadata.sessions import Result
 from raftlog.state_machine.port import Mode, RetryBatch
@@ -56,7 +56,7 @@ class Rejection(NamedTuple):
 
     @property
     def cause(self) -> Unexplained:
-        return Unexplained("", None, refusal_words(self.error), is_refusal=True)
+        return Unexplained("", None, describe_refusal(self.error), is_refusal=True)
 
 
 @dataclass(slots=True)

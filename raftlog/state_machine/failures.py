@@ -145,7 +145,7 @@ def is_refusal(error: BaseException) -> bool:
     return str(cause).startswith("Could not decode to UTF-8")
 
 
-def refusal_words(error: Exception) -> str:
+def describe_refusal(error: Exception) -> str:
     """Return the reason for an apply result: the name of Django's exception class, and the message."""
     name = next(kind.__name__ for kind in type(error).__mro__ if hasattr(utils, kind.__name__))
     return f"{name}: {error}"

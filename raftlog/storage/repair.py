@@ -1,6 +1,6 @@
 """Repair a damaged data directory by cutting off the lost entries, which the node then fetches from its peers.
 
-plan_repair() reads everything and reports what would be done, without changing anything. carry_out() executes the plan.
+plan_repair() reads everything and reports what would be done, without changing anything. execute_plan() executes the plan.
 
 The approach follows "Protocol-Aware Recovery for Consensus-Based Storage" (FAST '18). The node may have acknowledged
 the entries that it lost, so it must not continue as if it had never had them. The repair therefore starts by durably
@@ -170,7 +170,7 @@ def _best_hard_state(filesystem: FileSystem, directory: str, log_term: int) -> H
     return newest if newest.current_term >= log_term else HardState(log_term, "")
 
 
-def carry_out(filesystem: FileSystem, plan: RepairPlan, *, recovery_id: int, aside: str) -> None:
+def execute_plan(filesystem: FileSystem, plan: RepairPlan, *, recovery_id: int, aside: str) -> None:
     """Execute a repair plan. The caller must hold the directory's lock.
 
     Args:

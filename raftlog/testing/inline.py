@@ -110,7 +110,7 @@ class Inline:
             ValueError: `seconds` is negative.
         """
         if seconds < 0:
-            raise ValueError(f"log time cannot travel by {seconds} s: it never goes back. Pass 0 or more")
+            raise ValueError(f"cannot advance log time by {seconds} s, because it never goes back. Pass 0 or more")
         self._log_time += round(seconds * 1_000_000)
         return self.now
 

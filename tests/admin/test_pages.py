@@ -173,7 +173,7 @@ def carried_out(monkeypatch, error=None, breaks=False):
         happened.append(said)
         return Row(happened, breaks)
 
-    def carry_out(asked_by):
+    def begin(asked_by):
         happened.append(f"the change of {asked_by}")
         if error:
             raise error
@@ -181,7 +181,7 @@ def carried_out(monkeypatch, error=None, breaks=False):
     monkeypatch.setattr(members, "record", record)
     try:
         request = SimpleNamespace(user=SimpleNamespace(get_username=lambda: "ada"))
-        members.begin_and_record(request, SimpleNamespace(summary="Remove c: voters a, b", carry_out=carry_out))
+        members.begin_and_record(request, SimpleNamespace(summary="Remove c: voters a, b", begin=begin))
     except (ConfigurationChangeRefused, KeyboardInterrupt) as raised:
         happened.append(type(raised).__name__)
     return happened
@@ -209,7 +209,7 @@ def test_nothing_is_changed_where_the_history_cannot_be_written(with_admin, monk
         raise OperationalError("no majority")
 
     monkeypatch.setattr(members, "record", record)
-    change = SimpleNamespace(summary="Remove c", carry_out=lambda asked_by: pytest.fail("carried out"))
+    change = SimpleNamespace(summary="Remove c", begin=lambda asked_by: pytest.fail("carried out"))
     with pytest.raises(ConfigurationChangeRefused, match=r"Nothing was done: .*no majority"):
         members.begin_and_record(None, change)
 

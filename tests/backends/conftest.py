@@ -151,6 +151,6 @@ __all__ = ["ApplyStatus"]
 
 
 def end_with(port, index):
-    """Write the marks of a transaction of apply, as a node does after its last entry."""
+    """Write the versions of a transaction of apply, as a node does after its last entry."""
     with port._transaction.internal():
         port._transaction.applier.versions.write(port.close_versions(index))

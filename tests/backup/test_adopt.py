@@ -167,7 +167,7 @@ def test_a_node_does_not_replace_a_database_that_its_log_never_held(databases, s
 
 
 def test_a_database_that_had_our_engine_without_a_node_begins_without_marks(databases, settings):
-    """Else each transaction that reads the table would conflict, until the log has passed the old marks."""
+    """Else each transaction that reads the table would conflict, until the log has passed the old versions."""
     with default_database(databases[1]), log_replaced("default", InlineLog()):
         for stock in range(1, 5):
             Item.objects.update(stock=stock)

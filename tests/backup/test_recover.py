@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from raftlog import conf
-from raftlog.backup.recover import carry_out, make_plan
+from raftlog.backup.recover import execute_plan, make_plan
 from raftlog.cluster import survivors
 from raftlog.cluster.survivors import Survivor, SurvivorError
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
@@ -150,7 +150,7 @@ def check(settings, position):
 def test_the_log_goes_on_as_that_of_a_cluster_of_one(settings, folder):
     plan = make_plan(survivors.read(folder), [])
     assert (plan.survivor.last_index, plan.survivor.last_term, plan.later_term) == (5, 3, 4)
-    configuration = carry_out(plan, settings)
+    configuration = execute_plan(plan, settings)
     assert configuration.cluster_id != CLUSTER_ID
     assert configuration.recovered_from == CLUSTER_ID
     assert configuration.servers == {"a": Server("ws://a:1", "a" * 32)}
@@ -178,12 +178,12 @@ def test_an_interrupted_recovery_keeps_the_node_from_starting_and_can_be_repeate
     with monkeypatch.context() as patched:
         patched.setattr("raftlog.storage.segmented_log.SegmentedLog.append", fails)
         with pytest.raises(StorageFailed):
-            carry_out(plan, settings)
+            execute_plan(plan, settings)
     with pytest.raises(IdentityMismatch, match="was interrupted here"):
         check(settings, (CLUSTER_ID, 5, 3))
     begun = survivors.read(folder)
     assert begun.cluster_id == CLUSTER_ID != begun.directory_cluster_id
-    configuration = carry_out(make_plan(begun, []), settings)
+    configuration = execute_plan(make_plan(begun, []), settings)
     assert configuration.cluster_id == begun.directory_cluster_id
     check(settings, (CLUSTER_ID, 5, 3))
 
@@ -192,12 +192,12 @@ def test_a_folder_in_use_or_changed_meanwhile_is_left_alone(settings, folder):
     plan = make_plan(survivors.read(folder), [])
     storage = opened(settings)
     with pytest.raises(DirectoryInUse):
-        carry_out(plan, settings)
+        execute_plan(plan, settings)
     storage.log.append(EntryBatch(6, [Run(count=1, term=4, log_time=2_000)], [bytes([COMMAND]) + b"y" * 40]))
     storage.log.sync()
     storage.close()
     with pytest.raises(SurvivorError, match="has changed since"):
-        carry_out(plan, settings)
+        execute_plan(plan, settings)
 
 
 def test_a_report_can_be_read_from_a_file(settings, folder, tmp_path):

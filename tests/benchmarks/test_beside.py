@@ -40,8 +40,8 @@ class System:
         return self.why
 
     @contextlib.contextmanager
-    def start(self, folder, nodes):
-        folder.mkdir()  # fails unless each start has a new folder
+    def start(self, directory, nodes):
+        directory.mkdir()  # fails unless each start has a new directory
         self.count += 1
         if self.starts and self.starts.pop(0):
             raise ServerFailed("a ended with 1; it said:\nno room")
@@ -146,7 +146,7 @@ def test_what_did_not_fail_is_not_tried_again():
 def test_pipelines_are_not_asked_of_what_has_none(tmp_path):
     class Plain(System):
         @contextlib.contextmanager
-        def start(self, folder, nodes):
+        def start(self, directory, nodes):
             yield object()
 
     assert run(tmp_path, repeats=1, systems={"etcd": Plain("etcd")}, loads=[outstanding(1)]) == {}
@@ -165,7 +165,7 @@ def test_etcds_own_check_names_its_throughput_also_where_it_fails(said, found):
 
 class Etcd(System):
     @contextlib.contextmanager
-    def start(self, folder, nodes):
+    def start(self, directory, nodes):
         if self.starts and self.starts.pop(0):
             raise ServerFailed("no room")
         yield EtcdTarget(("127.0.0.1:1",), "http")

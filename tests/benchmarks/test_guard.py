@@ -49,7 +49,7 @@ def test_the_command_fails_where_a_ratio_has_collapsed(monkeypatch, capsys, shar
     recorded = json.loads(RECORDED.read_text())
     found = {name: [(ratio, 1.0), (2 * ratio, 5.0)] for name, ratio in recorded.items()}
     found["latency"] = [(share * recorded["latency"], 1.0)]
-    monkeypatch.setattr(guard, "measure", lambda folder: found)
+    monkeypatch.setattr(guard, "measure", lambda directory: found)
     monkeypatch.setattr("sys.argv", ["guard"])
     assert guard.main() == status
     assert word in capsys.readouterr().out
@@ -75,7 +75,7 @@ class Node:
 
 def test_each_try_gives_every_ratio(monkeypatch, tmp_path):
     monkeypatch.setattr(guard, "SECONDS", 0.02)
-    monkeypatch.setattr(guard, "floor_seconds", lambda folder: 0.001)
+    monkeypatch.setattr(guard, "floor_seconds", lambda directory: 0.001)
     parts = {name: above / below for name, above, below in guard.one_try(Node(), tmp_path, time.perf_counter)}
     assert parts.keys() == RATIOS.keys()
     assert all(ratio > 0 for ratio in parts.values())

@@ -41,7 +41,7 @@ def fails(run):
 def fails_once(run):
     """A case that fails in its first run only. It leaves a file, and finds that in the second run."""
     yield put("raftlog", 4, 1.0)
-    mark = run.folder.parent / "mark"
+    mark = run.directory.parent / "mark"
     if not mark.exists():
         mark.touch()
         raise RuntimeError("Traceback\n  File …\nTimeoutError: [slow]")
@@ -125,10 +125,10 @@ def test_a_goal_is_judged_by_its_row_and_one_without_a_row_is_not():
         put("raftlog", 64, 9_000.0),
     ]
     median, floor, many, *others = judge(rows)
-    assert (median.reached, median.ratio, median.verdict) == ("0.9 ms", "0.90", "yes")
-    assert (floor.reached, floor.ratio, floor.verdict) == ("3 ×", "1.50", "no")
-    assert (many.goal, many.reached, many.verdict) == ("≥ 12,000 per second", "9,000 per second", "no")
-    assert {other.verdict for other in others} == {"not measured in this run"}
+    assert (median.reached, median.ratio, median.status) == ("0.9 ms", "0.90", "yes")
+    assert (floor.reached, floor.ratio, floor.status) == ("3 ×", "1.50", "no")
+    assert (many.goal, many.reached, many.status) == ("≥ 12,000 per second", "9,000 per second", "no")
+    assert {other.status for other in others} == {"not measured in this run"}
 
 
 def test_a_share_of_what_is_missing_is_not_judged():

@@ -67,11 +67,11 @@ def test_every_system_has_a_name_and_says_what_an_acknowledgement_means():
     assert all(name == system.name and system.durability for name, system in found.items())
 
 
-def test_a_server_that_ends_is_told_with_its_last_words(tmp_path):
+def test_a_server_that_ends_is_reported_with_its_output(tmp_path):
     """Nobody waits any longer for the server to be ready."""
     with Servers(tmp_path) as servers:
         servers.start("a", ["/bin/sh", "-c", "echo no room; exit 3"])
-        with pytest.raises(ServerFailed, match="a ended with 3; it said: no room"):
+        with pytest.raises(ServerFailed, match="a ended with 3; its output: no room"):
             wait_until(lambda: False, servers)
 
 

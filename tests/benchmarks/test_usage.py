@@ -49,9 +49,9 @@ def test_the_slope_is_said_for_an_hour():
     ("samples", "run", "why"), [(100, 1800, "8.2 of 30.0 minutes"), (2 * MIN_SAMPLES - 3, 60, "11")]
 )
 def test_a_life_shorter_than_half_of_the_run_or_of_few_samples_is_not_judged(samples, run, why):
-    verdict = judge("threads", series([3.0] * samples), run)
-    assert (verdict.word, verdict.slope) == ("not judged", None)
-    assert why in verdict.why
+    trend = judge("threads", series([3.0] * samples), run)
+    assert (trend.word, trend.slope) == ("not judged", None)
+    assert why in trend.why
 
 
 LEAKS = {
@@ -84,7 +84,7 @@ def sampled(leak, count=36):
             process.stdin.write("\n")
             process.stdin.flush()
             process.stdout.readline()
-    return {measure: verdict.word for (_, measure), verdict in samples.verdicts(count * STEP).items()}
+    return {measure: trend.word for (_, measure), trend in samples.trends(count * STEP).items()}
 
 
 @pytest.mark.parametrize("leak", LEAKS)
@@ -103,7 +103,7 @@ def test_a_process_that_was_started_again_has_two_lives_and_the_longer_is_judged
             process.stdin.close()
     first, second = samples.lives["one", "resident memory"]
     assert ([moment for moment, _ in first], len(second)) == ([0.0], 40)
-    assert samples.verdicts(40 * STEP)["one", "threads"].word == "bounded"
+    assert samples.trends(40 * STEP)["one", "threads"].word == "bounded"
 
 
 def test_a_process_that_is_gone_has_no_sample():

@@ -18,7 +18,7 @@ from raftlog.consensus.configuration import Configuration, Server, encode_config
 from raftlog.consensus.entries import EntryBatch, Run
 from raftlog.exceptions import NodeUnavailable
 from raftlog.management.commands.raft import Command
-from raftlog.management.output import Output, in_words
+from raftlog.management.output import Output, render_condition
 from raftlog.management.raft.status import show
 from raftlog.runtime import clock
 from raftlog.storage import open_storage
@@ -284,7 +284,7 @@ def test_a_narrow_terminal_does_not_break_a_command():
     output = Output(io.StringIO())
     output.console = Console(file=output.stream, width=80, force_terminal=True, color_system=None)
     address = "ws://a-host-with-a-long-name.somewhere.internal.example.org:8000"
-    output.show(in_words(describe_condition("waits_to_be_added", "d", member="a", address=address)))
+    output.show(render_condition(describe_condition("waits_to_be_added", "d", member="a", address=address)))
     assert f"    python manage.py raft add d {address}" in output.stream.getvalue().splitlines()
 
 

@@ -52,7 +52,7 @@ def known(clock, noted, answering, looks):
     settings = SimpleNamespace(node_id="a", address="a:mine", members={"a": "a:mine", "b": "b:settings"})
     configuration = Configuration("c" * 32, servers, ("a", "b"))
 
-    def look_again(peer):
+    def reconnect(peer):
         """Connects to the process that answers at b's address. Without one, all addresses of b are tried in vain."""
         looks.append(peer)
         clock.now += 0.01
@@ -63,7 +63,7 @@ def known(clock, noted, answering, looks):
             for _ in range(0 if run else 4):
                 known.next(peer)
 
-    known = PeerAddresses(settings, lambda: configuration, lambda *moved: noted.append(moved), look_again)
+    known = PeerAddresses(settings, lambda: configuration, lambda *moved: noted.append(moved), reconnect)
     return known
 
 

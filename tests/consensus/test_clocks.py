@@ -3,7 +3,7 @@
 import pytest
 
 from raftlog.consensus import clocks
-from raftlog.consensus.clocks import MAX_CLOCK_ERROR, error_in_words, learn_clock
+from raftlog.consensus.clocks import MAX_CLOCK_ERROR, describe_clock_error, learn_clock
 from raftlog.consensus.events import ClockJudged, TransferStarted
 from tests.consensus.cluster import SETTINGS, Cluster
 from tests.consensus.test_priority import with_priorities
@@ -164,7 +164,7 @@ def test_a_hand_over_that_fails_is_not_tried_again_before_the_calm_is_over():
     ],
 )
 def test_the_error_of_a_clock_is_given_in_a_fitting_unit(error, words):
-    assert error_in_words(error) == words
+    assert describe_clock_error(error) == words
 
 
 def test_small_differences_of_clocks_change_no_leader():

@@ -57,8 +57,8 @@ def made(voters, peers, value=A, monkeypatch=None):
 @pytest.mark.parametrize(
     ("voters", "peers", "expected"),
     [
-        ("abc", {"b": (A, {}), "c": (A, {})}, "alike"),
-        ("abc", {"b": (A, {})}, "alike"),
+        ("abc", {"b": (A, {}), "c": (A, {})}, "in sync"),
+        ("abc", {"b": (A, {})}, "in sync"),
         ("abc", {"b": (B, {}), "c": (B, {})}, "diverged"),
         ("abc", {"b": (A, {}), "c": (B, {})}, "c"),
         ("abc", {"b": (B, {}), "c": (A, {})}, "b"),
@@ -67,9 +67,9 @@ def made(voters, peers, value=A, monkeypatch=None):
         ("ab", {"b": (B, {})}, "undecided"),
         ("abcde", {"b": (B, {}), "c": (B, {})}, "undecided"),
         ("abcde", {"b": (B, {}), "c": (B, {}), "d": (B, {})}, "diverged"),
-        ("abc", {"b": (B, {"since": 7}), "c": (A, {})}, "alike"),  # b's hash began later: no comparison
+        ("abc", {"b": (B, {"since": 7}), "c": (A, {})}, "in sync"),  # b's hash began later: no comparison
         ("abc", {"b": (A, {"diverged": "by its own word"}), "c": (A, {})}, "b"),
-        ("a", {}, "alike"),
+        ("a", {}, "in sync"),
     ],
 )
 def test_a_node_has_diverged_if_a_majority_has_another_hash(monkeypatch, voters, peers, expected):
@@ -158,7 +158,7 @@ def test_a_peer_that_was_healed_is_alike_again(monkeypatch):
         "index": 11,
         "value": A.hex(),
         "since": 0,
-        "alike": {"b": 11, "c": 11},
+        "in_sync": {"b": 11, "c": 11},
     }
 
 

@@ -61,7 +61,7 @@ PACKAGES = [
         "django-otp==1.8.1",
         [f"django_otp{plugin}" for plugin in ("", ".plugins.otp_email", ".plugins.otp_static", ".plugins.otp_totp")],
     ),
-    Package("django-pghistory==3.9.2", ["pgtrigger", "pghistory"], not_sqlite="is for PostgreSQL only"),
+    Package("django-pghistory==3.9.2", ["pgtrigger", "pghistory"], not_sqlite="requires PostgreSQL"),
     Package("django-post-office==3.13.0", ["post_office"]),
     Package("django-q2==1.11.1", ["django_q"], {"Q_CLUSTER": {"orm": "default"}}),
     Package("django-reversion==6.5.2", ["reversion"]),
@@ -77,7 +77,7 @@ PACKAGES = [
     Package(
         "procrastinate[django]==3.10.0",
         ["procrastinate.contrib.django"],
-        not_sqlite="is for PostgreSQL only",
+        not_sqlite="requires PostgreSQL",
         unsupported="its workers cannot start",
     ),
     Package("social-auth-app-django==8.3.0", ["social_django"]),

@@ -29,15 +29,15 @@ def version(row: str) -> str:
 
 def outcome(report: Mapping[str, Any] | None) -> str:
     if report is None:
-        return "not tried"
+        return "not tested"
     if not report["equal"]:
         return f"**hosts differ**: {report['unequal'][0]}"
     if report["differences"]:
         first = report["differences"][0]
         return f"**{first['test']}**: {first['ours']}"
     refused = sum(step.startswith("write ") for step in report["failing_alike"])
-    words = [f"{refused} model{' takes' if refused == 1 else 's take'} no made-up values"] if refused else []
-    return "; ".join([RUNS, *words, *dict.fromkeys(found["reason"] for found in report["expected_differences"])])
+    runs = f"{RUNS} ({refused} model{'s' * (refused != 1)} skipped)" if refused else RUNS
+    return "; ".join([runs, *dict.fromkeys(found["reason"] for found in report["expected_differences"])])
 
 
 def table(rows: Mapping[str, str]) -> str:

@@ -32,7 +32,7 @@ FINE = {"equal": True, "unequal": [], "differences": [], "expected_differences":
         ({}, "runs"),
         (
             {"failing_alike": {"write a.B": "error", "write a.C": "error"}},
-            "runs; 2 models take no made-up values",
+            "runs (2 models skipped)",
         ),
         ({"failing_alike": {"migrate a zero": "error"}}, "runs"),
         ({"expected_differences": [{"reason": "no advisory locks"}] * 2}, "runs; no advisory locks"),
@@ -41,8 +41,8 @@ FINE = {"equal": True, "unequal": [], "differences": [], "expected_differences":
     ],
 )
 def test_a_row_says_what_was_found(found, words):
-    package = Package("some-thing[extra]==1.2", ["some"], not_sqlite="is for PostgreSQL only")
-    assert page.row(package, {"postgresql": FINE | found}) == f"| some-thing | 1.2 | is for PostgreSQL only | {words} |"
+    package = Package("some-thing[extra]==1.2", ["some"], not_sqlite="requires PostgreSQL")
+    assert page.row(package, {"postgresql": FINE | found}) == f"| some-thing | 1.2 | requires PostgreSQL | {words} |"
 
 
 @pytest.mark.processes

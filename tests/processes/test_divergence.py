@@ -55,7 +55,7 @@ def wait_until_alike(cluster):
             return False
         # As far as the migrations and rows of the fixture, which every node has applied.
         return all(
-            len([index for index in status["fingerprint"]["alike"].values() if index >= 4]) == 2
+            len([index for index in status["fingerprint"]["in_sync"].values() if index >= 4]) == 2
             and not status["differing_peers"]
             and status["divergence"] is None
             for status in statuses.values()

@@ -44,7 +44,7 @@ def contents(node):
 
 def all_alike(statuses, index):
     return all(
-        status is not None and [at >= index for at in status["fingerprint"]["alike"].values()] == [True, True]
+        status is not None and [at >= index for at in status["fingerprint"]["in_sync"].values()] == [True, True]
         for status in statuses.values()
     )
 

@@ -41,10 +41,10 @@ def example(name):
     return match[1]
 
 
-def steps(door):
-    """(node ids, arguments of manage.py) of each line of a door."""
+def steps(setup):
+    """(node ids, arguments of manage.py) of each line of a setup path."""
     text = (ROOT / "README.md").read_text()
-    (block,) = re.findall(rf"<!-- door: {door} -->\n```sh\n(.*?)```", text, re.DOTALL)
+    (block,) = re.findall(rf"<!-- setup: {setup} -->\n```sh\n(.*?)```", text, re.DOTALL)
     lines = [re.fullmatch(r"python manage\.py (.*?) +# on (a|a, b and c)", line) for line in block.splitlines()]
     assert all(lines), block
     return [("abc" if "b" in line[2] else "a", line[1].split()) for line in lines]
@@ -77,16 +77,16 @@ def hosts(tmp_path):
             host.stop()
 
 
-@pytest.mark.parametrize("door", ["new", "data"])
-def test_the_example_of_the_readme_works_on_three_hosts_by_either_door(door, hosts):
+@pytest.mark.parametrize("setup", ["new", "data"])
+def test_the_example_of_the_readme_works_on_three_hosts_with_either_setup(setup, hosts):
     a, b, _ = hosts.values()
-    if door == "data":
+    if setup == "data":
         a.manage("migrate", "-v0", STOCK="1")
         a.manage("shell", "-c", STOCK, STOCK="1")
     checked = a.run("raft", "check")
-    assert checked.returncode == (door == "data"), checked.stdout
-    assert ("raft init --adopt" in checked.stdout) == (door == "data")
-    for node_ids, arguments in steps(door):
+    assert checked.returncode == (setup == "data"), checked.stdout
+    assert ("raft init --adopt" in checked.stdout) == (setup == "data")
+    for node_ids, arguments in steps(setup):
         if arguments == ["raft", "run"]:
             for host in hosts.values():
                 host.run_node()
@@ -96,7 +96,7 @@ def test_the_example_of_the_readme_works_on_three_hosts_by_either_door(door, hos
         else:
             assert node_ids == "a"
             a.manage(*arguments, answers="yes\n")
-    if door == "new":
+    if setup == "new":
         a.manage("shell", "-c", STOCK)
     printed = b.manage("shell", "-c", example("use") + "\nprint('ordered', order.quantity)")
     assert "only 8 left\nordered 2" in printed

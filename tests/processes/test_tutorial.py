@@ -17,8 +17,8 @@ STEPS = ["run", "write", "write", "append", "run", "run", "append", "run", "term
 
 
 def test_a_project_with_data_comes_from_startproject_to_three_equal_databases(tmp_path):
-    """The door for a new project is taken in tests/browser/test_admin.py."""
-    with Tutorial(tmp_path, door="data") as tutorial:
+    """The setup path for a new project is followed in tests/browser/test_admin.py."""
+    with Tutorial(tmp_path, setup="data") as tutorial:
         assert [kind for kind, _, _ in tutorial.blocks] == STEPS
         tutorial.follow()
         wait_until(lambda: "pictures 1" in tutorial.manage("c", "shell", "-v", "0", "-c", COUNT), "c has it")

@@ -27,18 +27,18 @@ from tests.waiting import wait_until
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"<!-- (\w+)(?:: ([\w/.]+))? -->\n```\w+\n(.*?)```", re.DOTALL)
 NODES = "abc"
-# Sections of docs/tutorial.md that belong to one door alone.
-DOORS = {
+# Sections of docs/tutorial.md that belong to one setup path only.
+SETUP_PATHS = {
     "new": ["Start the cluster with an empty database"],
     "data": ["Create some existing data (optional)", "Start the cluster with existing data"],
 }
 
 
 class Tutorial:
-    """Follows the page in `folder`, by one of its doors. Use as a context manager; leaving it ends the nodes."""
+    """Follows the page in `folder`, along one setup path. Use as a context manager; leaving it ends the nodes."""
 
     def __init__(
-        self, folder: Path, page: str = "docs/tutorial.md", door: str = "new", installed: Path | None = None
+        self, folder: Path, page: str = "docs/tutorial.md", setup: str = "new", installed: Path | None = None
     ) -> None:
         """`installed`: a folder with packages that the page installs."""
         self.folder = folder
@@ -55,7 +55,7 @@ class Tutorial:
         for number, port in zip(("8001", "8002", "8003"), self.ports.values(), strict=True):
             assert number in text
             text = text.replace(number, str(port))
-        for title in (title for name, titles in DOORS.items() if name != door for title in titles):
+        for title in (title for name, titles in SETUP_PATHS.items() if name != setup for title in titles):
             text = re.sub(rf"^## {re.escape(title)}\n.*?(?=^## )", "", text, flags=re.DOTALL | re.MULTILINE)
         self.blocks = BLOCK.findall(text)
         self._make_commands()

@@ -300,7 +300,7 @@ def test_a_peer_may_be_removed_just_as_it_connects():
         server = cluster.servers["a"]
         server.peers = JustRemoved()
         server.peer_connected("b")
-        server.look_again("b")
+        server.reconnect("b")
 
 
 def test_a_node_that_has_stopped_refuses_calls_at_once():

@@ -7,7 +7,7 @@ import random
 from typing import TYPE_CHECKING, Final
 
 from raftlog.exceptions import LogDamaged
-from raftlog.storage.repair import carry_out, plan_repair
+from raftlog.storage.repair import execute_plan, plan_repair
 from tests.simulation.disk import Crashed
 from tests.simulation.faults import may_lose_disk, operation
 from tests.simulation.old_disks import is_unaware
@@ -40,7 +40,7 @@ def repair(node: SimulatedNode) -> bool:
         if plan.impossible or not plan.is_needed:
             return False
         aside = f"damaged-{simulation.counters['repairs']}"
-        carry_out(node.disk, plan, recovery_id=node.rng.getrandbits(60) + 1, aside=aside)
+        execute_plan(node.disk, plan, recovery_id=node.rng.getrandbits(60) + 1, aside=aside)
     except Crashed:
         node.disk.crash()
         simulation.count("repairs cut off")

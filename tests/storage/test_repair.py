@@ -12,7 +12,7 @@ from raftlog.consensus.state import HardState
 from raftlog.exceptions import LogDamaged
 from raftlog.storage import data_directory as folder
 from raftlog.storage.filesystem import SECTOR_BYTES
-from raftlog.storage.repair import carry_out, plan_repair
+from raftlog.storage.repair import execute_plan, plan_repair
 from tests.simulation.crash_disk import CrashDisk
 from tests.storage.helpers import all_entries, base_at, batch, opened, powered_off
 from tests.storage.test_damage import copy_of, data_of, disk, newest
@@ -22,7 +22,7 @@ __all__ = ["disk"]
 
 def repair(filesystem, directory="d"):
     plan = plan_repair(filesystem, directory)
-    carry_out(filesystem, plan, recovery_id=7, aside="damaged-1")
+    execute_plan(filesystem, plan, recovery_id=7, aside="damaged-1")
     return plan
 
 
@@ -62,7 +62,7 @@ def test_every_damage_is_repaired_or_reported_as_beyond_repair(disk):
             if not plan.is_needed:
                 continue
             before = {each: bytes(data_of(damaged, f"d/{each}")) for each in damaged.list_directory("d")}
-            carry_out(damaged, plan, recovery_id=7, aside="damaged-1")
+            execute_plan(damaged, plan, recovery_id=7, aside="damaged-1")
             storage = opened("d", filesystem=damaged)
             assert storage.hard_state.load().recovery_id == 7
             kept = all_entries(storage.log)
@@ -159,7 +159,7 @@ def test_a_second_repair_gets_another_recovery_id(disk):
     repair(damaged)
     flip(damaged, first, SECTOR_BYTES + 80)
     plan = plan_repair(damaged, "d")
-    carry_out(damaged, plan, recovery_id=8, aside="damaged-2")
+    execute_plan(damaged, plan, recovery_id=8, aside="damaged-2")
     assert opened("d", filesystem=damaged).hard_state.load().recovery_id == 8
 
 
@@ -167,7 +167,7 @@ def test_a_whole_folder_needs_no_repair(disk):
     plan = plan_repair(copy_of(disk), "d")
     assert not plan.is_needed
     with pytest.raises(ValueError, match="nothing is wrong"):
-        carry_out(copy_of(disk), plan, recovery_id=7, aside="damaged-1")
+        execute_plan(copy_of(disk), plan, recovery_id=7, aside="damaged-1")
 
 
 class PowerCut(Exception):

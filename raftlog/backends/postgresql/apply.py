@@ -21,7 +21,7 @@ from raftlog.backends.postgresql.settings import set_all
 from raftlog.backends.postgresql.setup import CANONICAL, make_tables
 from raftlog.backends.postgresql.table_schema import Schema, Table
 from raftlog.backends.postgresql.versions import Versions
-from raftlog.state_machine.failures import is_refusal, refusal_words
+from raftlog.state_machine.failures import describe_refusal, is_refusal
 from raftlog.state_machine.transactions.applier import BaseApplier
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, ForeignKeyCheck, Refused
 from raftlog.state_machine.transactions.entry import TransactionEntry
@@ -120,7 +120,7 @@ class TransactionApplier(BaseApplier):
             violated = diagnostics.constraint_name or f"NOT NULL of column {diagnostics.column_name}"
             return ApplyResult(ApplyStatus.INTEGRITY, f"table {diagnostics.table_name}: {violated} is violated")
         if is_refusal(error):
-            return ApplyResult(ApplyStatus.REFUSED, refusal_words(error))
+            return ApplyResult(ApplyStatus.REFUSED, describe_refusal(error))
         raise error
 
     @contextmanager

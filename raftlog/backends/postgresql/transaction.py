@@ -34,7 +34,7 @@ from raftlog.state_machine.transactions.certify import ApplyResult, Refused, che
 from raftlog.state_machine.transactions.versions import decode_recent
 from raftlog.state_machine.transactions.write_set import StepBuilder, WriteSet
 
-_BEGIN: Final = f"BEGIN ISOLATION LEVEL REPEATABLE READ READ WRITE; SELECT {START}, marks, tableoid FROM "
+_BEGIN: Final = f"BEGIN ISOLATION LEVEL REPEATABLE READ READ WRITE; SELECT {START}, versions, tableoid FROM "
 ATTEMPTS: Final = 10  # to read the row of raftlog_appliedindex
 _BEGIN_APPLYING: Final = f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SELECT {START}"
 _RETRY: Final = "nothing was changed. Retry the transaction"
@@ -162,7 +162,7 @@ class Transaction(BaseTransaction):
         """Outside a snapshot, load the latest base and table schemas. Returns False if raftlog's tables are missing."""
         if self.state is State.OPEN:
             return True
-        sql = f"SELECT marks, tableoid FROM {self._own}raftlog_appliedindex"
+        sql = f"SELECT versions, tableoid FROM {self._own}raftlog_appliedindex"
         try:
             row = self._cursor.execute(sql.encode()).fetchone()
         except errors.UndefinedTable:

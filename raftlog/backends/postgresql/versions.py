@@ -22,7 +22,7 @@ _COLUMNS: Final = {
         **dict.fromkeys(versions.TableVersions._fields, "bigint"),
         "fingerprint": "bytea",
     },
-    "raftlog_slots": {"slot": "int", "changed": "bigint"},
+    "raftlog_buckets": {"bucket": "int", "changed": "bigint"},
 }
 # A command may have set a role that can only read the counters.
 _SET_COUNTER: Final = SQL("""
@@ -71,7 +71,7 @@ class Versions(versions.BaseVersions):
         return super().close(index)
 
     def _stored_bucket(self, buckets: Sequence[int]) -> Any:
-        return self._rows("SELECT max(changed) FROM {}raftlog_slots WHERE slot = ANY(%s)", list(buckets))[0][0]
+        return self._rows("SELECT max(changed) FROM {}raftlog_buckets WHERE bucket = ANY(%s)", list(buckets))[0][0]
 
     def _store(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
         if rows:

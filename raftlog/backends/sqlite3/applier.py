@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from raftlog.backends.sqlite3.entry import SqliteEntry
 from raftlog.backends.sqlite3.versions import Versions
-from raftlog.state_machine.failures import is_refusal, refusal_words
+from raftlog.state_machine.failures import describe_refusal, is_refusal
 from raftlog.state_machine.sqlite.schema import Schema, Table
 from raftlog.state_machine.transactions.applier import BaseApplier
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
@@ -55,7 +55,7 @@ class TransactionApplier(BaseApplier):
             kind = ApplyStatus.UNIQUE_CONFLICT if error.sqlite_errorname in _UNIQUE_ERRORS else ApplyStatus.INTEGRITY
             return ApplyResult(kind, str(error))
         if is_refusal(error):
-            return ApplyResult(ApplyStatus.REFUSED, refusal_words(error))
+            return ApplyResult(ApplyStatus.REFUSED, describe_refusal(error))
         raise error
 
     @contextmanager

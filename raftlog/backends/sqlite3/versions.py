@@ -16,7 +16,7 @@ class Versions(BaseVersions):
     own = "main."
 
     def _stored_bucket(self, buckets: Sequence[int]) -> Any:
-        sql = "SELECT max(changed) FROM {}raftlog_slots WHERE slot IN "
+        sql = "SELECT max(changed) FROM {}raftlog_buckets WHERE bucket IN "
         chunks = (buckets[start : start + 500] for start in range(0, len(buckets), 500))
         return max((self._rows(f"{sql}({','.join('?' * len(some))})", *some)[0][0] or 0 for some in chunks), default=0)
 

@@ -14,7 +14,7 @@ from raftlog.state_machine.transactions.table_schema import quoted
 
 # Full-text module -> the module that lists the terms in its index, and that module's extra arguments.
 _VOCABULARIES: Final = {"fts5": ("fts5vocab", ", 'instance'"), "fts4": ("fts4aux", ""), "fts3": ("fts4aux", "")}
-_VOCABULARY: Final = "raftlog_words"
+_VOCABULARY: Final = "raftlog_vocabulary"
 
 
 def keeps_content(virtual_tables: VirtualTables, name: str) -> bool:

@@ -47,11 +47,11 @@ class Writer:
         can_conflict = not info.adds_rows_only or self._draws_keys(info)
         if transaction.state is not State.WRITING:
             transaction.start_writing(can_conflict=can_conflict)
-        elif can_conflict and self._wants_cluster_write_lock():
+        elif can_conflict and self._needs_cluster_write_lock():
             transaction.pause(transaction.cluster.take)
         run()
 
-    def _wants_cluster_write_lock(self) -> bool:
+    def _needs_cluster_write_lock(self) -> bool:
         """Return whether to pause for the lock, now that the transaction can conflict and would not be retried."""
         transaction = self._transaction
         if transaction.applies or transaction.cluster.is_settled or len(transaction.capture.sink.changes) > MAX_REDONE:

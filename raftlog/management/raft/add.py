@@ -25,7 +25,7 @@ from raftlog.cluster.members import describe, tolerance
 from raftlog.conf import load_settings
 from raftlog.consensus.configuration import Server
 from raftlog.management.output import Output
-from raftlog.management.raft.members import add_change_arguments, carry_out, settled_cluster
+from raftlog.management.raft.members import add_change_arguments, apply_configurations, settled_cluster
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -58,7 +58,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         server = Server(address, incarnation, options["priority"])
         target = target.with_server(node_id, server, voter=not options["learner"])
     output.line(f"Before: {tolerance(len(before.voters))}. After: {tolerance(len(target.voters))}.")
-    carry_out(cluster, [target], options, output)
+    apply_configurations(cluster, [target], options, output)
     output.result({"added": list(added), "voters": target.voters, "learners": target.learners})
     role = ("learner" if options["learner"] else "voter") + "s" * (len(added) > 1)
     done = f"Added {', '.join(added)} as {role}" if added else "Every node in MEMBERS is already a member"

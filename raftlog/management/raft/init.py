@@ -36,8 +36,8 @@ from raftlog.cluster.conditions import STOP, describe_condition, raft_step
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
-from raftlog.management.output import Output, in_plain_text, steps_in_words
-from raftlog.snapshots.unreplicated import count_rows, look, rows_in_words
+from raftlog.management.output import Output, in_plain_text, render_steps
+from raftlog.snapshots.unreplicated import count_rows, describe_rows, look
 
 # Tables that `migrate` populates in any database.
 DETERMINISTIC: Final = ("django_migrations", "django_content_type", "auth_permission", "django_site")
@@ -63,7 +63,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     output.line(f"Created cluster {configuration.cluster_id} on {settings.node_id} with {len(tables)} tables.", "green")
     steps = next_steps(settings)
     output.line("Then:")
-    output.show(steps_in_words(steps))
+    output.show(render_steps(steps))
     output.result(
         {"node_id": settings.node_id, "cluster_id": configuration.cluster_id, "tables": tables, "steps": steps}
     )
@@ -79,7 +79,7 @@ def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list
             "with `manage.py raft run`, then run `manage.py migrate`."
         )
     name = connections[alias].settings_dict["NAME"]
-    rows = rows_in_words(len(found.tables), count_rows(alias, found.tables))
+    rows = describe_rows(len(found.tables), count_rows(alias, found.tables))
     earlier = earlier_log(settings, found.applied_index)
     if not earlier and not has_begun(settings):
         refuse_second_cluster(settings, found.tables)

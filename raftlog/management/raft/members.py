@@ -35,7 +35,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def add_change_arguments(parser: CommandParser) -> None:
-    """Add the options that carry_out() reads."""
+    """Add the options that apply_configurations() reads."""
     parser.add_argument("--timeout", type=float, default=60.0, help="seconds to wait for the change (default: 60)")
     add_noinput_argument(parser)
 
@@ -47,7 +47,7 @@ def settled_cluster(options: dict[str, Any]) -> Cluster:
     return cluster
 
 
-def carry_out(cluster: Cluster, steps: list[Configuration], options: dict[str, Any], output: Output) -> None:
+def apply_configurations(cluster: Cluster, steps: list[Configuration], options: dict[str, Any], output: Output) -> None:
     """Apply each configuration in turn and wait for it to commit, skipping one that is already in effect."""
     with output.progress("entries", in_bytes=False) as on_progress:
         for step in steps:

@@ -13,7 +13,7 @@ from django.core.management.base import CommandParser
 
 from raftlog.cluster.members import describe, tolerance
 from raftlog.management.output import Output
-from raftlog.management.raft.members import add_change_arguments, carry_out, settled_cluster
+from raftlog.management.raft.members import add_change_arguments, apply_configurations, settled_cluster
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -27,6 +27,6 @@ def run(options: dict[str, Any], output: Output) -> None:
     node_id, before = options["node_id"], cluster.configuration
     cluster.member(node_id)  # rejects an unknown ID
     target = before.with_server(node_id, before.servers[node_id], voter=not options["learner"])
-    carry_out(cluster, [target], options, output)
+    apply_configurations(cluster, [target], options, output)
     output.result({"node_id": node_id, "voters": target.voters, "learners": target.learners})
     output.line(f"{describe(target)}: {tolerance(len(target.voters))}", style="green")

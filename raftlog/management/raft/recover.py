@@ -25,14 +25,14 @@ from django.core.management.base import CommandParser
 
 from raftlog.backup.empty import move_aside
 from raftlog.backup.losses import rows_that_no_member_has
-from raftlog.backup.recover import Plan, carry_out, make_plan
+from raftlog.backup.recover import Plan, execute_plan, make_plan
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.conditions import raft_step
 from raftlog.cluster.survivors import Survivor, SurvivorError, encode_report, read, read_directory
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_loss, refuse_running_node
-from raftlog.management.output import Output, steps_in_words, table, utc
+from raftlog.management.output import Output, render_steps, table, utc
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -69,7 +69,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     if options["execute"] and local.configuration.recovered_from and local.configuration_index == local.last_index:
         # An earlier run completed its last step, but may have been killed before reporting it.
         output.line(f"Already done: the new cluster's id is {local.cluster_id}. Then:", style="green")
-        output.show(steps_in_words(steps := next_steps(local, others)))
+        output.show(render_steps(steps := next_steps(local, others)))
         output.result({"done": True, "cluster_id": local.cluster_id, "steps": steps})
         return
     plan = make_plan(local, others)
@@ -80,11 +80,11 @@ def run(options: dict[str, Any], output: Output) -> None:
         output.line("Nothing was changed. Add --execute to perform the recovery.", style="bold")
     else:
         confirm(output, f"Create a new cluster that permanently excludes {', '.join(plan.lost)}?", options)
-        configuration = carry_out(plan, settings)
+        configuration = execute_plan(plan, settings)
         answer |= {"done": True, "cluster_id": configuration.cluster_id}
         output.line(f"Done: the new cluster's id is {configuration.cluster_id}.", style="green")
     output.line("Then:")
-    output.show(steps_in_words(steps := next_steps(local, others)))
+    output.show(render_steps(steps := next_steps(local, others)))
     output.line(
         f"The new cluster rejects {', '.join(plan.lost)}. If they come back, run `raft recover --rejoin` on them "
         "before starting their nodes, because together they could still serve clients that reach only them."
@@ -104,7 +104,7 @@ def rejoin(settings: Settings, options: dict[str, Any], output: Output) -> None:
     member = next((each for each in settings.members if each != settings.node_id), "a member")
     steps = [raft_step(settings.node_id, "run"), raft_step(member, f"add {settings.node_id} {settings.address}")]
     output.line("Then:", style="green")
-    output.show(steps_in_words(steps))
+    output.show(render_steps(steps))
     output.result({"node_id": settings.node_id, "done": True, "notes": notes, "steps": steps})
 
 

@@ -17,7 +17,7 @@ from django.core.management.base import CommandParser
 from raftlog.cluster.members import describe, tolerance
 from raftlog.management.confirm import confirm
 from raftlog.management.output import Output
-from raftlog.management.raft.members import add_change_arguments, carry_out, settled_cluster
+from raftlog.management.raft.members import add_change_arguments, apply_configurations, settled_cluster
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -38,6 +38,6 @@ def run(options: dict[str, Any], output: Output) -> None:
     if target != before:
         cluster.refuse_impossible(target)
         confirm(output, f"Remove {names}? {change}.", options)
-    carry_out(cluster, [target], options, output)
+    apply_configurations(cluster, [target], options, output)
     output.result({"removed": node_ids, "voters": target.voters, "learners": target.learners})
     output.line(f"{names} left the cluster: {describe(target)}", style="green")

@@ -52,7 +52,7 @@ from raftlog.storage import Storage, open_storage
 from raftlog.storage.data_directory import LOCK
 from raftlog.storage.filesystem import RealFileSystem
 from raftlog.storage.raft_log import load_raft_log
-from raftlog.storage.repair import RepairPlan, carry_out, plan_repair
+from raftlog.storage.repair import RepairPlan, execute_plan, plan_repair
 
 DONE, DAMAGED, IMPOSSIBLE = 0, 1, 2
 NO_OTHER_COPY: Final = (
@@ -119,7 +119,7 @@ def repair_log(
         return DAMAGED
     confirm(output, f"Repair {plan.directory} as shown?", options)
     aside = f"damaged-{now_stamp()}"
-    carry_out(filesystem, plan, recovery_id=secrets.randbits(62) + 1, aside=aside)
+    execute_plan(filesystem, plan, recovery_id=secrets.randbits(62) + 1, aside=aside)
     output.result({**report, "done": True, "aside": f"{plan.directory}/{aside}"})
     output.line(f"Repaired. The damaged files are kept in {plan.directory}/{aside}.", style="green")
     output.line("Start this node (manage.py raft run). It will vote again once it has fetched the lost entries.")

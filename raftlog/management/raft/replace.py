@@ -21,7 +21,7 @@ from raftlog.cluster.members import describe, tolerance
 from raftlog.consensus.configuration import Server
 from raftlog.management.confirm import confirm
 from raftlog.management.output import Output
-from raftlog.management.raft.members import add_change_arguments, carry_out, settled_cluster
+from raftlog.management.raft.members import add_change_arguments, apply_configurations, settled_cluster
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -44,6 +44,6 @@ def run(options: dict[str, Any], output: Output) -> None:
     if target != before:
         cluster.refuse_impossible(steps[0])
         confirm(output, f"Replace {old} with {new} at {address}? Currently {tolerance(len(before.voters))}.", options)
-    carry_out(cluster, steps, options, output)
+    apply_configurations(cluster, steps, options, output)
     output.result({"replaced": old, "by": new, "voters": target.voters, "learners": target.learners})
     output.line(f"Replaced {old} with {new}: {describe(target)}", style="green")

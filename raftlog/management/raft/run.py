@@ -47,7 +47,7 @@ from raftlog.exceptions import (
     RaftlogError,
 )
 from raftlog.log_fields import log_fields
-from raftlog.management.output import Output, in_plain_text, in_words
+from raftlog.management.output import Output, in_plain_text, render_condition
 from raftlog.node.run import keep_last_end, run_node
 from raftlog.runtime.component import requests_of
 from raftlog.state_machine.failures import is_damage
@@ -95,7 +95,7 @@ def run(options: dict[str, Any], output: Output) -> int:
         if node is not None and not node.service.state.raft.configuration.servers:
             members = " or ".join(settings.members)
             waits = describe_condition("waits_to_be_added", settings.node_id, address=settings.address, member=members)
-            output.show(in_words(waits))
+            output.show(render_condition(waits))
 
     try:
         pages = LinkedPages(settings)

@@ -45,7 +45,7 @@ from rich.text import Text
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.status import collect, health, milliseconds, role_word, sentence, snapshot_of, write_lock_sentence
 from raftlog.conf import load_settings
-from raftlog.management.output import Foldable, Output, in_words
+from raftlog.management.output import Foldable, Output, render_condition
 from raftlog.runtime import clock
 
 
@@ -117,7 +117,7 @@ def rendered(report: dict[str, Any]) -> RenderableType:
     ]
     summary = " ".join(filter(None, [sentence(report), health(report), write_lock_sentence(report)]))
     shown = Foldable(columns, rows, at=columns.index("trip"))
-    return Group(Text(summary, style="bold"), shown, *releases(report), *map(in_words, report["conditions"]))
+    return Group(Text(summary, style="bold"), shown, *releases(report), *map(render_condition, report["conditions"]))
 
 
 def releases(report: dict[str, Any]) -> list[Text]:
@@ -146,4 +146,4 @@ def snapshot_progress(row: dict[str, Any]) -> str | None:
     snapshot = snapshot_of(row)
     if snapshot is None:
         return None
-    return snapshot["words"] if snapshot["percent"] is None else f"{snapshot['words']}, {snapshot['percent']:.0f} %"
+    return snapshot["text"] if snapshot["percent"] is None else f"{snapshot['text']}, {snapshot['percent']:.0f} %"

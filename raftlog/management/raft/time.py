@@ -25,7 +25,7 @@ from django.core.management.base import CommandError, CommandParser
 
 from raftlog.cluster.members import Cluster
 from raftlog.conf import load_settings
-from raftlog.consensus.clocks import duration_in_words
+from raftlog.consensus.clocks import format_duration
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table
 
@@ -38,7 +38,7 @@ def add_arguments(parser: CommandParser) -> None:
 def run(options: dict[str, Any], output: Output) -> None:
     cluster = Cluster(load_settings())
     ahead = cluster.status["log_time_ahead"]
-    summary = f"log time is {duration_in_words(ahead)} ahead of the clocks of a majority"
+    summary = f"log time is {format_duration(ahead)} ahead of the clocks of a majority"
     if not options["set_back"]:
         _show(cluster, output, summary if ahead else "log time is correct")
         return
@@ -47,7 +47,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     confirm(output, f"{summary}. Set it back? ctx.now will jump backwards.", options)
     done = cluster.request("set_time_back", {})
     output.result({"seconds": done["by"] / 1_000_000})
-    output.line(f"log time was set back by {duration_in_words(done['by'] / 1_000_000)}", style="green")
+    output.line(f"log time was set back by {format_duration(done['by'] / 1_000_000)}", style="green")
 
 
 def _show(cluster: Cluster, output: Output, summary: str) -> None:

@@ -17,7 +17,7 @@ from django.core.management.base import CommandError, CommandParser
 
 from raftlog.conf import parse_address
 from raftlog.management.output import Output
-from raftlog.management.raft.members import add_change_arguments, carry_out, settled_cluster
+from raftlog.management.raft.members import add_change_arguments, apply_configurations, settled_cluster
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -40,6 +40,6 @@ def run(options: dict[str, Any], output: Output) -> None:
     node_id = options["node_id"]
     member, before = cluster.member(node_id), cluster.configuration
     server = msgspec.structs.replace(before.servers[node_id], **changes)
-    carry_out(cluster, [before.with_server(node_id, server, voter=member["voter"])], options, output)
+    apply_configurations(cluster, [before.with_server(node_id, server, voter=member["voter"])], options, output)
     output.result({"node_id": node_id, "address": server.address, "priority": server.priority})
     output.line(f"{node_id} has address {server.address} and priority {server.priority}", style="green")

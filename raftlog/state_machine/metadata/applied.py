@@ -30,13 +30,13 @@ DIALECTS: Final = {
     "sqlite": {"bytes": "blob", "key": "integer", "options": " WITHOUT ROWID", "empty": f"x'{EMPTY.hex()}'"},
     "postgresql": {"bytes": "bytea", "key": "bigint", "options": "", "empty": f"decode('{EMPTY.hex()}', 'hex')"},
 }
-# `marks` (the row and table versions) is NULL until one of raftlog's backends has used the database. See
+# `versions` (of rows and tables) is NULL until one of raftlog's backends has used the database. See
 # tables.AppliedIndex for the other columns.
 ROW: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog_appliedindex (id integer NOT NULL PRIMARY KEY CHECK (id = 1), "
     "schema_version integer NOT NULL, cluster_id varchar(32) NOT NULL, applied_index bigint NOT NULL, "
     "applied_term bigint NOT NULL, log_time bigint NOT NULL, fingerprint {bytes} NOT NULL, "
-    "fingerprint_since bigint NOT NULL, diverged text NOT NULL, marks {bytes}, sessions {bytes})",
+    "fingerprint_since bigint NOT NULL, diverged text NOT NULL, versions {bytes}, sessions {bytes})",
     "INSERT INTO raftlog_appliedindex (id, schema_version, cluster_id, applied_index, applied_term, log_time, "
     f"fingerprint, fingerprint_since, diverged) VALUES (1, {SCHEMA_VERSION}, '', 0, 0, 0, {{empty}}, 0, '') "
     "ON CONFLICT DO NOTHING",
@@ -79,7 +79,7 @@ def write_applied(cursor: Any, before: Applied, after: Applied, versions: bytes 
     """
     cursor.execute(
         "UPDATE raftlog_appliedindex SET cluster_id = %s, applied_index = %s, applied_term = %s, log_time = %s,"
-        " fingerprint = %s, fingerprint_since = %s, sessions = %s, marks = coalesce(%s, marks)"
+        " fingerprint = %s, fingerprint_since = %s, sessions = %s, versions = coalesce(%s, versions)"
         " WHERE id = 1 AND applied_index = %s",
         (*msgspec.structs.astuple(after), versions, before.index),
     )

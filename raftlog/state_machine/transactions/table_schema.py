@@ -18,7 +18,7 @@ OWN_TABLES: Final = (
     "raftlog_clientsession",
     "raftlog_sessionresult",
     "raftlog_tables",
-    "raftlog_slots",
+    "raftlog_buckets",
     "raftlog_counters",
     *NODE_LOCAL_TABLES,
 )

@@ -31,7 +31,7 @@ MAX_RECENT: Final = 120
 _CHECKPOINT: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog_tables (name text PRIMARY KEY, changed bigint NOT NULL, schema_changed bigint "
     "NOT NULL, all_rows bigint NOT NULL, key_epoch bigint NOT NULL, fingerprint {bytes} NOT NULL){options}",
-    "CREATE TABLE IF NOT EXISTS raftlog_slots (slot integer PRIMARY KEY, changed bigint NOT NULL)",
+    "CREATE TABLE IF NOT EXISTS raftlog_buckets (bucket integer PRIMARY KEY, changed bigint NOT NULL)",
 )
 
 
@@ -93,7 +93,7 @@ class BaseVersions(ABC):
         """Create any missing tables. If they are new, `fingerprints` is called for the rows that already exist."""
         for statement in (*ROW, *_CHECKPOINT):
             self._cursor.execute(statement.format(**DIALECTS[self.vendor]))
-        sql = f"UPDATE {self.own}raftlog_appliedindex SET marks = {self.placeholder} WHERE marks IS NULL"
+        sql = f"UPDATE {self.own}raftlog_appliedindex SET versions = {self.placeholder} WHERE versions IS NULL"
         if self._cursor.execute(sql, [_encode(Recent())]).rowcount:
             self._store(
                 "raftlog_tables", [(name, 0, 0, 0, 0, of) for name, of in fingerprints().items() if of != EMPTY]
@@ -102,7 +102,7 @@ class BaseVersions(ABC):
     # Queries
 
     def positions(self) -> Recent:
-        return self._open or decode_recent(self._rows("SELECT marks FROM {}raftlog_appliedindex")[0][0])
+        return self._open or decode_recent(self._rows("SELECT versions FROM {}raftlog_appliedindex")[0][0])
 
     def table(self, name: str) -> TableVersions:
         found = self.positions().tables.get(name) or self._due.tables.get(name)
@@ -165,14 +165,14 @@ class BaseVersions(ABC):
         recent, due = self.open(), self._due
         if due.tables or due.buckets:
             self._store("raftlog_tables", [(name, *versions) for name, versions in due.tables.items()])
-            self._store("raftlog_slots", sorted(due.buckets.items()))
+            self._store("raftlog_buckets", sorted(due.buckets.items()))
         self.forget()
         recent.applied, recent.tables = index, dict(sorted(recent.tables.items()))
         return _encode(recent)
 
     def write(self, encoded: bytes) -> None:
         """Store the result of close(), for callers that have no node to write the whole metadata row."""
-        self._cursor.execute(f"UPDATE {self.own}raftlog_appliedindex SET marks = {self.placeholder}", [encoded])
+        self._cursor.execute(f"UPDATE {self.own}raftlog_appliedindex SET versions = {self.placeholder}", [encoded])
 
     # Statements
 

@@ -1,11 +1,11 @@
-"""An application's connection is the first of raftlog's to use a database, and makes the marks itself."""
+"""An application's connection is the first of raftlog's to use a database, and makes the versions itself."""
 
 from contextlib import closing
 
 from raftlog.state_machine.transactions.write_set import decode_write_set
 from tests.backends.postgresql import SCHEMA, Cluster
 
-AS_AFTER_DJANGOS_ENGINE = "UPDATE raftlog_appliedindex SET marks = NULL"
+AS_AFTER_DJANGOS_ENGINE = "UPDATE raftlog_appliedindex SET versions = NULL"
 
 
 def test_postgresql_gives_the_keys_while_the_books_have_no_marks(django_db_blocker):

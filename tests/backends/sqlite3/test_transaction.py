@@ -110,7 +110,7 @@ def test_a_statement_that_a_savepoint_took_back_still_conflicts_by_its_foreign_k
 @pytest.mark.parametrize("isolation", ["serializable", "snapshot"])
 @pytest.mark.parametrize("resolution", ["IGNORE", "REPLACE"])
 def test_a_table_that_resolves_conflicts_by_itself_does_not_do_so_at_apply(make_database, resolution, isolation):
-    """SQLite would drop one of the rows, and neither marks nor fingerprints would know."""
+    """SQLite would drop one of the rows, and neither versions nor fingerprints would know."""
     database = make_database(isolation=isolation)
     database.run(f"CREATE TABLE tag (id integer PRIMARY KEY, name text UNIQUE ON CONFLICT {resolution})")
     database.run("INSERT INTO tag VALUES (1, 'old')")

@@ -15,7 +15,7 @@ from raftlog.cluster.entries import describe
 from raftlog.consensus.entries import COMMAND, client_payload
 from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, OutcomeUnknown
 from raftlog.models import IdempotencyKey
-from raftlog.runtime import known_commands as abilities
+from raftlog.runtime import known_commands as runtime_commands
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.commands import codec, idempotency
 from raftlog.state_machine.commands.idempotency_key import IdempotencyName, numbered_keys
@@ -249,5 +249,5 @@ def test_the_log_shows_the_key():
 def test_nodes_say_that_they_heed_keys():
     from raftlog.node.node import known_commands
 
-    name, version = abilities.IDEMPOTENCY_KEYS
+    name, version = runtime_commands.IDEMPOTENCY_KEYS
     assert known_commands()[name] == [version]

@@ -1,4 +1,4 @@
-"""Table and key alone decide the slot of a row."""
+"""Table and key alone decide the bucket of a row."""
 
 from zlib import crc32
 
