@@ -208,7 +208,7 @@ class _Reader:
         self.problems.append(Problem(code, key, message, hint))
 
     def read(self) -> Settings:
-        """Raises SettingsError."""
+        """Validate and return the settings. Raises SettingsError."""
         self._unknown_keys()
         values = {option.name: self._simple(option) for option in _SIMPLE}
         node_id = self._typed("NODE_ID", str, DEFAULT_NODE_ID)

@@ -39,13 +39,13 @@ def report(day: int) -> float:
 
 async def view() -> None:
     assert_type(await cancel.with_options(timeout=2).apropose(order="a"), bool)
-    async with raftlog.lock("x") as fence, raftlog.linearizable(timeout=1) as index:
-        assert_type(fence.token + index, int)
+    async with raftlog.lock("x") as lease, raftlog.linearizable(timeout=1) as index:
+        assert_type(lease.token + index, int)
 
 
 assert_type(buy.propose(item_id=3), str)
 assert_type(report(1), float | None)
-assert_type(leader.run(lambda fence: fence.name), str)
+assert_type(leader.run(lambda lease: lease.name), str)
 buy.propose(item_id="3")  # arg-type
 cancel.with_options(timeout=2).propose(order=3)  # arg-type
 raftlog.no_such_name  # attr-defined

@@ -36,7 +36,7 @@ class Member(NamedTuple):
     address: str
 
     def ask(self, name: str, arguments: dict[str, Any]) -> Any:
-        """Raises RaftlogError, OSError."""
+        """Send a request to this node. Raises RaftlogError, OSError."""
         return ask(self.settings, name, arguments, target=self.address, timeout=TIMEOUT)
 
     def holds(self, found: Found) -> bool:

@@ -84,7 +84,7 @@ def describe_from_directory(settings: Settings, index: int, term: int) -> LogBas
 
 
 def back_up_to_file(alias: str, path: Path, describe: Describe, on_progress: Progress) -> SnapshotHeader:
-    """Raises BackupError, SnapshotError, OSError."""
+    """Write a backup to a new file. Raises BackupError, SnapshotError, OSError."""
     if path.exists():
         raise BackupError(f"{path} already exists: choose another name, or delete it")
     return make_snapshot(alias, path, describe, on_progress=on_progress)

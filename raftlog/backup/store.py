@@ -145,7 +145,7 @@ def _listing(storage: Storage, directory: str) -> tuple[list[str], list[str]]:
 
 
 def open_storage_named(alias: str) -> Storage:
-    """Raises BackupError."""
+    """Return the storage with this alias in STORAGES. Raises BackupError."""
     try:
         return storages[alias]
     except InvalidStorageError as error:

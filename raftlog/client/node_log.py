@@ -79,7 +79,7 @@ class NodeLog:
         self._cluster_id = cluster_id or self._cluster_id
 
     def _propose(self, kind: int, body: bytes, write_lock: HeldWriteLock | None = None) -> ApplyResult:
-        """Raises TransactionNotProposed, TransactionOutcomeUnknown."""
+        """Propose an entry and wait for it. Raises TransactionNotProposed, TransactionOutcomeUnknown."""
         reserved = write_lock.use if write_lock is not None else None
         try:
             outcome = propose.EntryProposal(body, self.timeout, kind, reserved, is_patient=True).propose()
@@ -96,7 +96,7 @@ class NodeLog:
 
 
 def apply_result_of(outcome: Outcome) -> ApplyResult:
-    """Raises TransactionNotProposed, TransactionOutcomeUnknown."""
+    """Decode an outcome. Raises TransactionNotProposed, TransactionOutcomeUnknown."""
     if outcome.status in (APPLIED, FAILED):
         return decode_apply_result(outcome.result)
     if outcome.status == UNKNOWN:

@@ -77,7 +77,7 @@ class Connections:
         self._clients: dict[str, NodeClient] = {}
 
     def ask(self, peer: str, name: str, arguments: dict[str, Any], timeout: float = PEER_TIMEOUT) -> Any:
-        """Raises NodeUnavailable, RequestFailed, TransportError."""
+        """Send a request to a peer. Raises NodeUnavailable, RequestFailed, TransportError."""
         address = self._address_of(peer)
         with self._lock:
             if address not in self._clients:

@@ -198,7 +198,7 @@ def receive_append_entries(state: ServerState, message: AppendEntries, now: floa
         _refuse(state, message)
         return
     heartbeats.follow(state, message, now)
-    clocks.hear_majority_time(state, message.majority_time, now)
+    clocks.record_majority_time(state, message.majority_time, now)
     # 2. "Reply false if log doesn't contain an entry at prevLogIndex whose term matches prevLogTerm (§5.3)"
     if not state.log.matches(message.prev_log_index, message.prev_log_term):
         _refuse(state, message, promised_hold(state))

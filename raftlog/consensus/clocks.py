@@ -41,11 +41,11 @@ def own_clock(state: ServerState) -> int:
 
 
 def time_at(offset: int, now: float) -> int:
-    """The time at `now` of a clock that is ahead of this server's monotonic one by `offset`. 0 stays 0: not known."""
+    """Return the time at `now` of a clock that is `offset` ahead of the monotonic clock, or 0 if `offset` is 0."""
     return offset and offset + round(now * SECOND)
 
 
-def hear_majority_time(state: ServerState, time: int, now: float) -> None:
+def record_majority_time(state: ServerState, time: int, now: float) -> None:
     """Record a leader's estimate of the majority's time, where 0 means unknown."""
     if time:
         state.majority_offset = time - round(now * SECOND)
@@ -77,7 +77,7 @@ def majority_time(state: ServerState, now: float) -> int:
     return majority_value(state.configuration, offsets, -elapsed) + elapsed
 
 
-def judge_clocks(state: ServerState, now: float) -> None:
+def check_clocks(state: ServerState, now: float) -> None:
     """After a new clock reading, find the clocks that are far from the median of the voters' clocks."""
     leadership = state.as_leader
     clocks = leadership.clocks | {state.node_id: PeerClock(state.wall_offset, state.wall_offset)}
@@ -106,7 +106,7 @@ def judge_clocks(state: ServerState, now: float) -> None:
 
 
 def describe_clock_error(error: int) -> str:
-    """Describe a clock that is wrong by `error`."""
+    """Describe a clock that is off by `error` microseconds."""
     side = "ahead of" if error > 0 else "behind"
     return f"{format_duration(abs(error) / SECOND)} {side} the median of the voters' clocks"
 

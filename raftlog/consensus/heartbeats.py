@@ -77,7 +77,7 @@ def progress_of_answer(state: ServerState, message: HeartbeatResponse, now: floa
     asked_at = progress.time_answer(message.round, now)
     if asked_at is not None and message.clock:
         clocks.learn_clock(state.as_leader.clocks, message.sender, message.clock, asked_at, now)
-        clocks.judge_clocks(state, now)
+        clocks.check_clocks(state, now)
     if message.may_lead != progress.may_lead or now - progress.acked_at >= state.settings.election_timeout:
         progress.may_lead, progress.ready_since = message.may_lead, now  # restarts the stabilization period
     if not message.may_lead and state.as_leader.transfer_to == message.sender:

@@ -20,7 +20,7 @@ from raftlog.consensus.quorum import majority_of
 from raftlog.consensus.server_state import ServerState
 from raftlog.exceptions import NotProposed
 
-# Seconds of correction for each second. Forward, this makes locks expire earlier (contrib/locks/fence.py).
+# Seconds of correction for each second. Forward, this makes locks expire earlier (contrib/locks/lease.py).
 MAX_STEERING: Final = 0.1
 MAX_BRAKING: Final = 0.5
 
@@ -60,7 +60,7 @@ def set_back(state: ServerState, now: float) -> int:
         majority_time = clocks.majority_time(state, now)
         state.append_own([TIME_SET_BACK_PAYLOAD], majority_time)
         leadership.log_time, leadership.log_time_at = majority_time, now
-        clocks.hear_majority_time(state, majority_time, now)
+        clocks.record_majority_time(state, majority_time, now)
     return ahead
 
 

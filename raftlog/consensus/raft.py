@@ -71,7 +71,7 @@ class Ready(msgspec.Struct):
 
 
 class Raft(ServerState):
-    """See the module. All times are monotonic seconds, indices 1-based, ranges inclusive.
+    """One Raft server. All times are monotonic seconds, indices 1-based, ranges inclusive.
 
     Raises:
         ValueError: The log, the hard state and last_applied are inconsistent.

@@ -110,7 +110,7 @@ class Leadership:
     # This leader hands over because of priorities. Invariant: the target has a higher priority.
     transfer_for_priority: bool = False
     # When to check again whether another server should lead, and last_index at the last check (priority.py).
-    # clocks.judge_clocks() also brings the next check forward.
+    # clocks.check_clocks() also brings the next check forward.
     next_check_at: float = field(init=False)
     checked_index: int = field(init=False)
 

@@ -7,7 +7,7 @@ from dataclasses import asdict, dataclass
 
 @dataclass(frozen=True, slots=True)
 class RaftSettings:
-    """Raises ValueError if the values cannot work together.
+    """The timeouts and limits of Raft. Raises ValueError if the values cannot work together.
 
     heartbeat_interval must be well below election_timeout (§5.6: broadcastTime ≪ electionTimeout).
     """

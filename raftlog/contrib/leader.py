@@ -18,7 +18,7 @@ from asgiref.sync import iscoroutinefunction
 
 import raftlog
 from raftlog.contrib.locks.exceptions import LockLost, LockNotAcquired
-from raftlog.contrib.locks.fence import Fence
+from raftlog.contrib.locks.lease import Lease
 from raftlog.exceptions import NotProposed, OutcomeUnknown
 from raftlog.log_fields import log_fields
 
@@ -42,10 +42,10 @@ class Election:
     def __init__(self, name: str, ttl: float) -> None:
         self.name = name
         self.ttl = ttl
-        # Held by campaign() and resign(), which change `_fence`. Other methods only read it.
+        # Held by campaign() and resign(), which change `_lease`. Other methods only read it.
         self._guard = threading.RLock()
-        # The fence from the last win, which may have been lost since. None if this process did not win or resigned.
-        self._fence: Fence | None = None
+        # The lease from the last win, which may have been lost since. None if this process did not win or resigned.
+        self._lease: Lease | None = None
 
     def __repr__(self) -> str:
         return f"<Election {self.name!r}, {'won' if self.is_won else 'not won'}>"
@@ -53,14 +53,14 @@ class Election:
     @property
     def is_won(self) -> bool:
         """Whether this process is certain to be the leader right now. This check does no I/O."""
-        fence = self._fence
-        return fence is not None and fence.is_valid
+        lease = self._lease
+        return lease is not None and lease.is_valid
 
-    def campaign(self) -> Fence | None:
+    def campaign(self) -> Lease | None:
         """Become the leader if there is none, without waiting for the current one to resign.
 
         Returns:
-            The lock's fence, or None if another process is the leader or the cluster has no quorum.
+            The lock's lease, or None if another process is the leader or the cluster has no quorum.
 
         Raises:
             InsideTransaction: Called inside `atomic()` or inside a command.
@@ -69,26 +69,26 @@ class Election:
 
         with self._guard:
             if self.is_won:
-                return self._fence
+                return self._lease
             self.resign()
             try:
-                self._fence = api.take(acquire.Wanted(lock_name(self.name), self.ttl, wait=0))
+                self._lease = api.take(acquire.Wanted(lock_name(self.name), self.ttl, wait=0))
             except LockNotAcquired:
                 return None
             except (NotProposed, OutcomeUnknown) as error:
                 logger.info("this process cannot take part in the election %r right now: %s", self.name, error)
                 return None
-            _log_lead(self.name, self._fence)
-            return self._fence
+            _log_lead(self.name, self._lease)
+            return self._lease
 
     def resign(self) -> None:
         """Step down, so that another process can become the leader."""
         from raftlog.contrib.locks import api
 
         with self._guard:
-            fence, self._fence = self._fence, None
-            if fence is not None and fence.is_mine:
-                api.release(fence)
+            lease, self._lease = self._lease, None
+            if lease is not None and lease.is_mine:
+                api.release(lease)
 
 
 # This process's elections by name. election() adds them from any thread. A forked child starts with none.
@@ -155,10 +155,10 @@ def only_on_leader(
     return decorate if function is None else decorate(function)
 
 
-def run(main: Callable[[Fence], R], *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL) -> R:
-    """Wait until this process is the leader, then call `main(fence)` and return its result.
+def run(main: Callable[[Lease], R], *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL) -> R:
+    """Wait until this process is the leader, then call `main(lease)` and return its result.
 
-    `main` should call `fence.check()` before each piece of work. If that raises `LockLost`, this function waits to
+    `main` should call `lease.check()` before each piece of work. If that raises `LockLost`, this function waits to
     become the leader again and restarts `main`. Any other exception gives up leadership and propagates.
 
     Args:
@@ -169,9 +169,9 @@ def run(main: Callable[[Fence], R], *, name: str = DEFAULT_NAME, ttl: float = DE
     results: list[R] = []  # kept even if the lock turns out to be lost after main() has returned
     while not results:
         try:
-            with raftlog.lock(lock_name(name), ttl=ttl) as fence:
-                _log_lead(name, fence)
-                results.append(main(fence))
+            with raftlog.lock(lock_name(name), ttl=ttl) as lease:
+                _log_lead(name, lease)
+                results.append(main(lease))
         except LockLost as error:
             logger.warning(
                 "this process no longer leads %r: %s. If this happens often, raise its ttl",
@@ -182,5 +182,5 @@ def run(main: Callable[[Fence], R], *, name: str = DEFAULT_NAME, ttl: float = DE
     return results[0]
 
 
-def _log_lead(name: str, fence: Fence) -> None:
-    logger.info("this process leads %r (token %d)", name, fence.token, extra=log_fields("leadership_won", about=name))
+def _log_lead(name: str, lease: Lease) -> None:
+    logger.info("this process leads %r (token %d)", name, lease.token, extra=log_fields("leadership_won", about=name))

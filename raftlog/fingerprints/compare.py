@@ -50,10 +50,10 @@ logger = logging.getLogger("raftlog.divergence")
 INTERVAL: Final = 1.0  # seconds between comparisons
 HELD_INTERVAL: Final = 0.05  # the same, while an entry is waiting for the result
 SCRUB_INTERVAL: Final = 3600.0  # seconds between routine scans
-LONELY_SCAN: Final = 60.0  # seconds until the first scan on a node that has no peers
+FIRST_SCAN_DELAY: Final = 60.0  # seconds until the first scan on a node that has no peers
 DIAGNOSIS_TIME: Final = 3.0  # seconds allowed for finding the rows that differ
 # The ratio of a scan's idle time to its working time: after an outside change, and for routine scans.
-REST_SUSPICIOUS: Final = 1.0
+REST_AFTER_CHANGE: Final = 1.0
 REST_ROUTINE: Final = 9.0
 MAX_REST: Final = 0.5  # seconds
 
@@ -93,7 +93,7 @@ class Comparison(Component):
         self._saved: History | None = None  # of the database whose lost writes have been saved; set by find_edits()
         # Table -> how one of its indexes is stale, according to the last routine scan. Written by the scan thread.
         self._stale: dict[str, str] = {}
-        self._has_found = False  # whether a scan has found an edit, even if its rows could not be identified
+        self._has_found_edit = False  # whether a scan has found an edit, even if its rows could not be identified
         self._failed_index = 0  # the last entry that _note_failure() has reported
         self._service = service
         self._machine = machine
@@ -110,7 +110,7 @@ class Comparison(Component):
             service.state.stop_serving(self._watch.diverged)
 
     def status(self) -> dict[str, Any]:
-        """For `raft status`."""
+        """Return this component's items for `raft status`."""
         history = self._watch.history
         index = history.last_index
         warnings = [f"{peer}: {text}" for peer, text in sorted(self.differing.items())]
@@ -176,7 +176,7 @@ class Comparison(Component):
     # The compare thread
 
     def _compare_main(self, set_status: Callable[[str], None]) -> None:
-        """Body of the thread."""
+        """Run the thread's main loop."""
         while not self.stopping.is_set():
             set_status("comparing with the peers")
             if not self._watch.diverged:
@@ -205,7 +205,7 @@ class Comparison(Component):
                 index, theirs = answer["applied"], answer["value"]
                 mine = history.value_at(index)
             if mine is None or theirs is None:
-                continue  # one of the two does not remember this index any more
+                continue  # one of the two no longer has the hash at this index
             if mine == theirs:
                 self.in_sync[peer] = index
                 self._note(peer, answer["diverged"])
@@ -272,7 +272,7 @@ class Comparison(Component):
         best, count = counted.most_common(1)[0] if counted else (b"", 0)
         has_majority = count > len(voters) // 2
         if is_all_known and index == watch.unconfirmed and (mine == best or not has_majority):
-            watch.settle(index)  # no majority refuses the entry that this host has applied
+            watch.settle(index)  # no majority has rejected the entry that this host applied
         elif mine is None or not has_majority:
             others = sorted(values.keys() - {self._node_id})
             self.undecided = f"running hashes at entry {index} differ between {self._node_id} and {others}, no majority"
@@ -317,15 +317,15 @@ class Comparison(Component):
     # The scan thread
 
     def _scan_main(self, set_status: Callable[[str], None]) -> None:
-        """Body of the thread."""
+        """Run the thread's main loop."""
         # `migrate` and `shell` briefly act as the node of a single-node cluster, and should not scan every row.
-        seen, next_scrub = 0, clock.monotonic() + (LONELY_SCAN if self._is_alone() else 0.0)
+        seen, next_scrub = 0, clock.monotonic() + (FIRST_SCAN_DELAY if self._is_alone() else 0.0)
         while not self.stopping.is_set():
             changes = self._watch.changes
             is_due = changes != seen or clock.monotonic() >= next_scrub
             if is_due and not self._watch.diverged and self._watch.history.last_index:
                 set_status("comparing tables with their sums")
-                rest = REST_SUSPICIOUS if changes != seen else REST_ROUTINE
+                rest = REST_AFTER_CHANGE if changes != seen else REST_ROUTINE
                 if self.scan(rest):
                     seen, next_scrub = changes, clock.monotonic() + SCRUB_INTERVAL
             set_status("waiting for a reason to compare tables")
@@ -338,7 +338,7 @@ class Comparison(Component):
             if (reader := self.open_reader()) is not None:
                 with closing(reader):
                     for table, index in differing_tables(reader, pausing(self.stopping, rest, MAX_REST)):
-                        self._found(table, changed_at or index)
+                        self._handle_edit(table, changed_at or index)
                     if rest == REST_ROUTINE:
                         with reader.snapshot() as snapshot:
                             self._stale = snapshot.stale_indexes(pausing(self.stopping, rest, MAX_REST))
@@ -356,7 +356,7 @@ class Comparison(Component):
         self._save_overruled_writes()
         self.scan(rest=0.0, before_snapshot=True)
         found = self.divergence
-        is_edited = found and (found.cause == BY_HAND or self._has_found)
+        is_edited = found and (found.cause == BY_HAND or self._has_found_edit)
         return f"rows that are not in any log would be lost: {found}" if is_edited else ""
 
     def _save_overruled_writes(self) -> None:
@@ -384,9 +384,9 @@ class Comparison(Component):
         voters: frozenset[str] = self._service.state.raft.configuration.all_voters
         return voters == {self._node_id}
 
-    def _found(self, table: str, index: int) -> None:
+    def _handle_edit(self, table: str, index: int) -> None:
         """Handle a table that differs from what the log produced. This node has diverged, whatever its peers hold."""
-        self._has_found = True
+        self._has_found_edit = True
         self._declare(lambda diagnoser: diagnoser.changed_by_hand(table, index), stop_serving=not self._is_alone())
 
     # After a divergence

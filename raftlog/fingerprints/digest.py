@@ -115,7 +115,7 @@ class Digest(threading.Thread):
         return ANSWERS[name](self._reader, arguments)
 
     def run(self) -> None:
-        """Body of the thread."""
+        """Run the thread's main loop."""
         try:
             self._hash()
             self.state = DONE

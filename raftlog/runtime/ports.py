@@ -155,7 +155,7 @@ class MaintenanceHooks(Protocol):
 
 
 class NoMaintenance(MaintenanceHooks):
-    """For a state machine without a database."""
+    """Hooks that do nothing, for a state machine without a database."""
 
     has_snapshot = False
 

@@ -32,7 +32,7 @@ BLOCK_BYTES: Final = 256 << 10  # read at once
 MAGIC: Final = b"raftlogK"
 TAIL: Final = struct.Struct(f">8sI{SIGNATURE_BYTES}s16s")
 MAX_HEADER_BYTES: Final = 16 << 20
-_INSTEAD: Final = "use another copy of this snapshot, or a different snapshot"
+_ADVICE: Final = "use another copy of this snapshot, or a different snapshot"
 
 
 class Attachment(msgspec.Struct, frozen=True):
@@ -89,7 +89,7 @@ POSITION_SQL: Final = (
 
 
 def read_position(connection: Any, name: str, no_table: type[Exception]) -> Position:
-    """Raise SnapshotError if raftlog's tables are missing. `no_table` is the driver's exception for that case."""
+    """Return the database's position. Raises SnapshotError if the query fails with the driver's `no_table` error."""
     try:
         row = connection.execute(POSITION_SQL).fetchone()
     except no_table as error:
@@ -152,7 +152,7 @@ def rename_durably(old: Path, new: Path) -> None:
 
 
 def read_header(path: str | Path) -> SnapshotHeader:
-    """Raises SnapshotError if the file is corrupt or is not a snapshot that this version can read, and OSError."""
+    """Return the header. Raises OSError, or SnapshotError if the file is corrupt or in an unknown format."""
     encoded, _ = _read_tail(path)
     try:
         return msgspec.msgpack.decode(encoded, type=SnapshotHeader)
@@ -166,7 +166,7 @@ def verify_snapshot(path: str | Path, on_progress: Progress = ignore_progress) -
     header = read_header(path)
     with Path(path).open("rb") as file:
         if digest_content(file, header.content_bytes, on_progress) != header.digest:
-            raise SnapshotError(f"{path} does not match its checksum; {_INSTEAD}")
+            raise SnapshotError(f"{path} does not match its checksum; {_ADVICE}")
     return header
 
 
@@ -186,5 +186,5 @@ def _read_tail(path: str | Path) -> tuple[bytes, bytes]:
         file.seek(max(0, start - size))
         encoded = file.read(min(size, MAX_HEADER_BYTES))
     if _tail_digest(encoded, signed) != digest:
-        raise SnapshotError(f"{path}: the header does not match its checksum; {_INSTEAD}")
+        raise SnapshotError(f"{path}: the header does not match its checksum; {_ADVICE}")
     return encoded, signed

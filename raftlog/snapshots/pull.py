@@ -285,7 +285,7 @@ class Puller:
         return True
 
     def _install(self, header: SnapshotHeader) -> None:
-        """Raises _Overtaken, SnapshotError."""
+        """Install the downloaded snapshot. Raises _Overtaken, SnapshotError."""
         self._set_step("installing the snapshot of")
         self._refuse_edits(rescan=True)
         try:

@@ -81,7 +81,7 @@ class Watch:
                     return
 
     def raise_if_snapshot_wanted(self) -> None:
-        """Raises NeedsSnapshot."""
+        """Raise NeedsSnapshot if one has been requested."""
         with self._condition:
             wanted, self._snapshot_wanted = self._snapshot_wanted, None
         if wanted is not None:

@@ -108,7 +108,7 @@ def encode_metadata(metadata: Metadata) -> bytes:
 
 
 def load_metadata(filesystem: FileSystem, directory: str) -> Metadata:
-    """Raises FileNotFoundError, LogDamaged, and IdentityMismatch for a format that this version cannot read."""
+    """Read the metadata. Raises FileNotFoundError, LogDamaged, or IdentityMismatch for an unknown format."""
     path = f"{directory}/{METADATA}"
     data = _read_file(filesystem, path)
     _, _, body = data.partition(b"\n")

@@ -69,7 +69,7 @@ class FileSystem(Protocol):
         """
 
     def open(self, path: str, *, writable: bool = False) -> File:
-        """Raises FileNotFoundError."""
+        """Open an existing file. Raises FileNotFoundError."""
 
     def exists(self, path: str) -> bool: ...
 

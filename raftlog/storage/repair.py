@@ -1,6 +1,6 @@
 """Repair a damaged data directory by cutting off the lost entries, which the node then fetches from its peers.
 
-plan_repair() reads everything and reports what would be done, without changing anything. execute_plan() executes the plan.
+plan_repair() reads everything and reports what would be done, without changing anything. execute_plan() then does it.
 
 The approach follows "Protocol-Aware Recovery for Consensus-Based Storage" (FAST '18). The node may have acknowledged
 the entries that it lost, so it must not continue as if it had never had them. The repair therefore starts by durably

@@ -37,7 +37,7 @@ class Finding:
     what: str
     # A description of the affected entries, or "" if there are none.
     entries: str = ""
-    # A running owner may have been writing here, so confirm the finding later with still_found().
+    # A running node may have been writing here, so confirm the finding later with still_found().
     is_in_use: bool = False
 
     def __str__(self) -> str:
@@ -63,7 +63,7 @@ class RecordSeen(Checked):
     """A complete and valid record."""
 
     header: RecordHeader
-    last_term: int = 0  # of a batch; else 0
+    last_term: int = 0  # 0 unless the record is a batch
     configuration: bytes = b""  # payload of the last CONFIGURATION entry in it, if there is one
 
 
@@ -73,7 +73,7 @@ def check_directory(
     """Read everything, yielding findings as they occur and progress after each piece.
 
     Args:
-        end: Where to stop, if the caller is the running owner.
+        end: Where to stop, if the caller is the node that owns the directory.
         only: The paths of the segments to read, or None for all.
     """
     yield from _check_small_files(filesystem, directory)
@@ -97,17 +97,17 @@ def check_directory(
                     found.add((seen.path, seen.offset))
                 yield seen
         except FileNotFoundError:
-            continue  # compacted in the meantime; otherwise _check_together() reports it
+            continue  # compacted in the meantime; otherwise _check_consistency() reports it
         except OSError as error:
             found.add((path, None))
             yield Finding(path, None, f"it cannot be read: {error}")
-    yield from _check_together(filesystem, directory, found, is_owner=end is not None)
+    yield from _check_consistency(filesystem, directory, found, is_owner=end is not None)
 
 
 def still_found(
     filesystem: FileSystem, directory: str, findings: list[Finding], end: DurableEnd | None = None
 ) -> list[Finding]:
-    """Drop the findings that do not recur, because a running owner was merely writing there."""
+    """Drop the findings that do not recur, because a running node was merely writing there."""
     files = {finding.path for finding in findings if finding.is_in_use}
     if not files:
         return findings
@@ -120,7 +120,7 @@ def still_found(
 
 
 def total_bytes(filesystem: FileSystem, directory: str, end: DurableEnd | None = None) -> int:
-    """Bytes of all segments, for progress: about what check_directory() reads."""
+    """Return roughly how many bytes check_directory() will read, for progress reporting."""
     total = 0
     for segment in segments_in(filesystem, directory):
         with suppress(FileNotFoundError), closing(filesystem.open(f"{directory}/{segment_name(*segment)}")) as file:
@@ -143,7 +143,7 @@ def _check_small_files(filesystem: FileSystem, directory: str) -> Iterator[Findi
         yield Finding.of(error, is_in_use=True)
 
 
-def _check_together(
+def _check_consistency(
     filesystem: FileSystem, directory: str, found: set[tuple[str, int | None]], *, is_owner: bool
 ) -> Iterator[Finding]:
     """Check the other reasons for which startup would reject the directory: missing or inconsistent files.
@@ -206,8 +206,8 @@ class _RecordCheck:
     path: str
     scanner: Scanner
     is_newest: bool
-    last_index: int  # the last entry before the scanner's position, as the records name it
-    batches: set[int]  # positions that the footer names, and that were not found yet
+    last_index: int  # the last entry before the scanner's position, according to the record headers
+    batches: set[int]  # positions listed in the footer that have not been reached yet
 
     def records(self) -> Iterator[Finding | Checked]:
         scanner = self.scanner
@@ -239,7 +239,7 @@ class _RecordCheck:
         try:
             header = parse_header(scanner.fetch(start, 1), sequence=scanner.sequence, position=start)
         except BadRecord:
-            scanner.position = start + 1  # it is not known how long the record was
+            scanner.position = start + 1  # the record's length is unknown
         else:
             scanner.position = start + header.sectors
             self.last_index = header.last_index
@@ -269,7 +269,7 @@ class _RecordCheck:
 
 
 def _seen(path: str, record: Record) -> RecordSeen:
-    """Raises BadRecord if the entries in the record are not valid."""
+    """Decode and summarize a record. Raises BadRecord if its entries are invalid."""
     size = record.header.sectors * SECTOR_BYTES
     if record.header.magic != BATCH:
         return RecordSeen(path, size, 0, record.header)

@@ -305,7 +305,7 @@ class NodeClient:
     # Connecting
 
     def _connect(self) -> None:
-        """Raises NodeUnavailable."""
+        """Connect to the node unless already connected. Raises NodeUnavailable."""
         with self._connecting:
             with self._lock:
                 if self._closed:

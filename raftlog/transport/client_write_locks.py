@@ -60,7 +60,7 @@ class ClientWriteLocks:
 
 
 def _key_of(arguments: dict[str, Any]) -> bytes:
-    """Raises ValueError."""
+    """Return the write lock's key. Raises ValueError if it is malformed."""
     key = arguments["key"]
     if not isinstance(key, bytes) or len(key) != KEY.stop - KEY.start:
         raise ValueError("a write lock needs a key of 24 bytes: the session and the sequence. This is a bug in raftlog")

@@ -305,7 +305,7 @@ class ClientHandshake(_Side[T]):
         return self._hello
 
     def receive(self, data: bytes) -> list[bytes]:
-        """Raises HandshakeRefused, with the code and reason for closing the connection."""
+        """Handle a message and return the replies. Raises HandshakeRefused, with the close code and reason."""
         if self._unfinished is None:
             return self._on_challenge(data)
         self._finish(self._unfinished, data)
@@ -357,7 +357,7 @@ class ServerHandshake(_Side[T]):
         self._claimed: tuple[_Transcript, RemoteHello] | None = None
 
     def receive(self, data: bytes) -> list[bytes]:
-        """Raises HandshakeRefused, with the code and reason for closing the connection."""
+        """Handle a message and return the replies. Raises HandshakeRefused, with the close code and reason."""
         if self._claimed is None:
             return self._on_hello(data)
         if self._unfinished is None:

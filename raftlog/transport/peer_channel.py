@@ -22,7 +22,7 @@ CONNECT_TIMEOUT: Final = 2.0  # seconds, for connecting and the handshake togeth
 
 @dataclass(eq=False)
 class WebSocketPeerChannel:
-    """See PeerChannel. The callbacks run on the thread that calls connect() and receive()."""
+    """A PeerChannel over WebSocket. The callbacks run on the thread that calls connect() and receive()."""
 
     peer_id: str
     # Called by each connect(), because addresses can change. It may raise TransportError.
@@ -44,7 +44,7 @@ class WebSocketPeerChannel:
     _connection: Connection[PeerMessage] | None = field(default=None, init=False)
 
     def connect(self) -> None:
-        """Raises OSError or TransportError, including HandshakeRefused."""
+        """Connect and authenticate. Raises OSError or TransportError, including HandshakeRefused."""
         address = self.address()
         handshake = ClientHandshake(
             self.identity,

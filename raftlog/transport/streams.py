@@ -112,7 +112,7 @@ def _left(deadline: float) -> float:
 
 
 def connect_socket(sock: socket.socket, address: object, deadline: float) -> None:
-    """Raises OSError, TransportError."""
+    """Connect `sock` before the deadline. Raises OSError, TransportError."""
     sock.settimeout(_left(deadline))
     if sock.family != socket.AF_UNIX:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -9,7 +9,7 @@ from raftlog.conf import load_settings
 from raftlog.consensus.entries import COMMAND, TRANSACTION, EntryBatch, Run, client_payload
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.transactions.write_set import FORMAT, Inserts, Statement, Updates, WriteSet, encode_write_set
-from tests.management.test_log import SESSION, START
+from tests.management.raft.test_log import SESSION, START
 
 TABLES = {
     "django_session": Columns(["session_key", "session_data", "expire_date"], [0]),

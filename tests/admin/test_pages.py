@@ -11,7 +11,7 @@ from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.entries import COMMAND, EntryBatch, Run, client_payload
 from raftlog.exceptions import ConfigurationChangeRefused
 from raftlog.state_machine.commands import codec
-from tests.management.test_log import SESSION, START
+from tests.management.raft.test_log import SESSION, START
 
 MIB = 1 << 20
 

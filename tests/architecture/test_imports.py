@@ -1,4 +1,4 @@
-"""Each folder belongs to a layer, which decides what it may import (docs/internals/architecture.md)."""
+"""Each directory belongs to a layer, which decides what it may import (docs/internals/architecture.md)."""
 
 import ast
 import subprocess
@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 
 import raftlog
-from tests.architecture.source import PACKAGE, imports
+from tests.architecture.source import PACKAGE, ROOT, imports
 
 # The layers, from top to bottom. A module imports only from its own layer and from those below.
 LAYERS: list[set[str]] = [
     {"testing on top"},  # simulated applications, and tools that test applications: they use all layers
     {"management", "admin", "apps", "urls", "middleware", "channels", "routers"},
     {"templatetags", "views"},
-    {"testing"},  # measures the batteries, too
+    {"testing"},  # measures the contrib apps, too
     {"contrib"},
     {"models"},
     {"node"},
@@ -46,8 +46,8 @@ FORBIDDEN = {
 }
 
 
-def modules() -> list[Path]:
-    return sorted(path for path in PACKAGE.rglob("*.py") if "migrations" not in path.parts)
+def modules(package: Path = PACKAGE) -> list[Path]:
+    return sorted(path for path in package.rglob("*.py") if "migrations" not in path.parts)
 
 
 TESTING_ON_TOP = {"inline", "cluster", "determinism", "django"}
@@ -81,7 +81,7 @@ def violations(part: str, names: set[str]) -> list[str]:
         if top != "raftlog" or target not in ABOVE or target == part:
             continue
         if ABOVE[target] < ABOVE[part] or (part, target) in SIBLINGS_APART:
-            found.append(f"{part} imports {name}, which does not stand below it")
+            found.append(f"{part} imports {name}, which is not in a lower layer")
     return found
 
 
@@ -130,7 +130,7 @@ def test_the_lower_layers_load_without_django(part):
 PUBLIC = {"exceptions", "log_fields", "signals", "models", "middleware", "runtime.clock"}
 
 
-def test_batteries_use_the_public_api_only():
+def test_contrib_apps_use_the_public_api_only():
     allowed = PUBLIC | set(raftlog.__all__) | {"runtime"}  # the package itself, for `from raftlog.runtime import clock`
     assert [
         f"{path.relative_to(PACKAGE)}: {name}"
@@ -154,10 +154,12 @@ def imported_modules(path: Path, known: dict[str, Path]) -> Iterator[str]:
             yield from (name if name in known else node.module for name in names)
 
 
-def test_no_module_imports_itself_by_way_of_others():
+@pytest.mark.parametrize("package", ["raftlog", "benchmarks", "demo_site"])
+def test_there_are_no_circular_imports(package):
     known = {
-        ".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts).removesuffix(".__init__"): path
-        for path in modules()
+        ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"): path
+        for path in modules(ROOT / package)
     }
+    assert package in known
     graph = {name: set(imported_modules(path, known)) - {name, "raftlog"} for name, path in known.items()}
-    TopologicalSorter(graph).prepare()  # a circle raises CycleError, which names it
+    TopologicalSorter(graph).prepare()  # raises CycleError, which lists the modules in the cycle

@@ -1,4 +1,4 @@
-"""The names of columns come from this host's database. tests/management/test_log.py has the reading of entries."""
+"""The names of columns come from this host's database. tests/management/raft/test_log.py tests reading entries."""
 
 import sqlite3
 from contextlib import closing

@@ -75,21 +75,21 @@ def test_a_process_that_lost_an_election_can_win_it_again(standing):
 
 
 def test_run_calls_main_again_after_the_lead_was_lost(standing):
-    fences = []
+    leases = []
 
-    def main(fence):
-        fences.append(fence)
-        if len(fences) == 1:
+    def main(lease):
+        leases.append(lease)
+        if len(leases) == 1:
             tables.force_release("leader:x")
-            wait_until(lambda: not fence.is_valid)
-        fence.check()
+            wait_until(lambda: not lease.is_valid)
+        lease.check()
         return "done"
 
     assert leader.run(main, name="x", ttl=1) == "done"
-    assert [fence.name for fence in fences] == ["leader:x"] * 2
+    assert [lease.name for lease in leases] == ["leader:x"] * 2
     assert not Claim.objects.exists()
     with pytest.raises(ZeroDivisionError):
-        leader.run(lambda fence: 1 / 0, name="x")
+        leader.run(lambda lease: 1 / 0, name="x")
 
 
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork.*:DeprecationWarning")

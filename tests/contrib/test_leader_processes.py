@@ -16,7 +16,7 @@ WORK = """
 import os, sys, time
 while True:
     at = time.clock_gettime(time.CLOCK_BOOTTIME)
-    os.write(1, f"{sys.argv[1]} {os.environ['RAFTLOG_FENCE']} {at:.6f}\\n".encode())
+    os.write(1, f"{sys.argv[1]} {os.environ['RAFTLOG_FENCING_TOKEN']} {at:.6f}\\n".encode())
     time.sleep(0.02)
 """
 

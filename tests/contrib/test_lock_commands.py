@@ -9,7 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, precondition, rule, run_s
 from raftlog.consensus.log_time import MAX_STEERING
 from raftlog.contrib.locks import commands
 from raftlog.contrib.locks.exceptions import LockLost
-from raftlog.contrib.locks.fence import SURE
+from raftlog.contrib.locks.lease import SURE
 from raftlog.contrib.locks.models import Claim, Done, LockClock
 from raftlog.state_machine.commands.context import CommandContext
 from tests.contrib.locks import MODELS, lock_tables

@@ -38,7 +38,7 @@ def raft(*arguments):
 def test_raft_lock_runs_the_command_and_returns_its_exit_code(lock_node, tmp_path):
     written = tmp_path / "written"
     code, _, _ = raft(
-        "lock", "x", "--ttl", "5", "--", "sh", "-c", f"echo $RAFTLOG_LOCK $RAFTLOG_FENCE > {written}; exit 7"
+        "lock", "x", "--ttl", "5", "--", "sh", "-c", f"echo $RAFTLOG_LOCK $RAFTLOG_FENCING_TOKEN > {written}; exit 7"
     )
     assert code == 7
     name, token = written.read_text().split()
@@ -280,7 +280,9 @@ def test_a_command_that_ends_is_started_again_until_a_signal_comes(lock_node, tm
 
     thread = threading.Thread(target=terminate)
     thread.start()
-    code, _, errors = raft("only-on-leader", "--ttl", "5", "--", "sh", "-c", f"echo $RAFTLOG_FENCE >> {log}; exit 3")
+    code, _, errors = raft(
+        "only-on-leader", "--ttl", "5", "--", "sh", "-c", f"echo $RAFTLOG_FENCING_TOKEN >> {log}; exit 3"
+    )
     thread.join()
     assert code == 0
     tokens = [int(token) for token in log.read_text().split()]

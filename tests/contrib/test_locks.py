@@ -14,7 +14,7 @@ from raftlog import contrib
 from raftlog.contrib import locks
 from raftlog.contrib.locks import acquire as attempt
 from raftlog.contrib.locks import api, renew, tables
-from raftlog.contrib.locks.fence import Fence
+from raftlog.contrib.locks.lease import Lease
 from raftlog.contrib.locks.models import Claim, NewestToken
 from raftlog.exceptions import InsideTransaction, NodeDiverged, NodeUnavailable, NotMigrated
 from raftlog.models import IdempotencyKey
@@ -26,24 +26,24 @@ HELD = Claim.objects.filter(token__isnull=False)
 WAITING = Claim.objects.filter(token=None)
 
 
-def hold(inside=lambda fence: None, name="x", **options):
-    with raftlog.lock(name, **options) as fence:
-        inside(fence)
+def hold(inside=lambda lease: None, name="x", **options):
+    with raftlog.lock(name, **options) as lease:
+        inside(lease)
 
 
 class Contender(threading.Thread):
-    """Holds a lock in its own thread, until leaves(). Its thread sets `fence`, or `error` if it gets no lock."""
+    """Holds a lock in its own thread, until leaves(). Its thread sets `lease`, or `error` if it gets no lock."""
 
     def __init__(self, name="x", **options):
         super().__init__()
         self.options = {"name": name, "ttl": 30, "wait": 60} | options
         self.entered, self.may_leave = threading.Event(), threading.Event()
-        self.fence = self.error = None
+        self.lease = self.error = None
         self.start()
 
     def run(self):
         try:
-            with raftlog.lock(**self.options) as self.fence:
+            with raftlog.lock(**self.options) as self.lease:
                 self.entered.set()
                 assert self.may_leave.wait(60)
         except locks.LockError as error:
@@ -74,12 +74,12 @@ def test_a_lock_is_held_inside_the_block_and_its_token_grows(lock_node):
     tokens = []
     for _ in range(3):
         began = clock.monotonic()
-        with raftlog.lock("x", ttl=5) as fence:
-            fence.check()
-            assert fence.is_valid
-            assert 5 * 0.85 >= fence.remaining >= 5 * 0.85 - (clock.monotonic() - began)
-            assert HELD.get(name="x").token == fence.token
-            tokens.append(fence.token)
+        with raftlog.lock("x", ttl=5) as lease:
+            lease.check()
+            assert lease.is_valid
+            assert 5 * 0.85 >= lease.remaining >= 5 * 0.85 - (clock.monotonic() - began)
+            assert HELD.get(name="x").token == lease.token
+            tokens.append(lease.token)
         assert not HELD.exists()
     assert tokens == sorted(set(tokens))
 
@@ -94,7 +94,7 @@ def test_waiters_get_the_lock_in_the_order_of_their_requests(lock_node):
     first.leaves()
     for other in others:
         other.enters()
-        order.append(other.fence.token)
+        order.append(other.lease.token)
         other.leaves()
     assert order == sorted(order)
     assert not WAITING.exists()
@@ -114,7 +114,7 @@ def test_a_release_gives_the_lock_to_a_waiter_without_another_entry(lock_node, m
     tokens = []
     for other in others:
         other.leaves()
-        tokens.append(other.fence.token)
+        tokens.append(other.lease.token)
     assert len(set(tokens)) == 3
     assert count(lock_node, "raftlog_locks.acquire") == asked
     assert not HELD.exists()
@@ -159,10 +159,10 @@ def test_the_error_after_a_wait_names_the_holder(lock_node):
 
 
 def test_a_lock_is_renewed_for_as_long_as_the_block_lasts(lock_node):
-    with raftlog.lock("x", ttl=2) as fence:
+    with raftlog.lock("x", ttl=2) as lease:
         clock.sleep(2.2)
-        fence.check()
-        assert HELD.get().token == fence.token
+        lease.check()
+        assert HELD.get().token == lease.token
 
 
 def test_several_locks_are_renewed_in_one_entry(monkeypatch):
@@ -172,7 +172,7 @@ def test_several_locks_are_renewed_in_one_entry(monkeypatch):
     monkeypatch.setattr(made, "_wake", lambda: None)
     for owner, at in (("a", 100.0), ("b", 102.0), ("c", 105.0)):
         now[0] = at
-        made.keep(Fence(name=owner, owner=owner, token=1, ttl=30, sent_at=at, on_lost=None))
+        made.keep(Lease(name=owner, owner=owner, token=1, ttl=30, sent_at=at, on_lost=None))
     now[0] = 109.9
     assert made._due() == {}
     now[0] = 110.0
@@ -182,24 +182,24 @@ def test_several_locks_are_renewed_in_one_entry(monkeypatch):
 def test_a_holder_that_cannot_renew_stops_before_the_lock_expires(lock_node):
     lost = []
 
-    def lose(fence):
+    def lose(lease):
         lock_node.unavailable = True
-        wait_until(lambda: not fence.is_valid)
-        assert HELD.filter(token=fence.token).exists()
+        wait_until(lambda: not lease.is_valid)
+        assert HELD.filter(token=lease.token).exists()
         wait_until(lambda: lost)
         lock_node.unavailable = False
         clock.sleep(0.3)
         with pytest.raises(locks.LockLost):  # for good
-            fence.check()
+            lease.check()
 
     with pytest.raises(locks.LockLost, match=r"'x' \(token \d+\) is no longer held: it was not renewed in time"):
         hold(lose, ttl=1, on_lost=lost.append)
-    assert [fence.name for fence in lost] == ["x"]
+    assert [lease.name for lease in lost] == ["x"]
 
 
-def take_away(fence):
-    assert tables.force_release("x", fence.token) == 1
-    wait_until(lambda: not fence.is_valid)
+def take_away(lease):
+    assert tables.force_release("x", lease.token) == 1
+    wait_until(lambda: not lease.is_valid)
 
 
 def test_a_lock_that_was_taken_away_is_noticed_at_the_next_renewal(lock_node):
@@ -210,8 +210,8 @@ def test_a_lock_that_was_taken_away_is_noticed_at_the_next_renewal(lock_node):
 
 
 def test_an_exception_of_the_block_hides_the_loss_of_the_lock(lock_node):
-    def fail(fence):
-        take_away(fence)
+    def fail(lease):
+        take_away(lease)
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
@@ -221,7 +221,7 @@ def test_an_exception_of_the_block_hides_the_loss_of_the_lock(lock_node):
 def test_other_locks_are_renewed_after_a_callback_has_failed(lock_node, caplog):
     with raftlog.lock("y", ttl=3) as kept:
         with pytest.raises(locks.LockLost):
-            hold(take_away, ttl=1, on_lost=lambda fence: 1 / 0)
+            hold(take_away, ttl=1, on_lost=lambda lease: 1 / 0)
         clock.sleep(1.2)
         kept.check()
     assert "on_lost of the lock 'x' failed" in caplog.text
@@ -233,18 +233,18 @@ def test_a_request_whose_answer_was_lost_gets_the_same_token_again(lock_node, mo
     lock_node.lose_answer = lambda payloads: (
         b"raftlog_locks.acquire" in payloads[0] and not struck and not struck.append(1)
     )
-    with raftlog.lock("x", ttl=2, wait=30) as fence:
+    with raftlog.lock("x", ttl=2, wait=30) as lease:
         assert struck
-        fence.check()
-        assert HELD.get().token == fence.token
+        lease.check()
+        assert HELD.get().token == lease.token
 
 
 def test_a_lock_is_renewed_at_once_after_a_slow_answer():
-    fence = Fence(name="x", owner="o", token=1, ttl=30, sent_at=clock.monotonic() - 15, on_lost=None)
+    lease = Lease(name="x", owner="o", token=1, ttl=30, sent_at=clock.monotonic() - 15, on_lost=None)
     kept = renew.Renewer()
     kept._wake = lambda: None
-    kept.keep(fence)
-    assert kept._due() == {"o": fence}
+    kept.keep(lease)
+    assert kept._due() == {"o": lease}
 
 
 def test_a_request_with_an_idempotency_key_may_take_locks(lock_node):
@@ -319,9 +319,9 @@ def test_a_semaphore_lets_in_as_many_as_its_limit(lock_node):
 
 def test_async_blocks_wait_in_the_same_queue(lock_node):
     async def enter(name, log):
-        async with raftlog.lock("x", ttl=30) as fence:
+        async with raftlog.lock("x", ttl=30) as lease:
             log.append(name)
-            fence.check()
+            lease.check()
             await asyncio.sleep(0.05)
             with pytest.raises(locks.LockError, match="not reentrant"):
                 async with raftlog.lock("x"):
@@ -362,17 +362,17 @@ def test_a_cancelled_wait_leaves_the_queue(lock_node):
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork.*:DeprecationWarning")
 def test_a_forked_child_does_not_hold_the_locks_of_its_parent(lock_node):
     read_end, write_end = os.pipe()
-    with raftlog.lock("x", ttl=5) as fence:
+    with raftlog.lock("x", ttl=5) as lease:
         pid = os.fork()
         if not pid:
             try:
-                fence.check()
+                lease.check()
             except locks.LockLost as error:
                 os.write(write_end, str(error).encode())
             os.write(write_end, str((len(renew.renewer._kept), len(api._held))).encode())
             os._exit(0)
         os.waitpid(pid, 0)
-        fence.check()
+        lease.check()
         said = os.read(read_end, 1000).decode()
     os.close(read_end)
     os.close(write_end)
@@ -382,43 +382,43 @@ def test_a_forked_child_does_not_hold_the_locks_of_its_parent(lock_node):
 
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork.*:DeprecationWarning")
 def test_a_forked_child_does_not_hang_on_a_mutex_of_its_parent(lock_node):
-    with raftlog.lock("x", ttl=5) as fence:
-        with fence._guard:
+    with raftlog.lock("x", ttl=5) as lease:
+        with lease._guard:
             pid = os.fork()
             if not pid:
                 signal.alarm(10)
                 attempt.first_seen("owner", 1)
-                os._exit(int(fence.is_valid))
+                os._exit(int(lease.is_valid))
         assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
 
 
 def test_async_code_in_a_forked_child_releases_no_lock(lock_node):
-    fences = []
+    leases = []
 
     async def main():
-        async with raftlog.lock("x", ttl=5) as fence:
-            fences.append(fence)
-            fence._pid = 0  # as after a fork, which asyncio does not support
+        async with raftlog.lock("x", ttl=5) as lease:
+            leases.append(lease)
+            lease._pid = 0  # as after a fork, which asyncio does not support
 
     with pytest.raises(locks.LockLost, match="this one was forked"):
         asyncio.run(main())
     assert HELD.count() == 1
-    api.release(fences[0])
+    api.release(leases[0])
 
 
-def test_a_fence_counts_its_time_from_before_the_request(monkeypatch):
+def test_a_lease_counts_its_time_from_before_the_request(monkeypatch):
     now = [100.0]
     monkeypatch.setattr(clock, "monotonic", lambda: now[0])
-    fence = Fence(name="x", owner="o", token=1, ttl=10, sent_at=98.0, on_lost=None)
-    assert fence.remaining == pytest.approx(6.5)
-    fence.renewed(99.0)
-    assert fence.remaining == pytest.approx(7.5)
-    fence.renewed(90.0)  # an older answer comes late
-    assert fence.remaining == pytest.approx(7.5)
+    lease = Lease(name="x", owner="o", token=1, ttl=10, sent_at=98.0, on_lost=None)
+    assert lease.remaining == pytest.approx(6.5)
+    lease.renewed(99.0)
+    assert lease.remaining == pytest.approx(7.5)
+    lease.renewed(90.0)  # an older answer comes late
+    assert lease.remaining == pytest.approx(7.5)
     now[0] = 107.5
-    assert not fence.is_valid
-    fence.renewed(107.4)
-    assert not fence.is_valid
+    assert not lease.is_valid
+    lease.renewed(107.4)
+    assert not lease.is_valid
 
 
 def test_a_guard_refuses_a_token_that_is_older_than_the_newest(lock_node):
@@ -434,14 +434,14 @@ def test_a_guard_refuses_a_token_that_is_older_than_the_newest(lock_node):
         locks.guard("stock", 8)
 
 
-def test_a_fence_guards_in_the_transaction_that_changes_the_resource(lock_node):
-    def inside(fence):
+def test_a_lease_guards_in_the_transaction_that_changes_the_resource(lock_node):
+    def inside(lease):
         with transaction.atomic():
-            fence.guard("stock")
-        assert NewestToken.objects.get().token == fence.token
-        fence.lost("for the test")
+            lease.guard("stock")
+        assert NewestToken.objects.get().token == lease.token
+        lease.lost("for the test")
         with transaction.atomic(), pytest.raises(locks.LockLost):
-            fence.guard("stock")
+            lease.guard("stock")
 
     with pytest.raises(locks.LockLost, match="for the test"):
         hold(inside)
@@ -451,7 +451,7 @@ def test_the_list_names_holders_and_waiters(lock_node):
     first, second = Contender(label="one").enters(), Contender(label="two")
     wait_until(lambda: waiting())
     holds, waits = tables.listing()
-    assert (holds["name"], holds["state"], holds["who"], holds["token"]) == ("x", "holds", "one", first.fence.token)
+    assert (holds["name"], holds["state"], holds["who"], holds["token"]) == ("x", "holds", "one", first.lease.token)
     assert (waits["state"], waits["who"]) == ("waits", "two")
     assert 25 < holds["expires_in"] <= 30
     first.leaves()

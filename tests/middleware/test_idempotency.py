@@ -93,12 +93,12 @@ def propose_two(request):
 def propose_under_lock(request):
     """The first run fails after its first command."""
     RUNS.append("run")
-    with raftlog.lock("orders") as fence:
+    with raftlog.lock("orders") as lease:
         first = commands.add_item.propose(name="nail", stock=10)
         if len(RUNS) == 1:
             raise RuntimeError
         left = commands.take.propose(name="nail", quantity=3)
-    return JsonResponse([first, left, fence.token], safe=False)
+    return JsonResponse([first, left, lease.token], safe=False)
 
 
 def fail_after_commit(request):

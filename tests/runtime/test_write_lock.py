@@ -166,7 +166,7 @@ def test_forwarded_proposals_are_refused_if_too_many_are_held_back(raft, proposa
     assert proposals.propose_forwarded(forwarded(payload(OTHERS, 1)), 0.1) is None
 
 
-def test_proposals_that_a_fence_holds_back_for_too_long_are_refused(raft, proposals):
+def test_proposals_that_a_schema_lock_holds_back_for_too_long_are_refused(raft, proposals):
     raft.lead(2)
     grant(proposals, is_schema_lock=True)
     proposals.submit([([payload(OTHERS, 1)], 99.0, print)], 0.0)

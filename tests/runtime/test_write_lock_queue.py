@@ -38,8 +38,8 @@ def locked(queue):
 
 
 @pytest.fixture
-def fenced(queue):
-    """A queue that has granted a fence to `key(1)`, at 0 s."""
+def schema_locked(queue):
+    """A queue that has granted a schema lock to `key(1)`, at 0 s."""
     ask(queue, key(1), is_schema_lock=True)
     queue.grant(7, 0.0)
     return queue
@@ -58,7 +58,7 @@ def test_write_locks_are_granted_in_the_order_of_the_first_requests(queue):
 
 
 @pytest.mark.parametrize(
-    ("kind", "session", "sequence", "by_write_lock", "by_fence"),
+    ("kind", "session", "sequence", "by_write_lock", "by_schema_lock"),
     [
         (TRANSACTION, OTHERS, 1, True, True),
         (SCHEMA, OTHERS, 1, True, True),
@@ -70,11 +70,11 @@ def test_write_locks_are_granted_in_the_order_of_the_first_requests(queue):
         (COMMAND, MINE, 2, False, False),
     ],
 )
-def test_a_write_lock_holds_back_transactions_and_a_fence_also_commands(
-    kind, session, sequence, by_write_lock, by_fence
+def test_a_write_lock_holds_back_transactions_and_a_schema_lock_also_commands(
+    kind, session, sequence, by_write_lock, by_schema_lock
 ):
     entry = payload(kind, session, sequence)
-    for is_schema_lock, expected in ((False, by_write_lock), (True, by_fence)):
+    for is_schema_lock, expected in ((False, by_write_lock), (True, by_schema_lock)):
         queue = WriteLockQueue()
         assert not queue.holds_back(entry)
         ask(queue, key(1), is_schema_lock=is_schema_lock)
@@ -84,7 +84,7 @@ def test_a_write_lock_holds_back_transactions_and_a_fence_also_commands(
         assert not queue.holds_back(entry)
 
 
-def test_an_ordinary_write_lock_ends_with_its_holders_entry_and_a_fence_does_not(queue):
+def test_an_ordinary_write_lock_ends_with_its_holders_entry_and_a_schema_lock_does_not(queue):
     for number, is_schema_lock in ((1, False), (2, True)):
         ask(queue, key(number), is_schema_lock=is_schema_lock)
         queue.grant(7, 0.0)
@@ -102,10 +102,10 @@ def test_a_request_that_is_repeated_after_its_entry_is_not_a_new_one(locked):
     assert locked.grant(8, 0.0).key == key(2)
 
 
-def test_a_renewal_that_comes_after_the_release_is_too_late(fenced):
-    fenced.release(key(1))
-    ask(fenced, key(1), is_schema_lock=True, is_renewal=True)
-    assert fenced.is_idle
+def test_a_renewal_that_comes_after_the_release_is_too_late(schema_locked):
+    schema_locked.release(key(1))
+    ask(schema_locked, key(1), is_schema_lock=True, is_renewal=True)
+    assert schema_locked.is_idle
 
 
 @pytest.mark.parametrize(
@@ -136,7 +136,7 @@ def test_a_renewal_prolongs_the_lease_and_a_repetition_is_answered_again(locked)
     assert locked.holder is not None
 
 
-def test_a_renewal_of_a_forgotten_write_lock_is_taken_up_for_a_fence_only_and_goes_first(queue):
+def test_a_renewal_of_a_forgotten_write_lock_is_taken_up_for_a_schema_lock_only_and_goes_first(queue):
     ask(queue, key(1))
     ask(queue, key(2), is_renewal=True)
     ask(queue, key(3), is_schema_lock=True, is_renewal=True)
@@ -186,19 +186,21 @@ def test_an_ordinary_write_lock_has_an_end_where_others_wait_for_it(locked):
     assert locked.holder is None
 
 
-def test_a_fence_goes_on_and_refuses_proposals_that_have_waited_for_too_long(fenced):
-    fenced.hold([payload(COMMAND)], "b", 4, 0.5)
-    fenced.hold([payload(TRANSACTION)], "", 0, 3.0)
+def test_a_schema_lock_goes_on_and_refuses_proposals_that_have_waited_for_too_long(schema_locked):
+    schema_locked.hold([payload(COMMAND)], "b", 4, 0.5)
+    schema_locked.hold([payload(TRANSACTION)], "", 0, 3.0)
     for now in (2.0, 4.0, 6.0, 8.0):
-        ask(fenced, key(1), is_schema_lock=True, is_renewal=True, now=now)
-        assert fenced.expire(now) == []
-    assert fenced.deadline == 0.5 + SCHEMA_LOCK_HOLD_LIMIT
-    [refused] = fenced.expire(0.5 + SCHEMA_LOCK_HOLD_LIMIT)
+        ask(schema_locked, key(1), is_schema_lock=True, is_renewal=True, now=now)
+        assert schema_locked.expire(now) == []
+    assert schema_locked.deadline == 0.5 + SCHEMA_LOCK_HOLD_LIMIT
+    [refused] = schema_locked.expire(0.5 + SCHEMA_LOCK_HOLD_LIMIT)
     assert refused.request_id == 4
-    assert fenced.holder is not None
-    assert fenced.expire(8.0 + LEASE) == []  # after the end of the lease, held proposals go on, and are not refused
-    assert fenced.holder is None
-    assert fenced.next_held_back().since == 3.0
+    assert schema_locked.holder is not None
+    assert (
+        schema_locked.expire(8.0 + LEASE) == []
+    )  # after the end of the lease, held proposals go on, and are not refused
+    assert schema_locked.holder is None
+    assert schema_locked.next_held_back().since == 3.0
 
 
 def test_the_number_and_the_bytes_of_held_proposals_are_limited(locked, monkeypatch):

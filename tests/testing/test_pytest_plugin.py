@@ -35,8 +35,8 @@ from raftlog.contrib import locks, sequences
 def use(number):
     with transaction.atomic():
         assert sequences.next_number("invoice") == number
-    with locks.lock("till", ttl=30) as fence:
-        return fence.token
+    with locks.lock("till", ttl=30) as lease:
+        return lease.token
 
 
 def test_inline(raft_inline):

@@ -7,7 +7,7 @@ Each thread writes lines to a file of its own: a letter, the token, and the time
 that the line reports. The letters mean:
 
 - A: asked for the lock. E: entered. X: left.
-- C: fence.check() passed. L: fence.check() raised.
+- C: lease.check() passed. L: lease.check() raised.
 - T: did not get the lock in time. F: another error.
 - W: the resource accepted a write. R: the resource refused it.
 """
@@ -78,10 +78,10 @@ class Contender(threading.Thread):
 
         self.say("A")
         try:
-            with raftlog.lock(self.options["name"], ttl=self.options["ttl"], wait=self.rng.choice(WAITS)) as fence:
-                self.say("E", fence.token)
+            with raftlog.lock(self.options["name"], ttl=self.options["ttl"], wait=self.rng.choice(WAITS)) as lease:
+                self.say("E", lease.token)
                 self.holder.write_text(str(self.options["number"]))
-                self.hold(fence)
+                self.hold(lease)
         except locks.LockNotAcquired:
             self.say("T")
         except locks.LockLost:
@@ -92,23 +92,23 @@ class Contender(threading.Thread):
         else:
             self.say("X")
 
-    def hold(self, fence: Any) -> None:
+    def hold(self, lease: Any) -> None:
         is_long = self.rng.random() < 0.3
         until = clock.monotonic() + self.rng.uniform(0, 1.5 * self.options["ttl"] if is_long else 0.05)
         while True:
             at = clock.monotonic()
             try:
-                fence.check()
+                lease.check()
             except Exception:
-                self.say("L", fence.token, at)
+                self.say("L", lease.token, at)
                 if self.rng.random() < 0.5:  # like a careless program: the resource must refuse the write
-                    self.say("W" if self.resource.write(fence.token) else "R", fence.token)
+                    self.say("W" if self.resource.write(lease.token) else "R", lease.token)
                 raise
-            self.say("C", fence.token, at)
+            self.say("C", lease.token, at)
             if at >= until:
                 break
             clock.sleep(self.rng.uniform(0, 0.02))
-        self.say("W" if self.resource.write(fence.token) else "R", fence.token)
+        self.say("W" if self.resource.write(lease.token) else "R", lease.token)
 
 
 def tell_of_messages(options: dict[str, Any]) -> None:
@@ -133,19 +133,19 @@ def tell_of_messages(options: dict[str, Any]) -> None:
 
 
 def mutate(name: str) -> None:
-    """Break the fence as a careless implementation would."""
-    from raftlog.contrib.locks.fence import Fence
+    """Break the lease as a careless implementation would."""
+    from raftlog.contrib.locks.lease import Lease
 
     if name == "local-clock-after":  # counts the ttl from the answer, not from the question
-        make, renewed = Fence.__init__, Fence.renewed
+        make, renewed = Lease.__init__, Lease.renewed
 
-        def made(self: Fence, *, sent_at: float, **arguments: Any) -> None:
+        def made(self: Lease, *, sent_at: float, **arguments: Any) -> None:
             make(self, sent_at=clock.monotonic(), **arguments)
 
-        Fence.__init__ = made  # type: ignore[method-assign]
-        Fence.renewed = lambda self, sent_at: renewed(self, clock.monotonic())  # type: ignore[method-assign]
-    elif name == "no-expiry":  # the fence ends only if a renewal fails
-        Fence._remaining = lambda self: 0.0 if self._lost else self.ttl  # type: ignore[method-assign]
+        Lease.__init__ = made  # type: ignore[method-assign]
+        Lease.renewed = lambda self, sent_at: renewed(self, clock.monotonic())  # type: ignore[method-assign]
+    elif name == "no-expiry":  # the lease ends only if a renewal fails
+        Lease._remaining = lambda self: 0.0 if self._lost else self.ttl  # type: ignore[method-assign]
     elif name:
         raise SystemExit(f"no such mutation: {name}")
 

@@ -1,7 +1,7 @@
 """The trial `locks`: of fifty contenders, never two hold the lock at once, although leaders and contenders are killed.
 
-The contenders write down, on this machine's one clock, each moment at which `fence.check()` passed. The moments of two
-tokens must never interleave, and tokens must grow with time: that is what a fence promises, whatever is killed.
+The contenders write down, on this machine's one clock, each moment at which `lease.check()` passed. The moments of two
+tokens must never interleave, and tokens must grow with time: that is what a lease promises, whatever is killed.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Held(NamedTuple):
 
 class LocksTrial(Trial):
     name = "locks"
-    help = "contenders for one lock: never two holders with valid fences, whatever is killed or stopped"
+    help = "contenders for one lock: never two holders with valid leases, whatever is killed or stopped"
 
     def add_arguments(self, parser: argparse.ArgumentParser) -> None:
         parser.add_argument("--contenders", type=int, default=50, help="threads that want the lock (default: 50)")
@@ -48,7 +48,7 @@ class LocksTrial(Trial):
         parser.add_argument("--minutes", type=float, default=2.0, help="(default: 2)")
         parser.add_argument("--ttl", type=float, default=2.0, help="seconds (default: 2)")
         parser.add_argument("--kill-every", type=float, default=8.0, help="seconds between two kills (default: 8)")
-        parser.add_argument("--mutation", choices=MUTATIONS, default="", help="break the fence, which must be found")
+        parser.add_argument("--mutation", choices=MUTATIONS, default="", help="break the lease, which must be found")
 
     def run(self, options: dict[str, Any], directory: Path, rng: random.Random, tell: Tell) -> dict[str, Any]:
         folder = directory / "contenders"
@@ -201,7 +201,7 @@ def read_logs(folder: Path) -> Logs:
 
 
 def judge(logs: Logs) -> dict[str, Any]:
-    """The trial's report. The times of valid fences must never overlap, and the tokens must grow."""
+    """The trial's report. The times of valid leases must never overlap, and the tokens must grow."""
     held: list[Held] = []
     counts: Counter[str] = Counter()
     for who, lines in logs.items():
@@ -216,7 +216,7 @@ def judge(logs: Logs) -> dict[str, Any]:
     for before, after in itertools.pairwise(held):
         if before.last >= after.first:
             problems.append(
-                f"two valid fences: token {before.token} of {before.who} until {before.last:.3f}, "
+                f"two valid leases: token {before.token} of {before.who} until {before.last:.3f}, "
                 f"token {after.token} of {after.who} from {after.first:.3f}"
             )
         if before.token >= after.token:

@@ -20,7 +20,7 @@ def held(token, *moments):
 
 def test_moments_of_two_tokens_that_interleave_are_found():
     report = judge({"a": held(7, 1.0, 2.0), "b": held(9, 1.5, 1.6)})
-    assert report["problems"] == ["two valid fences: token 7 of a until 2.000, token 9 of b from 1.500"]
+    assert report["problems"] == ["two valid leases: token 7 of a until 2.000, token 9 of b from 1.500"]
     assert (report["holds"], report["checks_passed"]) == (2, 4)
 
 
@@ -35,7 +35,7 @@ def test_one_after_the_other_is_well():
 
 
 @pytest.mark.processes
-def test_no_two_fences_are_valid_at_once_while_the_leader_is_killed_and_holders_are_stopped(tmp_path, capsys):
+def test_no_two_leases_are_valid_at_once_while_the_leader_is_killed_and_holders_are_stopped(tmp_path, capsys):
     report = TRIAL().run({**SMALL, "seed": 1}, tmp_path, random.Random(1), print)
     assert report["problems"] == []
     assert report["leader_kills"] >= 1

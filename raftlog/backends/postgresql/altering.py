@@ -27,7 +27,7 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {REPLICATED}
 
 
 class Altering(BaseAltering):
-    """See BaseAltering. Written tables are identified by their OIDs."""
+    """The PostgreSQL implementation of BaseAltering. Written tables are identified by their OIDs."""
 
     _applier: TransactionApplier
 

@@ -18,7 +18,7 @@ from raftlog.state_machine.transactions.write_set import decode_write_set
 
 
 class ApplyPort(BaseApplyPort):
-    """See BaseApplyPort."""
+    """Applies log entries through a PostgreSQL connection. BaseApplyPort documents the methods."""
 
     _transaction: StatementInterceptor
 
@@ -34,13 +34,13 @@ class ApplyPort(BaseApplyPort):
             except psycopg.errors.InsufficientPrivilege as error:
                 raise ApplyStopped(
                     "this database role may not set session_replication_role, which keeps triggers from firing twice. "
-                    "As a superuser: GRANT SET ON PARAMETER session_replication_role TO the role (PostgreSQL 15 or "
-                    "newer), or use a role that is a superuser."
+                    "Have a superuser run `GRANT SET ON PARAMETER session_replication_role TO <role>` (PostgreSQL 15 "
+                    "or newer), or connect as a superuser."
                 ) from error
         interceptor.applying()
 
     def cancel_blockers(self) -> None:
-        """From now on, local transactions that block this connection are cancelled."""
+        """Start cancelling local transactions that block this connection."""
         interceptor = self._transaction
         interceptor.connection.prepare_threshold = 2
         with interceptor.internal():

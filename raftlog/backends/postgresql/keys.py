@@ -25,7 +25,7 @@ _DRAWN: Final = "SELECT coalesce(pg_sequence_last_value(to_regclass(%s)), 0)"
 
 
 class TransactionKeys(TakenKeys):
-    """See TakenKeys."""
+    """The auto-increment keys that a PostgreSQL transaction has taken."""
 
     _transaction: Transaction
 

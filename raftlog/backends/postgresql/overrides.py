@@ -18,11 +18,11 @@ __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInser
 
 
 class DatabaseCreation(InlineTestDatabases, creation.DatabaseCreation):
-    """See InlineTestDatabases."""
+    """Creates test databases that work without a node."""
 
 
 class DatabaseIntrospection(OwnTablesHidden, introspection.DatabaseIntrospection):
-    """See OwnTablesHidden."""
+    """Introspection that hides raftlog's own tables."""
 
 
 class DatabaseOperations(operations.DatabaseOperations):
@@ -30,8 +30,8 @@ class DatabaseOperations(operations.DatabaseOperations):
 
 
 class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
-    """See LockingSchemaEditor."""
+    """The stock schema editor, running under the cluster's schema lock."""
 
 
 class SQLInsertCompiler(InsertsWithKeys, compiler.SQLInsertCompiler):
-    """See InsertsWithKeys."""
+    """Compiles INSERTs with primary keys from the reserved range."""

@@ -2,7 +2,7 @@
 
 At commit, PostgreSQL's own locks name every table that the transaction read, including through views, functions and
 foreign keys. A primary key lookup, as Django writes it, counts as a read of just that row. Rolling back to a savepoint
-releases locks although the reads did happen, so those tables are found from the words in the statements.
+releases locks although the reads did happen, so those tables are found from the names in the statements.
 
 Runs in the connection's thread, without a lock. Rule: certification.
 """
@@ -24,7 +24,7 @@ FROM pg_locks l LEFT JOIN pg_class c ON c.oid = l.relation LEFT JOIN pg_namespac
 WHERE l.pid = pg_backend_pid() AND (l.locktype = 'advisory' OR l.locktype = 'relation' AND c.relkind IN ('r', 'v', 'm')
     AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog') AND c.relname NOT IN ({OWN_TABLES_SQL}))"""
 _READING: Final = ("AccessShareLock", "RowShareLock")
-# More lookups by key than this count as reads of the table.
+# Beyond this many primary key lookups, further ones count as reads of the whole table.
 _MAX_LOOKUPS: Final = 4_096
 
 
@@ -43,12 +43,12 @@ class ReadSet:
     def __init__(self, schema: Schema) -> None:
         self._schema = schema
         self._lookups: list[tuple[StatementInfo, Sequence[Any]]] = []  # single-column lookups and their values
-        # Words of all other statements, and of those among them that read the rows they write.
+        # The names and keywords in all other statements, and in those of them that read the rows they write.
         self._words: set[str] = set()
         self._target_words: set[str] = set()
-        # Words of statements that insert given values, and read nothing.
+        # The same for statements that insert literal values and read nothing.
         self._inserting_words: set[str] = set()
-        # Words of statements whose locks a savepoint's rollback has released, and of those with FOR UPDATE.
+        # The same for statements whose locks were released by a savepoint rollback, and for those with FOR UPDATE.
         self._lost_words: set[str] = set()
         self._locking_words: set[str] = set()
         self._lost_lookups = 0  # how many of the lookups came before the last such rollback
@@ -134,12 +134,12 @@ class ReadSet:
         return keyed
 
     def _lookup_table(self, info: StatementInfo, values: Sequence[Any]) -> Table | None:
-        """Return None if the statement may have read rows other than those with these keys."""
+        """Return the table of a primary key lookup, or None if the statement may have read other rows too."""
         assert info.by_column is not None
         if not info.calls.isdisjoint(self._schema.functions()):
             return None
         table, column = info.by_column
-        table_schema = self._schema.find(table)  # None: a view, a partitioned table
+        table_schema = self._schema.find(table)  # None for a view or a partitioned table
         if (
             table_schema is None
             or table_schema.is_opaque

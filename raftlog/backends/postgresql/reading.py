@@ -50,7 +50,7 @@ class TableReader:
 
 
 class Snapshot(BaseSnapshot):
-    """See BaseSnapshot."""
+    """A consistent view of a PostgreSQL database."""
 
     _versions: Versions
 

@@ -50,7 +50,7 @@ def _conflict_of(error: psycopg.Error) -> TransactionConflict | None:
 
 
 class Transaction(BaseTransaction):
-    """See BaseTransaction."""
+    """The state of the transaction on one PostgreSQL connection."""
 
     altering: Altering
     applier: TransactionApplier

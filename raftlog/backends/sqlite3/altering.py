@@ -16,7 +16,7 @@ from raftlog.state_machine.transactions.altered import KeptTable
 
 
 class Altering(BaseAltering):
-    """See BaseAltering. Callers hold the connection's lock."""
+    """The SQLite implementation of BaseAltering. Callers hold the connection's lock."""
 
     def __init__(self, cursor: sqlite3.Cursor, applier: TransactionApplier, capture: Capture) -> None:
         super().__init__(applier)

@@ -32,7 +32,7 @@ class _OwnCursor(SQLiteCursorWrapper):
 
 
 class ApplyPort(BaseApplyPort):
-    """See BaseApplyPort."""
+    """Applies log entries through a SQLite connection. BaseApplyPort documents the methods."""
 
     _transaction: Transaction
 

@@ -54,7 +54,7 @@ def _remove_files_beside(database: str) -> None:
 
 
 class DatabaseIntrospection(OwnTablesHidden, introspection.DatabaseIntrospection):
-    """See OwnTablesHidden."""
+    """Introspection that hides raftlog's own tables."""
 
 
 class DatabaseFeatures(features.DatabaseFeatures):

@@ -41,7 +41,7 @@ class TableReader:
 
 
 class Snapshot(BaseSnapshot):
-    """See BaseSnapshot."""
+    """A consistent view of a SQLite database."""
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         super().__init__(Schema(connection), Versions(connection.cursor()))

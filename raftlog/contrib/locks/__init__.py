@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 from raftlog.contrib import require_app
 from raftlog.contrib.locks.exceptions import LockError, LockLost, LockNotAcquired, StaleToken
-from raftlog.contrib.locks.fence import Fence, guard
+from raftlog.contrib.locks.lease import Lease, guard
 
 if TYPE_CHECKING:
     from raftlog.contrib.locks.api import Holding
 
-__all__ = ["Fence", "LockError", "LockLost", "LockNotAcquired", "StaleToken", "guard", "lock", "semaphore"]
+__all__ = ["Lease", "LockError", "LockLost", "LockNotAcquired", "StaleToken", "guard", "lock", "semaphore"]
 
 
 def lock(
@@ -20,20 +20,20 @@ def lock(
     ttl: float = 30.0,
     wait: float | None = None,
     *,
-    on_lost: Callable[[Fence], object] | None = None,
+    on_lost: Callable[[Lease], object] | None = None,
     label: str = "",
 ) -> Holding:
-    """Hold a cluster-wide lock for the duration of a block: `with raftlog.lock("report", wait=10) as fence:`.
+    """Hold a cluster-wide lock for the duration of a block: `with raftlog.lock("report", wait=10) as lease:`.
 
     Args:
         name: 1 to 200 characters.
         ttl: Seconds until the lock is freed if its holder dies, at least 1. It is renewed every third of that time.
         wait: Seconds to wait for the lock, first come, first served. None waits forever and 0 does not wait.
-        on_lost: Called with the fence, in the renewer thread, if the lock is lost during the block.
+        on_lost: Called with the lease, in the renewer thread, if the lock is lost during the block.
         label: Identifies the holder in `manage.py raft locks`. Defaults to the host, program and process ID.
 
     Returns:
-        A context manager for `with` or `async with` that gives a `Fence`. Cancelling a waiting task leaves the queue.
+        A context manager for `with` or `async with` that gives a `Lease`. Cancelling a waiting task leaves the queue.
 
     Raises:
         LockNotAcquired: The lock did not become free in time.
@@ -53,7 +53,7 @@ def semaphore(
     ttl: float = 30.0,
     wait: float | None = None,
     *,
-    on_lost: Callable[[Fence], object] | None = None,
+    on_lost: Callable[[Lease], object] | None = None,
     label: str = "",
 ) -> Holding:
     """Like `lock()`, but admit up to `limit` holders (1 to 10,000) at once. All callers must pass the same limit."""

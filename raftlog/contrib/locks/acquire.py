@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftlog.contrib.locks.exceptions import LockNotAcquired
-from raftlog.contrib.locks.fence import SURE, Fence, microseconds
+from raftlog.contrib.locks.lease import SURE, Lease, microseconds
 from raftlog.contrib.locks.models import NAME_LENGTH, Claim
 from raftlog.exceptions import NodeUnavailable, NoLeader, NotLeader, OutcomeUnknown, Overloaded
 from raftlog.runtime import clock
@@ -54,7 +54,7 @@ class Wanted:
     ttl: float = 30.0
     wait: float | None = None
     limit: int = 1
-    on_lost: Callable[[Fence], Any] | None = None
+    on_lost: Callable[[Lease], Any] | None = None
     label: str = ""
 
     def __post_init__(self) -> None:
@@ -143,14 +143,14 @@ class Attempt:
             longest = min(longest, max(self._deadline - clock.monotonic(), SHORTEST_WAIT))
         return longest
 
-    def answered(self, answer: dict[str, int], sent_at: float) -> Fence | None:
-        """Return the fence if the lock is now held. Raises LockNotAcquired if `wait` has expired."""
+    def answered(self, answer: dict[str, int], sent_at: float) -> Lease | None:
+        """Return the lease if the lock is now held. Raises LockNotAcquired if `wait` has expired."""
         self._asked_at = clock.monotonic()
         self._answer, self._failure = answer, None
         if answer["token"]:
-            fence = self._fence(answer["token"], sent_at)
-            if fence.is_valid:
-                return fence
+            lease = self._lease(answer["token"], sent_at)
+            if lease.is_valid:
+                return lease
             self._ask_at = self._asked_at  # the answer took longer than the ttl: asking again renews the lock
         else:
             self._queued_at = sent_at
@@ -158,8 +158,8 @@ class Attempt:
         self._give_up_if_over()
         return None
 
-    def handed_over(self) -> Fence | None:
-        """Return the fence if the rows show that a release has handed the lock to this attempt.
+    def handed_over(self) -> Lease | None:
+        """Return the lease if the rows show that a release has handed the lock to this attempt.
 
         The release came after the request to queue, so it is safe to count the ttl from that request. If a third of the
         ttl has passed since, return None, and the next request renews the lock.
@@ -167,14 +167,14 @@ class Attempt:
         held = self._held()
         if held is None or self._queued_at is None or held.ttl < microseconds(self.wanted.ttl):
             return None
-        fence = self._fence(held.token or 0, self._queued_at)
-        return fence if fence.remaining >= self.wanted.ttl * (SURE - 1 / 3) else None
+        lease = self._lease(held.token or 0, self._queued_at)
+        return lease if lease.remaining >= self.wanted.ttl * (SURE - 1 / 3) else None
 
     def _held(self) -> Claim | None:
         return next((claim for claim in self._claims if claim.owner == self.owner and claim.token), None)
 
-    def _fence(self, token: int, sent_at: float) -> Fence:
-        return Fence(
+    def _lease(self, token: int, sent_at: float) -> Lease:
+        return Lease(
             name=self.wanted.name,
             owner=self.owner,
             token=token,

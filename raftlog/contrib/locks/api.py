@@ -11,7 +11,7 @@ from raftlog.contrib import require_tables
 from raftlog.contrib.locks import commands
 from raftlog.contrib.locks.acquire import RETRYABLE, Attempt, Wanted
 from raftlog.contrib.locks.exceptions import LockError
-from raftlog.contrib.locks.fence import Fence
+from raftlog.contrib.locks.lease import Lease
 from raftlog.contrib.locks.renew import renewer
 from raftlog.contrib.locks.steps import Blocking, EventLoop, Steps, at_once
 from raftlog.contrib.locks.tables import LABEL, claims_of
@@ -29,45 +29,45 @@ os.register_at_fork(after_in_child=_held.clear)
 class Holding:
     """The context manager for one block that holds a lock. Only the thread or task that enters it may use it."""
 
-    _fence: Fence  # set once the lock is held
+    _lease: Lease  # set once the lock is held
     _key: tuple[int, int, str]  # in _held, from the start of the wait until the end of the block
 
     def __init__(self, wanted: Wanted) -> None:
         self._wanted = wanted
 
-    def __enter__(self) -> Fence:
+    def __enter__(self) -> Lease:
         return at_once(self._enter(Blocking()))
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         at_once(self._leave(Blocking(), error))
 
-    async def __aenter__(self) -> Fence:
+    async def __aenter__(self) -> Lease:
         return await self._enter(EventLoop())
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         await self._leave(EventLoop(), error)
 
-    async def _enter(self, steps: Steps) -> Fence:
+    async def _enter(self, steps: Steps) -> Lease:
         name = self._wanted.name
         self._key = (threading.get_ident(), _task_id(), name)
         if self._key in _held:
             raise LockError(f"this thread already holds or is waiting for {name!r}, and locks are not reentrant")
         _held.add(self._key)
         try:
-            self._fence = await _acquire(steps, self._wanted)
+            self._lease = await _acquire(steps, self._wanted)
         except BaseException:
             _held.discard(self._key)
             raise
-        return self._fence
+        return self._lease
 
     async def _leave(self, steps: Steps, error: BaseException | None) -> None:
         try:
             if error is None:
-                self._fence.check()
+                self._lease.check()
         finally:
             _held.discard(self._key)
-            if self._fence.is_mine:  # in a forked child the lock is the parent's
-                await _release(steps, self._fence)
+            if self._lease.is_mine:  # in a forked child the lock is the parent's
+                await _release(steps, self._lease)
 
 
 def _task_id() -> int:
@@ -80,48 +80,48 @@ def _task_id() -> int:
 # Without a block: for elections and management commands
 
 
-def take(wanted: Wanted) -> Fence:
+def take(wanted: Wanted) -> Lease:
     """Acquire a lock and keep it renewed. Raises the same errors as lock()."""
     return at_once(_acquire(Blocking(), wanted))
 
 
-def release(fence: Fence) -> None:
+def release(lease: Lease) -> None:
     """Release a lock. If the node does not answer, the renewer keeps trying until the lock expires."""
-    at_once(_release(Blocking(), fence))
+    at_once(_release(Blocking(), lease))
 
 
-async def _acquire(steps: Steps, wanted: Wanted) -> Fence:
+async def _acquire(steps: Steps, wanted: Wanted) -> Lease:
     await steps.call(require_tables, LABEL)
     attempt = Attempt(wanted)
-    fence: Fence | None = None
+    lease: Lease | None = None
     try:
         attempt.look(await steps.call(claims_of, wanted.name))
-        while fence is None:
+        while lease is None:
             sent_at = clock.monotonic()
             acquire = commands.acquire.with_options(timeout=attempt.timeout())
             try:
-                fence = attempt.answered(await steps.propose(acquire, **attempt.arguments()), sent_at)
+                lease = attempt.answered(await steps.propose(acquire, **attempt.arguments()), sent_at)
             except RETRYABLE as error:
                 attempt.failed(error)
-            while fence is None:
+            while lease is None:
                 attempt.look(await steps.call(claims_of, wanted.name))
-                fence = attempt.handed_over()
-                if fence is not None or attempt.should_ask():
+                lease = attempt.handed_over()
+                if lease is not None or attempt.should_ask():
                     break
                 await steps.sleep(attempt.pause())
-        renewer.keep(fence)
+        renewer.keep(lease)
     except BaseException:
         renewer.release_later(attempt.owner, wanted.ttl)
         raise
-    return fence
+    return lease
 
 
-async def _release(steps: Steps, fence: Fence) -> None:
-    renewer.forget(fence)
+async def _release(steps: Steps, lease: Lease) -> None:
+    renewer.forget(lease)
     try:
-        await steps.propose(commands.release.with_options(timeout=RELEASE_TIMEOUT), owners=[fence.owner])
+        await steps.propose(commands.release.with_options(timeout=RELEASE_TIMEOUT), owners=[lease.owner])
     except RaftlogError:
-        renewer.release_later(fence.owner, fence.ttl)
+        renewer.release_later(lease.owner, lease.ttl)
     except asyncio.CancelledError:
-        renewer.release_later(fence.owner, fence.ttl)
+        renewer.release_later(lease.owner, lease.ttl)
         raise

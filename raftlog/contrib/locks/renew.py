@@ -9,7 +9,7 @@ import threading
 from typing import Any, Final
 
 from raftlog.contrib.locks import commands
-from raftlog.contrib.locks.fence import SURE, Fence, microseconds
+from raftlog.contrib.locks.lease import SURE, Lease, microseconds
 from raftlog.exceptions import RaftlogError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
@@ -32,8 +32,8 @@ class Renewer:
         """Start without locks. A forked child does this too, because the locks belong to its parent."""
         # Guards every change of the fields below. _renew() and _release() each read `_kept` once without the lock.
         self._changed = threading.Condition()
-        # Owner -> the fence and when to renew it, by clock.monotonic().
-        self._kept: dict[str, tuple[Fence, float]] = {}
+        # Owner -> the lease and when to renew it, by clock.monotonic().
+        self._kept: dict[str, tuple[Lease, float]] = {}
         # Owner -> when to stop trying to release its claim.
         self._given_up: dict[str, float] = {}
         # None until the first lock, and again if the thread has died.
@@ -48,16 +48,16 @@ class Renewer:
             self._start_over()
         return self._changed
 
-    def keep(self, fence: Fence) -> None:
+    def keep(self, lease: Lease) -> None:
         with self._condition():
             # The renewal is due a third of the ttl after the request, however long the answer took.
-            due = clock.monotonic() + fence.remaining - fence.ttl * (SURE - 1 / 3)
-            self._kept[fence.owner] = (fence, due)
+            due = clock.monotonic() + lease.remaining - lease.ttl * (SURE - 1 / 3)
+            self._kept[lease.owner] = (lease, due)
             self._wake()
 
-    def forget(self, fence: Fence) -> None:
+    def forget(self, lease: Lease) -> None:
         with self._condition():
-            self._kept.pop(fence.owner, None)
+            self._kept.pop(lease.owner, None)
 
     def release_later(self, owner: str, seconds: float) -> None:
         """Release a claim in the background, trying for the `seconds` until it expires anyway."""
@@ -89,57 +89,57 @@ class Renewer:
         finally:
             with self._changed:
                 kept, self._kept, self._thread = self._kept, {}, None
-            for fence, _ in kept.values():
-                fence.lost("the thread that renews locks has died")
+            for lease, _ in kept.values():
+                lease.lost("the thread that renews locks has died")
 
     def _notice_losses(self) -> None:
         with self._changed:
-            lost = [fence for fence, _ in self._kept.values() if not fence.is_valid]
-        for fence in lost:
-            self._lose(fence, "it was not renewed in time")
+            lost = [lease for lease, _ in self._kept.values() if not lease.is_valid]
+        for lease in lost:
+            self._lose(lease, "it was not renewed in time")
 
-    def _lose(self, fence: Fence, reason: str) -> None:
-        self.forget(fence)
+    def _lose(self, lease: Lease, reason: str) -> None:
+        self.forget(lease)
         logger.warning(
             "the lock %r (token %d) is lost: %s. Stop the work that it protects. If this happens often, raise its ttl",
-            fence.name,
-            fence.token,
+            lease.name,
+            lease.token,
             reason,
-            extra=log_fields("lock_lost", about=fence.name, reason=reason),
+            extra=log_fields("lock_lost", about=lease.name, reason=reason),
         )
         try:
-            fence.lost(reason)
+            lease.lost(reason)
         except Exception:  # an error in the project's callback must not affect the other locks
             logger.exception(
                 "on_lost of the lock %r failed, so the work that the lock protected may still be running",
-                fence.name,
-                extra=log_fields("receiver_failed", about=f"on_lost of {fence.name}"),
+                lease.name,
+                extra=log_fields("receiver_failed", about=f"on_lost of {lease.name}"),
             )
 
-    def _due(self) -> dict[str, Fence]:
-        """Return the fences to renew now, by owner. Once one is due, those that are due soon share its entry."""
+    def _due(self) -> dict[str, Lease]:
+        """Return the leases to renew now, by owner. Once one is due, those that are due soon share its entry."""
         with self._changed:
             now = clock.monotonic()
             if now < self._retry_at or all(at > now for _, at in self._kept.values()):
                 return {}
-            return {owner: fence for owner, (fence, at) in self._kept.items() if at <= now + fence.ttl / 10}
+            return {owner: lease for owner, (lease, at) in self._kept.items() if at <= now + lease.ttl / 10}
 
-    def _renew(self, due: dict[str, Fence]) -> None:
+    def _renew(self, due: dict[str, Lease]) -> None:
         sent_at = clock.monotonic()
-        ttls = {owner: microseconds(fence.ttl) for owner, fence in due.items()}
+        ttls = {owner: microseconds(lease.ttl) for owner, lease in due.items()}
         # A missing answer blocks this thread for another ANSWER_GRACE, which must still leave time to report a loss.
-        left = min(fence.remaining for fence in due.values()) - ANSWER_GRACE
+        left = min(lease.remaining for lease in due.values()) - ANSWER_GRACE
         held = self._propose(commands.renew, min(LONGEST_WAIT, left), ttls=ttls)
         if held is None:
             return
-        for owner, fence in due.items():
+        for owner, lease in due.items():
             if owner in held:
-                fence.renewed(sent_at)
+                lease.renewed(sent_at)
                 with self._changed:
                     if owner in self._kept:
-                        self._kept[owner] = (fence, sent_at + fence.ttl / 3)
+                        self._kept[owner] = (lease, sent_at + lease.ttl / 3)
             elif owner in self._kept:  # otherwise it was released meanwhile
-                self._lose(fence, "it had expired or been revoked when it was renewed")
+                self._lose(lease, "it had expired or been revoked when it was renewed")
 
     def _release(self) -> None:
         with self._changed:
@@ -169,7 +169,7 @@ class Renewer:
     def _wait(self) -> None:
         with self._changed:
             now = clock.monotonic()
-            moments = [now + fence.remaining for fence, _ in self._kept.values()]
+            moments = [now + lease.remaining for lease, _ in self._kept.values()]
             moments += [max(at, self._retry_at) for _, at in self._kept.values()]
             if self._given_up:
                 moments.append(self._retry_at)

@@ -12,7 +12,7 @@ from types import FrameType
 from typing import Any, Final
 
 from raftlog.contrib.locks import supervisor
-from raftlog.contrib.locks.fence import Fence
+from raftlog.contrib.locks.lease import Lease
 from raftlog.contrib.locks.supervisor import LOST
 from raftlog.runtime import clock
 
@@ -73,18 +73,18 @@ def has_terminal() -> bool:
     return sys.stdin is not None and sys.stdin.isatty()
 
 
-def run_under(fence: Fence, command: Sequence[str], signals: Signals, *, say: Callable[[str], None]) -> int:
+def run_under(lease: Lease, command: Sequence[str], signals: Signals, *, say: Callable[[str], None]) -> int:
     """Run a command and return its exit code, 128 + N if signal N killed it, or LOST if the lock was lost.
 
-    The command gets the token in RAFTLOG_FENCE and the lock's name in RAFTLOG_LOCK. Without a terminal it runs in its
-    own process group, so its children are terminated with it. With a terminal they are not.
+    The command gets the token in RAFTLOG_FENCING_TOKEN and the lock's name in RAFTLOG_LOCK. Without a terminal it runs
+    in its own process group, so its children are terminated with it. With a terminal they are not.
     """
     read_end, write_end = os.pipe()
     os.set_blocking(write_end, False)
-    environment = os.environ | {"RAFTLOG_FENCE": str(fence.token), "RAFTLOG_LOCK": fence.name}
+    environment = os.environ | {"RAFTLOG_FENCING_TOKEN": str(lease.token), "RAFTLOG_LOCK": lease.name}
     has_group = not has_terminal()
-    grace = min(fence.ttl * GRACE, LONGEST_GRACE)
-    _tell(write_end, fence)
+    grace = min(lease.ttl * GRACE, LONGEST_GRACE)
+    _tell(write_end, lease)
     process = subprocess.Popen(
         [sys.executable, "-I", "-S", supervisor.__file__, str(read_end), str(grace), str(int(has_group)), *command],
         env=environment,
@@ -102,17 +102,17 @@ def run_under(fence: Fence, command: Sequence[str], signals: Signals, *, say: Ca
                 code = process.wait(TELL_INTERVAL)
                 break
             except subprocess.TimeoutExpired:
-                _tell(write_end, fence)
+                _tell(write_end, lease)
     finally:
         signals.target = None
         os.close(write_end)
-    if code == LOST and fence.remaining <= grace + TELL_INTERVAL:  # the supervisor acts while that much time is left
-        say(f"the lock {fence.name!r} (token {fence.token}) was lost, so {command[0]} was stopped. Try a longer --ttl")
+    if code == LOST and lease.remaining <= grace + TELL_INTERVAL:  # the supervisor acts while that much time is left
+        say(f"the lock {lease.name!r} (token {lease.token}) was lost, so {command[0]} was stopped. Try a longer --ttl")
     return 128 - code if code < 0 else code  # negative if the supervisor was killed, and the command with it
 
 
-def _tell(pipe: int, fence: Fence) -> None:
-    remaining = fence.remaining
+def _tell(pipe: int, lease: Lease) -> None:
+    remaining = lease.remaining
     line = f"{clock.monotonic() + remaining:.3f}\n" if remaining else "lost\n"
     with suppress(BlockingIOError, BrokenPipeError):  # the supervisor is paused, or has exited as wait() will show
         os.write(pipe, line.encode())

@@ -1,7 +1,7 @@
 """Blocking and EventLoop are two ways to wait, which let one coroutine in api.py serve both `with` and `async with`.
 
-fence = at_once(_acquire(Blocking(), wanted))
-fence = await _acquire(EventLoop(), wanted)
+lease = at_once(_acquire(Blocking(), wanted))
+lease = await _acquire(EventLoop(), wanted)
 """
 
 from __future__ import annotations

@@ -98,7 +98,7 @@ def reset(
         row.save(update_fields=["last"])
 
 
-# The rows
+# Database access
 
 
 def _model() -> type[Sequence]:

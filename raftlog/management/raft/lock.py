@@ -3,7 +3,7 @@
 Waits for the lock (first come, first served), runs the command while renewing the lock, and exits with the command's
 exit code. The lock can still be lost if there is no majority for most of --ttl. In that case the command receives
 SIGTERM and then SIGKILL before another process can acquire the lock, even if this process is stopped or killed. The
-fencing token is passed in RAFTLOG_FENCE. SIGTERM, SIGHUP and SIGINT are forwarded.
+fencing token is passed in RAFTLOG_FENCING_TOKEN. SIGTERM, SIGHUP and SIGINT are forwarded.
 
 With --once, one of many containers runs a deployment step, while the others wait for it to finish and then skip it:
 
@@ -87,7 +87,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     with Signals() as signals:
         try:
             with signals.end_waiting():
-                fence = api.take(wanted)
+                lease = api.take(wanted)
         except LockNotAcquired as error:
             say(str(error))
             return NOT_HELD
@@ -95,18 +95,18 @@ def run(options: dict[str, Any], output: Output) -> int:
             return 128 + signals.received
         try:
             # This host has applied the log at least up to the entry that gave it the lock.
-            if key and Done.objects.filter(name=fence.name, key=key).exists():
+            if key and Done.objects.filter(name=lease.name, key=key).exists():
                 say(f"{key!r} is already done")
                 return 0
-            code = run_under(fence, command_of(options), signals, say=say)
+            code = run_under(lease, command_of(options), signals, say=say)
             if key and code == 0:
                 try:
-                    commands.complete.propose(name=name, owner=fence.owner, key=key)
+                    commands.complete.propose(name=name, owner=lease.owner, key=key)
                 except RaftlogError as error:
                     raise CommandError(f"The command ran, but {key!r} may not be recorded as done: {error}") from error
             return code
         finally:
-            api.release(fence)
+            api.release(lease)
 
 
 def prepare(say: Callable[[str], None]) -> None:

@@ -56,7 +56,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> None:
     settings = load_settings()
-    matches = matching(options)
+    matches = build_filter(options)
     with (
         contextlib.suppress(KeyboardInterrupt),
         contextlib.closing(open_source(settings, options["node"], options["data_dir"])) as source,
@@ -92,18 +92,18 @@ def show(reader: Reader, matches: Matches, options: dict[str, Any], output: Outp
 
 def show_entry(entry: dict[str, Any], output: Output) -> None:
     output.result(plain(entry))
-    output.line(rendered(entry))
+    output.line(format_entry(entry))
 
 
-def rendered(entry: dict[str, Any]) -> str:
+def format_entry(entry: dict[str, Any]) -> str:
     mark = "*" if entry["committed"] is False else " "
-    moment = entry["time"].removesuffix("+00:00")
-    return f"{entry['index']:>9}{mark} {entry['term']:>4}  {moment}  {entry['kind']:<13} {line_of(entry)}".rstrip()
+    timestamp = entry["time"].removesuffix("+00:00")
+    return f"{entry['index']:>9}{mark} {entry['term']:>4}  {timestamp}  {entry['kind']:<13} {line_of(entry)}".rstrip()
 
 
-def matching(options: dict[str, Any]) -> Matches:
+def build_filter(options: dict[str, Any]) -> Matches:
     """Build the entry filter from the options. Raises CommandError if one of them is invalid."""
-    since, until = moment(options["since"], "--since"), moment(options["until"], "--until")
+    since, until = parse_time(options["since"], "--since"), parse_time(options["until"], "--until")
     try:
         pattern = re.compile(options["grep"]) if options["grep"] else None
     except re.error as error:
@@ -114,13 +114,13 @@ def matching(options: dict[str, Any]) -> Matches:
             all(options[name] in (None, entry.get(name)) for name in ("term", "kind", "command"))
             and (since is None or datetime.datetime.fromisoformat(entry["time"]) >= since)
             and (until is None or datetime.datetime.fromisoformat(entry["time"]) <= until)
-            and (pattern is None or pattern.search(rendered(entry)) is not None)
+            and (pattern is None or pattern.search(format_entry(entry)) is not None)
         )
 
     return matches
 
 
-def moment(text: str | None, option: str) -> datetime.datetime | None:
+def parse_time(text: str | None, option: str) -> datetime.datetime | None:
     """Parse the value of a date and time option. Raises CommandError if it is invalid."""
     if text is None:
         return None

@@ -3,7 +3,7 @@
 Start this on every host, under systemd, supervisor or in a container. One host runs the command while the others wait.
 When the command exits, either a waiting host takes over or this one restarts it. If the host dies, another starts the
 command within about --ttl seconds. A host that is cut off loses its leadership: its command receives SIGTERM and then
-SIGKILL before another host can win, even if this process is stopped or killed. RAFTLOG_FENCE holds a fencing token that
+SIGKILL before another host can win, even if this process is stopped or killed. RAFTLOG_FENCING_TOKEN holds a token that
 increases with every run.
 
 For cron jobs, see `raft lock --once KEY`, which runs a command once per key.
@@ -58,12 +58,12 @@ def run(options: dict[str, Any], output: Output) -> None:
         try:
             while True:
                 with signals.end_waiting():
-                    fence = api.take(wanted)
-                say(f"this host leads {name!r} (token {fence.token})")
+                    lease = api.take(wanted)
+                say(f"this host leads {name!r} (token {lease.token})")
                 try:
-                    code = run_under(fence, command, signals, say=say)
+                    code = run_under(lease, command, signals, say=say)
                 finally:
-                    api.release(fence)
+                    api.release(lease)
                 with signals.end_waiting():
                     say(f"{command[0]} ended with {code}")
                     clock.sleep(PAUSE)

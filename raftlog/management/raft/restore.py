@@ -46,7 +46,7 @@ from raftlog.backup.unfinished import has_restored_log, is_installed
 from raftlog.conf import Settings, load_settings
 from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
 from raftlog.management.output import Output, utc
-from raftlog.management.raft.log import moment
+from raftlog.management.raft.log import parse_time
 from raftlog.snapshots.file import SnapshotHeader, check_signature, read_header
 from raftlog.snapshots.signing import signing_keys
 from raftlog.storage.data_directory import METADATA
@@ -71,7 +71,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     if bool(options["file"]) == bool(options["storage"]):
         raise CommandError("Pass either FILE or --storage NAME, but not both.")
     refuse_running_node(settings)
-    time = moment(options["to_time"], "--to-time")
+    time = parse_time(options["to_time"], "--to-time")
     goal = Goal(options["to_index"], round(time.timestamp() * 1e6) if time else None)
     if goal.is_set and not options["storage"]:
         raise BackupError("--to-time and --to-index require --storage NAME, because a backup file has no archive.")

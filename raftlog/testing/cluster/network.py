@@ -61,7 +61,7 @@ class MemoryNetwork:
 
 
 class MemoryChannel:
-    """See ports.PeerChannel. The network keeps its connection, under the network's lock."""
+    """An in-memory PeerChannel. The network keeps its connection, under the network's lock."""
 
     def __init__(self, network: MemoryNetwork, node_id: str, peer_id: str) -> None:
         self.node_id = node_id

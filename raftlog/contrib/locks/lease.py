@@ -27,8 +27,8 @@ def microseconds(seconds: float) -> int:
     return int(seconds * 1_000_000)
 
 
-class Fence:
-    """A held lock, as given by `with raftlog.lock(…) as fence`. Thread-safe. A forked child does not inherit the lock.
+class Lease:
+    """A held lock, as given by `with raftlog.lock(…) as lease`. Thread-safe. A forked child does not inherit the lock.
 
     Attributes:
         name: The name of the lock.
@@ -37,7 +37,7 @@ class Fence:
     """
 
     def __init__(
-        self, *, name: str, owner: str, token: int, ttl: float, sent_at: float, on_lost: Callable[[Fence], Any] | None
+        self, *, name: str, owner: str, token: int, ttl: float, sent_at: float, on_lost: Callable[[Lease], Any] | None
     ) -> None:
         self.name = name
         self.owner = owner  # the random ID of this attempt to acquire the lock
@@ -50,7 +50,7 @@ class Fence:
         self._pid = os.getpid()
 
     def __repr__(self) -> str:
-        return f"<Fence {self.name!r} token {self.token}, {self.remaining:.1f} s left>"
+        return f"<Lease {self.name!r} token {self.token}, {self.remaining:.1f} s left>"
 
     @property
     def remaining(self) -> float:

@@ -12,7 +12,7 @@ from django.utils import timezone
 
 from raftlog.cluster import read_log
 from raftlog.consensus.entries import COMMAND, NO_OP_PAYLOAD, EntryBatch, Run, client_payload
-from raftlog.management.raft.log import moment
+from raftlog.management.raft.log import parse_time
 from raftlog.runtime import clock
 from raftlog.state_machine.commands import codec
 from raftlog.storage import open_storage
@@ -150,10 +150,10 @@ def test_errors_name_the_wrong_option(options, match):
 
 
 def test_a_time_without_a_zone_is_in_the_zone_of_the_project():
-    assert moment("2026-03-01T12:00:00Z", "--to-time") == datetime(2026, 3, 1, 12, tzinfo=UTC)
+    assert parse_time("2026-03-01T12:00:00Z", "--to-time") == datetime(2026, 3, 1, 12, tzinfo=UTC)
     naive = timezone.make_aware(datetime(2026, 3, 1, 12, 0, 0, 250_000))
-    assert moment("2026-03-01 12:00:00.25", "--to-time") == naive
-    assert moment(None, "--to-time") is None
+    assert parse_time("2026-03-01 12:00:00.25", "--to-time") == naive
+    assert parse_time(None, "--to-time") is None
     for wrong in ("three o'clock", "2026-02-30 12:00"):
         with pytest.raises(CommandError, match="--to-time"):
-            moment(wrong, "--to-time")
+            parse_time(wrong, "--to-time")
