@@ -26,7 +26,7 @@ def limit(measured: Measured) -> str:
     return "; ".join(filter(None, [measured.trouble, busy]))
 
 
-@case("latency", "one client, one put at a time, beside one message and one sync", seconds=25, quick_seconds=7)
+@case("latency", "one client, one put at a time, compared with one message and one sync", seconds=25, quick_seconds=7)
 def latency(run: Run) -> Iterator[Row]:
     gathered = Gathered("latency")
     with LOG.start(run.directory / "nodes", 3) as target:

@@ -17,7 +17,7 @@ def floor_ms(directory: Path, seconds: float) -> tuple[float, float]:
     return 1000 * consumer_round_trip(seconds), 1000 * sync_of_a_small_append(directory, seconds)
 
 
-@case("floor", "what the machine takes for one message and one sync", seconds=12, quick_seconds=3)
+@case("floor", "the time of one message and one sync on this machine", seconds=12, quick_seconds=3)
 def floor(run: Run) -> Iterator[Row]:
     found = []
     for _ in range(run.repeats):

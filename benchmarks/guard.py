@@ -42,7 +42,7 @@ SPINS = 20_000  # of the loop that stands for the speed of this interpreter on t
 
 # Name -> what the ratio says. All are better the higher they are.
 RATIOS = {
-    "latency": "one message and one sync, over the put of one client that a tenth of them do not exceed",
+    "latency": "one message and one sync, over a single client's 10th-percentile put latency",
     "clients": "1,000 iterations of a Python loop, over the CPU time of all processes for a put of 16 clients",
     "pipelined": "1,000 iterations of a Python loop, over the CPU time of all processes for a pipelined put",
 }

@@ -133,7 +133,7 @@ def snapshot_seconds(lines: list[str]) -> float:
     begun = [stamp(line) for line in lines if "pulling a snapshot" in line]
     done = [stamp(line) for line in lines if "replaced the database with a snapshot" in line]
     if not begun or not done:
-        raise LookupError(f"the new node does not say that it pulled and installed a snapshot: {lines}")
+        raise LookupError(f"the new node did not log a snapshot installation: {lines}")
     return done[-1] - begun[0]
 
 
@@ -144,7 +144,7 @@ def stamp(line: str) -> float:
 
 @case(
     "snapshot",
-    "a new node joins three that have many rows and a compacted log, while four threads write",
+    "a new node joins a cluster with many rows and a compacted log, while four threads write",
     seconds=110,
     quick_seconds=22,
 )
@@ -161,7 +161,7 @@ def snapshot(run: Run) -> Iterator[Row]:
     yield row(
         "rows", "rows per second", round(rows / snapshot), f"pulled, verified and installed in {snapshot:.2f} s; {note}"
     )
-    whole = f"{found['seconds']:g} s from the command to a voter that has applied all"
+    whole = f"{found['seconds']:g} s from the command to a voter that has caught up"
     yield row("rows, from the command to a voter", "rows per second", found["rows_per_second"], whole)
     for when, per_second in found["writes_per_second"].items():
         yield row("writes", "per second", per_second, when=when)

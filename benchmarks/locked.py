@@ -119,7 +119,7 @@ class WorkClient(DjangoClient):
 
 @case(
     CASE,
-    'who sees "database is locked", and who waits: 64 threads that read and write on one host',
+    '"database is locked" errors and wait times: 64 threads that read and write on one host',
     seconds=60,
     quick_seconds=30,
     by_default=False,

@@ -53,7 +53,7 @@ class Browser:
 
 @case(
     "log page",
-    "the admin's page of the log, with 100,000 entries: the newest, some from the middle, and a filter without a match",
+    "the admin's log page with 100,000 entries: the newest, some from the middle, and a filter with no match",
     seconds=60,
     quick_seconds=20,
     by_default=False,

@@ -56,7 +56,7 @@ def writers(run: Run) -> Iterator[Row]:
 
 @case(
     "orm",
-    "transactions of ten rows and in bulk, updates, reads, beside the stock SQLite backend with full sync",
+    "transactions of ten rows and in bulk, updates and reads, compared with stock SQLite with full sync",
     seconds=140,
     quick_seconds=15,
 )

@@ -99,7 +99,7 @@ def failures(report: Report) -> list[str]:
     """Describe the cases that failed, and those that only passed when retried."""
     lines = [f"{name} failed: {why}" for name, why in report.failed.items()]
     return lines + [
-        f"{name} failed once, its figures are of a second run: {why}"
+        f"{name} failed once, so its figures are from a retry: {why}"
         for name, why in report.again.items()
         if name not in report.failed
     ]

@@ -135,7 +135,7 @@ class Soak:
             if trend.slope is None:
                 yield Row("soak", name, "raftlog", params, unit, [], note=f"{trend.word}: {trend.why}")
             else:
-                note = f"{trend.word}: {trend.allowed:g} an hour are allowed in the second half of its life"
+                note = f"{trend.word}: {trend.allowed:g} per hour is the limit for the second half of its life"
                 yield Row("soak", name, "raftlog", params, unit, [round(trend.slope, 2)], note=note)
 
 
@@ -150,7 +150,7 @@ def fill(cluster: ProcessCluster, run: Run) -> None:
 
 @case(
     "soak",
-    "what every process uses under a steady load, and whether it grows",
+    "resource usage of each process under a steady load, and whether it grows",
     seconds=1800,
     quick_seconds=120,
     by_default=False,

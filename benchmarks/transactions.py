@@ -215,7 +215,7 @@ class Sides:
             if proposed <= batch.started and batch.ended <= answered
         ]
         if not followed:
-            raise LoadFailed("no commit could be followed through its node: give more --seconds")
+            raise LoadFailed("no commit could be traced through its node: increase --seconds")
         whole = window.measured.latencies.total / window.measured.latencies.count
         in_commit = sum(answered - proposed for proposed, answered in commits) / len(commits)
         seconds = {

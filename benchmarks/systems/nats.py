@@ -141,7 +141,7 @@ class Nats(Launched):
     def missing(self) -> str:
         why = what_is_missing(["nats-server"], ["nats-py"])
         if not why and self.syncs_always and not _knows_sync_interval():
-            return "this nats-server has no sync_interval (2.10 has): it cannot be told to sync before it acknowledges"
+            return "this nats-server has no sync_interval (added in 2.10), so it cannot sync before acknowledging"
         return why
 
     @contextmanager

@@ -56,7 +56,7 @@ class RaftlogTarget:
         with _setting_up:
             os.environ.update(self.environment)
             if json.loads(self.environment["RAFTLOG_OPTIONS"]) != settings.RAFTLOG:
-                raise RuntimeError("this process has its settings already: connect in a process of its own")
+                raise RuntimeError("this process is already configured: connect from a separate process")
             django.setup()
 
 

@@ -27,7 +27,7 @@ def test_a_snapshot_that_was_asked_for_again_counts_from_the_first_question():
 
 @pytest.mark.parametrize("lines", [[], LOG[:1], LOG[1:]])
 def test_a_node_that_joined_without_a_snapshot_has_no_figure(lines):
-    with pytest.raises(LookupError, match="pulled and installed"):
+    with pytest.raises(LookupError, match="did not log a snapshot installation"):
         join.snapshot_seconds(lines)
 
 

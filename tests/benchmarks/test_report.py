@@ -79,7 +79,7 @@ def test_a_case_that_fails_is_run_once_more_and_said_to_have_failed(report):
     assert report.rows[5:] == [put("raftlog", 4, 1.0), put("raftlog", 8, 1.0)]  # the rows of its first run are dropped
     assert failures(report) == [
         "fails failed: RuntimeError: the disk is gone",
-        "fails once failed once, its figures are of a second run: RuntimeError: TimeoutError: [slow]",
+        "fails once failed once, so its figures are from a retry: RuntimeError: TimeoutError: [slow]",
     ]
 
 
