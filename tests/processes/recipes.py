@@ -64,7 +64,7 @@ def _manage(node: NodeProcess, arguments: list[str]) -> str:
     try:
         return node.manage(*arguments, timeout=TIMEOUT)
     except RaftlogError as error:
-        needed = re.search(r"say (--noinput|--move-aside \d+)", str(error))
+        needed = re.search(r"[Pp]ass (--noinput|--move-aside \d+)", str(error))
         if needed is None:
             raise
         return node.manage(*arguments, *needed[1].split(), timeout=TIMEOUT)
