@@ -14,9 +14,7 @@ from typing import Any
 
 from django.test import SimpleTestCase, TestCase
 
-from raftlog.state_machine.commands.registry import CommandFunction
 from raftlog.testing.cluster.cluster import Cluster
-from raftlog.testing.determinism.fixture import Determinism
 from raftlog.testing.inline import Inline
 
 
@@ -39,10 +37,6 @@ class RaftInlineMixin:
     def setUp(self) -> None:
         self.raft_inline.reset()
         super().setUp()  # type: ignore[misc]
-
-    def assertDeterministic(self, command: CommandFunction, /, **arguments: Any) -> None:
-        """Assert that `command` has the same effect on every node. See Determinism.check() for arguments and errors."""
-        Determinism().check(command, **arguments)
 
 
 class RaftInlineTestCase(RaftInlineMixin, TestCase):

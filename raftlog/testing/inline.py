@@ -75,8 +75,6 @@ class Inline:
     def __init__(self, alias: str = "") -> None:
         self.alias = alias or limits().alias
         self.entries: list[Proposed] = []
-        # Functions that are called before each command, with its arguments and its context.
-        self.observers: list[Callable[[CommandFunction, dict[str, Any], CommandContext], None]] = []
         self._log_time = self._began_at = clock.wall_microseconds()
         self._last_index = 0  # of the last command started, if any; reset() keeps this and `_results`
         self._results: dict[bytes, Outcome] = {}  # by proposal key
@@ -201,8 +199,6 @@ class Inline:
         entry = Entry(self._last_index, TERM, self._log_time, payload)
         command, body = find_command(registry, entry)
         context = CommandContext(index=entry.index, term=TERM, log_time=entry.log_time, command=command.name)
-        for observer in self.observers:
-            observer(command, body.arguments, context)
         connection: Any = connections[self.alias]
         hooks_before = len(connection.run_on_commit)
         value, error = None, None

@@ -1,4 +1,4 @@
-"""The pytest plugin that provides the raft_inline, raft_cluster and raft_determinism fixtures (docs/howto/testing.md).
+"""The pytest plugin that provides the raft_inline and raft_cluster fixtures (docs/howto/testing.md).
 
 pytest loads it automatically. Django is imported only inside the fixtures, so that other projects in the same
 environment can run their tests without it.
@@ -8,23 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 if TYPE_CHECKING:
     from raftlog.testing.cluster.cluster import Cluster
-    from raftlog.testing.determinism.fixture import Determinism
     from raftlog.testing.inline import Inline
-
-
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.getgroup("raftlog").addoption(
-        "--raft-record",
-        metavar="DIRECTORY",
-        help="save the commands of tests that use raft_inline, for `manage.py raft determinism --cases DIRECTORY`",
-    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -61,25 +51,12 @@ def raft_needs_app() -> None:
 
 
 @pytest.fixture
-def raft_inline(request: pytest.FixtureRequest, raft_needs_app: None, raft_test_database: None) -> Iterator[Inline]:
+def raft_inline(raft_needs_app: None, raft_test_database: None) -> Iterator[Inline]:
     """Apply commands immediately on the test's connection, and roll them back with the test. Yields an Inline."""
     from raftlog.testing.inline import Inline
 
     with Inline() as inline:
-        # The option is missing if the plugin was loaded late.
-        if directory := request.config.getoption("--raft-record", None):
-            from raftlog.testing.determinism.cases import record
-
-            record(inline, Path(directory))
         yield inline
-
-
-@pytest.fixture
-def raft_determinism(raft_needs_app: None, raft_test_database: None) -> Determinism:
-    """Return a Determinism: `raft_determinism.check(buy, item_id=3)` checks that the command is deterministic."""
-    from raftlog.testing.determinism.fixture import Determinism
-
-    return Determinism()
 
 
 @pytest.fixture

@@ -50,7 +50,7 @@ def modules(package: Path = PACKAGE) -> list[Path]:
     return sorted(path for path in package.rglob("*.py") if "migrations" not in path.parts)
 
 
-TESTING_ON_TOP = {"inline", "cluster", "determinism", "django"}
+TESTING_ON_TOP = {"inline", "cluster", "django"}
 
 
 def part_of(path: Path) -> str:

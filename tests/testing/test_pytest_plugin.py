@@ -92,15 +92,6 @@ def test_the_examples_of_the_page_pass_under_pytest(project):
     assert f"{written} passed" in ran.stdout
 
 
-def test_commands_of_tests_can_be_recorded_and_checked(project, tmp_path):
-    ran = run_pytest(project, "--ds=settings", "--raft-record", str(tmp_path / "cases"), "test_shop.py")
-    assert ran.returncode == 0, ran.stdout + ran.stderr
-    arguments = ("-m", "django", "raft", "determinism", "--cases", str(tmp_path / "cases"))
-    ran = run(project, *arguments, "shop.buy", DJANGO_SETTINGS_MODULE="settings")
-    assert ran.returncode == 0, ran.stdout + ran.stderr
-    assert "2 cases of 1 commands: none of them differ" in ran.stdout
-
-
 def test_batteries_work_with_both_fixtures(project):
     ran = run_pytest(project, "--ds=settings", "-W", "error", "-o", "python_files=batteries.py", "batteries.py")
     assert ran.returncode == 0, ran.stdout + ran.stderr
