@@ -12,7 +12,7 @@ from asgiref.sync import sync_to_async
 from django.db import connections
 
 from raftlog.client import propose
-from raftlog.client.exceptions import TransactionNotProposed, TransactionOutcomeUnknown, conflict
+from raftlog.client.exceptions import TransactionOutcomeUnknown, conflict
 from raftlog.client.node_log import TRANSACTION_SUFFIX, apply_result_of
 from raftlog.client.reads import Barrier
 from raftlog.consensus.entries import proposal_key
@@ -50,17 +50,6 @@ def outcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = "", scope
         SessionExpired: The result is no longer stored.
         ValueError: The ID is malformed, or both an ID and a key were given.
     """
-    result, error = find(proposal_id, timeout, key=key, scope=scope)
-    if error is not None:
-        raise error
-    return result
-
-
-def find(proposal_id: str, timeout: float, *, key: str, scope: str) -> tuple[Any, Exception | None]:
-    """Like outcome(), but return the proposal's (result, error).
-
-    An exception raised here therefore comes from the lookup and says nothing about the proposal.
-    """
     if proposal_id and key:
         raise ValueError("outcome(): pass a proposal ID or an idempotency key, not both")
     deadline = clock.monotonic() + timeout
@@ -85,7 +74,7 @@ async def aoutcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = ""
         await asyncio.sleep(POLL_INTERVAL)
 
 
-def _outcome(proposal_id: str) -> tuple[Any, Exception | None]:
+def _outcome(proposal_id: str) -> Any:
     is_transaction = proposal_id.endswith(TRANSACTION_SUFFIX)
     session_id, sequence = propose.parse_proposal_id(proposal_id.removesuffix(TRANSACTION_SUFFIX))
     found = propose.late_answer(session_id, sequence)
@@ -96,14 +85,13 @@ def _outcome(proposal_id: str) -> tuple[Any, Exception | None]:
         unknown = TransactionOutcomeUnknown if is_transaction else OutcomeUnknown
         raise unknown("not yet applied on this host", proposal_id)
     if is_transaction:
-        try:
-            apply_result = apply_result_of(found)
-        except TransactionNotProposed as error:
-            return None, error
-        return None, None if apply_result.kind is ApplyStatus.APPLIED else conflict(apply_result)
+        apply_result = apply_result_of(found)
+        if apply_result.kind is not ApplyStatus.APPLIED:
+            raise conflict(apply_result)
+        return None
     if found.status == FAILED:
-        return None, decode_failure(found.result)
-    return propose.value_of(found), None
+        raise decode_failure(found.result)
+    return propose.value_of(found)
 
 
 def _stored(session_id: bytes, sequence: int, *, has_caught_up: bool = False) -> Outcome | None:
@@ -133,7 +121,7 @@ def _stored(session_id: bytes, sequence: int, *, has_caught_up: bool = False) ->
     return None
 
 
-def _recorded(key: str, scope: str) -> tuple[Any, None]:
+def _recorded(key: str, scope: str) -> Any:
     """Return the result recorded under an idempotency key. Raises OutcomeUnknown."""
     # Imported here because models need the app registry.
     from raftlog.state_machine.commands.idempotency import row_id
@@ -143,4 +131,4 @@ def _recorded(key: str, scope: str) -> tuple[Any, None]:
     found = rows.values_list("result", flat=True).first()
     if found is None:
         raise OutcomeUnknown("this host has not yet applied anything with this key", f"with key {key!r}")
-    return codec.decode(bytes(found)), None
+    return codec.decode(bytes(found))

@@ -5,7 +5,6 @@ from django.db import IntegrityError, OperationalError
 
 import raftlog
 from raftlog.client.node_log import TRANSACTION_SUFFIX, NodeLog
-from raftlog.client.outcome import find
 from raftlog.runtime.ports import APPLIED, FAILED, NOT_PROPOSED, Outcome
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, encode_apply_result
@@ -53,8 +52,8 @@ def test_outcome_raises_the_error_of_a_transaction_that_changed_nothing(node, lo
 def test_a_late_refusal_is_the_end_of_a_transaction(node, log):  # noqa: F811
     proposal_id = give_up(log)
     node.answer(0, NOT_PROPOSED, b"")
-    _, error = find(proposal_id, timeout=0, key="", scope="")
-    assert isinstance(error, raftlog.NotProposed)
+    with pytest.raises(raftlog.NotProposed):
+        raftlog.outcome(proposal_id)
 
 
 def test_a_late_refusal_does_not_hide_a_command_that_was_proposed_again(node, log, monkeypatch):  # noqa: F811

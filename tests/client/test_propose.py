@@ -10,7 +10,6 @@ import raftlog
 from raftlog.client import propose
 from raftlog.client import session as client_session
 from raftlog.client.command import Command
-from raftlog.client.outcome import find
 from raftlog.consensus.entries import COMMAND, OPEN_SESSION, client_header, client_payload
 from raftlog.exceptions import (
     CommandFailed,
@@ -199,8 +198,6 @@ def test_outcome_raises_the_error_of_a_failed_command(nails):
     nails.settle()
     with pytest.raises(commands.OutOfStock, match="100 left"):
         raftlog.outcome(caught.value.proposal_id)
-    # `raft outcome` tells this error from one of the search, which it would raise.
-    assert isinstance(find(caught.value.proposal_id, 0, key="", scope="")[1], commands.OutOfStock)
 
 
 def test_a_late_answer_is_kept_for_outcome(nails):
