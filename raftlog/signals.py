@@ -9,25 +9,6 @@ from django.dispatch import Signal
 
 from raftlog.log_fields import log_fields
 
-leader_changed = Signal()
-"""Sent by the node's event thread whenever the node learns of a change of leader.
-
-The sender is the node. Arguments: `leader_id` (`""` if unknown) and `term`.
-"""
-
-membership_changed = Signal()
-"""Sent by the node's event thread when the cluster's membership changes.
-
-The sender is the node. Arguments: `configuration` (a `raftlog.consensus.configuration.Configuration`) and `index`.
-"""
-
-entry_applied = Signal()
-"""Sent on every node once per command, after its batch commits. A slow receiver delays the state machine thread.
-
-The sender is `DatabaseStateMachine`. Arguments: `index`, `term`, `command` (its name), `version` and `status`
-(`raftlog.runtime.ports.APPLIED` or `FAILED`).
-"""
-
 divergence_found = Signal()
 """Sent once on a node whose database differs from the majority's, by the thread that detected it.
 

@@ -23,7 +23,7 @@ from raftlog.cluster.ask import Connections, client_tls
 from raftlog.cluster.peer_addresses import PeerAddresses, name_of_run
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration, Server
-from raftlog.consensus.events import ConfigurationChanged, Event, RemovedFromCluster
+from raftlog.consensus.events import Event, RemovedFromCluster
 from raftlog.consensus.log import RaftLog
 from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.raft import Raft
@@ -34,7 +34,7 @@ from raftlog.fingerprints.compare import Comparison
 from raftlog.fingerprints.differences import Divergence
 from raftlog.fingerprints.digest import Digests
 from raftlog.log_fields import log_fields
-from raftlog.node.history import History, leader_after
+from raftlog.node.history import History
 from raftlog.node.lost_writes import LostWrites
 from raftlog.node.snapshots import Snapshots
 from raftlog.node.status import node_status
@@ -374,8 +374,7 @@ class Node:
             self._known_commands.hear(remote.node_id, remote.commands)
 
     def _handle_events(self) -> None:
-        """Run the event thread. Django signals are sent from here so that slow receivers block no other thread."""
-        leader = ("", 0)  # the leader that the last signal named, and its term
+        """Run the event thread, which keeps this work and its disk writes out of the monitor."""
         while (event := self._events.get()) is not None:
             if isinstance(event, dict):
                 self._save_members(event)
@@ -383,13 +382,6 @@ class Node:
             self.history.note_event(event)
             if isinstance(event, RemovedFromCluster):
                 self.removed.set()
-            if isinstance(event, ConfigurationChanged):
-                changed = {"configuration": event.configuration, "index": event.index}
-                signals.send_logged(signals.membership_changed, logger, sender=self, **changed)
-            newest = leader_after(event, self.settings.node_id)
-            if newest is not None and newest != leader:
-                leader = newest
-                signals.send_logged(signals.leader_changed, logger, sender=self, leader_id=leader[0], term=leader[1])
 
     def _save_members(self, members: MemberCommands) -> None:
         """Persist the members' commands across restarts. If the file is missing, the node learns them again."""

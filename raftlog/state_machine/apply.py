@@ -11,7 +11,7 @@ An entry has the same result in every mode, so it doesn't matter that nodes batc
 No entry is ever skipped. Apply retries while the database is unavailable, holds an entry that the database rejects
 until the other hosts' results are known (held.py), and stops at an entry that this node cannot read.
 
-Signals and on_commit hooks fire on every node after the batch commits. They can detect this with `is_applying()`.
+on_commit hooks run on every node after the batch commits. They can detect this with `is_applying()`.
 """
 
 from __future__ import annotations
@@ -284,7 +284,7 @@ class DatabaseStateMachine:
                 extra=log_fields("apply_resumed", index=run.applied.index),
             )
             self.healthy, self.last_error = True, ""
-        after_commit(run, self.is_leader, DatabaseStateMachine)
+        after_commit(run, self.is_leader)
         if isinstance(run.cut, ApplyStopped):
             raise run.cut
 

@@ -8,13 +8,11 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog import signals
 from raftlog.consensus.entries import COMMAND, NO_OP, OPEN_SESSION, RESERVE, TRANSACTION, ClientHeader, EntryBatch
 from raftlog.exceptions import ApplyStopped
 from raftlog.log_fields import log_fields
 from raftlog.runtime.ports import APPLIED, Outcome
 from raftlog.state_machine.commands.context import CommandContext, applying
-from raftlog.state_machine.commands.registry import CommandFunction
 from raftlog.state_machine.metadata import running_hash
 from raftlog.state_machine.metadata.applied import Applied, write_applied
 from raftlog.state_machine.metadata.changes import EntryChanges, FeedWriter, Group
@@ -49,8 +47,8 @@ class Run:
         # The log position after the entries so far. Changes: passed(), Dispatcher._adopt_cluster().
         self.applied = applied
         self.outcomes: list[Outcome] = []  # one per client entry, in log order
-        # The commands that were run, each with its status: APPLIED or FAILED.
-        self.commands: list[tuple[CommandContext, CommandFunction, int]] = []
+        # The contexts of the commands that were run.
+        self.commands: list[CommandContext] = []
         # The project's on_commit hooks.
         self.hooks: list[Callable[[], Any]] = []
         # Index of a schema entry, which is always alone in its transaction. 0: there is none.
@@ -79,7 +77,7 @@ class Run:
 
     def changed(self, entry: Entry, header: ClientHeader, groups: list[Group]) -> None:
         """Record the changes of `entry` for the change feed."""
-        command = self.commands[-1][0].command if header.kind == COMMAND else ""
+        command = self.commands[-1].command if header.kind == COMMAND else ""
         self.changes.append(EntryChanges(entry.index, header.session, command, groups))
 
     def fold(self, entry: Entry, result: Result, differences: bytes) -> None:
@@ -109,21 +107,21 @@ def entries(batch: EntryBatch) -> Iterator[Entry]:
             index += 1
 
 
-def after_commit(run: Run, is_leader: Callable[[], bool], sender: type) -> None:
-    """Run the on_commit hooks and, on the leader, the on_leader effects. Then send signals from `sender`.
+def after_commit(run: Run, is_leader: Callable[[], bool]) -> None:
+    """Run the on_commit hooks and, on the leader, the on_leader effects.
 
     Exceptions are only logged, because the entries have already been applied.
     """
     if not run.hooks and not run.commands:
         return
     effects = [(f"an on_commit hook of entries up to {run.applied.index}", hook) for hook in run.hooks]
-    if any(context.effects for context, _, _ in run.commands) and is_leader():
+    if any(context.effects for context in run.commands) and is_leader():
         effects += [
             (f"on_leader of entry {context.index} ({context.command})", effect)
-            for context, _, _ in run.commands
+            for context in run.commands
             for effect in context.effects
         ]
-    applying.command, applying.is_over = run.commands[-1][0] if run.commands else None, True
+    applying.command, applying.is_over = run.commands[-1] if run.commands else None, True
     try:
         for what, effect in effects:
             try:
@@ -131,23 +129,5 @@ def after_commit(run: Run, is_leader: Callable[[], bool], sender: type) -> None:
             except Exception:  # project code
                 fields = log_fields("receiver_failed", about=what)
                 logger.exception("%s failed. Fix that code; the call will not be retried", what, extra=fields)
-        if signals.entry_applied.receivers:
-            _send_signals(run, sender)
     finally:
         applying.command, applying.is_over = None, False
-
-
-def _send_signals(run: Run, sender: type) -> None:
-    for context, command, status in run.commands:
-        responses = signals.entry_applied.send_robust(
-            sender, index=context.index, term=context.term, command=command.name, version=command.version, status=status
-        )
-        for receiver, response in responses:
-            if isinstance(response, Exception):
-                logger.error(
-                    "entry_applied receiver %r failed at entry %d. Fix the receiver; the entry remains applied",
-                    receiver,
-                    context.index,
-                    exc_info=response,
-                    extra=log_fields("receiver_failed", index=context.index, about=repr(receiver)),
-                )

@@ -186,7 +186,7 @@ class Dispatcher:
         if cause is not None:
             self._hold_until_confirmed(entry, result, cause)
         if result.at == entry.index:  # otherwise the command already ran under the same idempotency key
-            self._run.commands.append((context, command, result.status))
+            self._run.commands.append(context)
         return result
 
     def _hold_until_confirmed(self, entry: Entry, failure: Result, cause: Unexplained) -> None:

@@ -28,13 +28,12 @@ from raftlog.consensus.entries import COMMAND, KEY, OPEN_SESSION
 from raftlog.exceptions import NotProposed, OutcomeUnknown
 from raftlog.runtime import clock
 from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome
-from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.batch import Entry, Run, after_commit
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.commands.call import find_command
 from raftlog.state_machine.commands.call import run as run_command
 from raftlog.state_machine.commands.context import CommandContext, applying, is_applying
-from raftlog.state_machine.commands.registry import CommandFunction, registry
+from raftlog.state_machine.commands.registry import registry
 from raftlog.state_machine.connection import INCOMPLETE_CHANGES
 from raftlog.state_machine.failures import Blame, blame, decode_failure, encode_failure
 from raftlog.state_machine.metadata.applied import Applied
@@ -220,18 +219,18 @@ class Inline:
         self.entries.append(
             Proposed(command.name, command.version, body.arguments, value, error, entry.index, proposal_id)
         )
-        self._run_callbacks(context, command, status, hooks_before)
+        self._run_callbacks(context, hooks_before)
         return Outcome(payload[KEY], status, entry.index, result)
 
-    def _run_callbacks(self, context: CommandContext, command: CommandFunction, status: int, hooks_before: int) -> None:
+    def _run_callbacks(self, context: CommandContext, hooks_before: int) -> None:
         """Run the command's on_commit() hooks, which Django would drop with the test's transaction, and its effects."""
         connection = connections[self.alias]
         run = Run(None, Applied("", context.index, TERM, context.log_time, b"", 0))
-        run.commands.append((context, command, status))
+        run.commands.append(context)
         hooks = connection.run_on_commit
         connection.run_on_commit, run.hooks = hooks[:hooks_before], [hook[1] for hook in hooks[hooks_before:]]
         with connection.execute_wrapper(_refuse_rows) if port_of(connection).captures else nullcontext():
-            after_commit(run, lambda: True, DatabaseStateMachine)
+            after_commit(run, lambda: True)
         connection.needs_rollback = False  # see _refuse_rows()
 
 

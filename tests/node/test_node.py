@@ -1,7 +1,5 @@
 """A node in this process: folder, threads, signals."""
 
-import queue
-
 import pytest
 
 from raftlog import conf, signals
@@ -31,49 +29,23 @@ def node(tmp_path):
     node.stop()
 
 
-def test_a_cluster_of_one_leads_and_says_so_to_django(tmp_path):
-    heard = queue.SimpleQueue()
-
-    def leader(sender, leader_id, term, **kwargs):
-        heard.put((leader_id, term))
-
-    def members(sender, configuration, index, **kwargs):
-        heard.put((configuration.voters, index))
-
-    signals.leader_changed.connect(leader)
-    signals.membership_changed.connect(members)
-    node = Node(settings(tmp_path), state_machine=LogOnlyStateMachine())
-    node.start()
-    try:
-        received = set()
-        while not received >= {(("a",), 1), ("a", 1)}:
-            received.add(heard.get(timeout=10))  # raises Empty if the signal never comes
-    finally:
-        node.stop()
-        signals.leader_changed.disconnect(leader)
-        signals.membership_changed.disconnect(members)
-
-
-def test_an_error_in_a_signal_receiver_is_logged_and_other_receivers_run(tmp_path, caplog):
-    heard = queue.SimpleQueue()
+def test_an_error_in_a_signal_receiver_is_logged_and_other_receivers_run(node, caplog):
+    heard = []
 
     def broken(sender, **kwargs):
         raise ZeroDivisionError("in a receiver")
 
-    def whole(sender, leader_id, **kwargs):
-        heard.put(leader_id)
+    def working(sender, finding, **kwargs):
+        heard.append(finding)
 
-    signals.leader_changed.connect(broken)
-    signals.leader_changed.connect(whole)
-    node = Node(settings(tmp_path), state_machine=LogOnlyStateMachine())
-    node.start()
+    signals.damage_found.connect(broken)
+    signals.damage_found.connect(working)
     try:
-        while heard.get(timeout=10) != "a":
-            continue
+        node._has_damage("a bad checksum")
     finally:
-        node.stop()
-        signals.leader_changed.disconnect(broken)
-        signals.leader_changed.disconnect(whole)
+        signals.damage_found.disconnect(broken)
+        signals.damage_found.disconnect(working)
+    assert heard == ["a bad checksum"]
     assert "in a receiver" in caplog.text
 
 

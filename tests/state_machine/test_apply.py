@@ -6,11 +6,11 @@ from contextlib import closing, nullcontext
 import pytest
 from django.db import connection, transaction
 
-from raftlog import is_applying, signals
+from raftlog import is_applying
 from raftlog.client.command import Command
 from raftlog.consensus.entries import NO_OP_PAYLOAD, TRANSACTION, client_payload, proposal_key
 from raftlog.exceptions import ApplyStopped, NodeCannotApply
-from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN
+from raftlog.runtime.ports import UNKNOWN
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.commands.registry import Registry
 from tests.state_machine.log import (
@@ -340,25 +340,6 @@ def test_hooks_and_effects_change_no_schema(vendor, tmp_path, django_db_blocker,
             apply_all(machine, log.payloads)
         assert {"made", "warehouse_shelf"} & {*connection.introspection.table_names()} == {"warehouse_shelf"}
     assert [type(record.exc_info[1]).__name__ for record in caplog.records if record.exc_info] == ["NotReplicable"] * 2
-
-
-def test_entry_applied_is_sent_for_each_command_after_the_commit(sqlite, caplog):
-    sent = []
-
-    def receive(sender, index, command, status, **kwargs):
-        sent.append((index, command, status, connection.in_atomic_block))
-        raise RuntimeError("a careless receiver")
-
-    signals.entry_applied.connect(receive)
-    try:
-        log = opened()
-        log.add(commands.add_item, name="nail")
-        log.add(commands.fail, kind="value")
-        apply_all(DatabaseStateMachine("default"), log.payloads)
-    finally:
-        signals.entry_applied.disconnect(receive)
-    assert sent == [(4, "warehouse.add_item", APPLIED, False), (5, "warehouse.fail", FAILED, False)]
-    assert "entry_applied receiver" in caplog.text
 
 
 def test_the_context_follows_from_the_entry_alone(database):

@@ -7,7 +7,6 @@ import pytest
 from django.db import connection
 
 import raftlog
-from raftlog import signals
 from raftlog.backends.sqlite3.versions import Versions
 from raftlog.client import propose
 from raftlog.client.session import ClientSession
@@ -144,19 +143,9 @@ def test_repeats_in_one_batch_or_many_end_alike(database, table):
     machine.close()
 
 
-def test_a_repeat_says_which_entry_had_the_effect_and_is_not_signalled(database, table):
-    told_of = []
-
-    def hear(**kwargs):
-        told_of.append(kwargs["index"])
-
-    signals.entry_applied.connect(hear)
-    try:
-        outcomes = apply_all(DatabaseStateMachine("default"), log_of(KEY, KEY).payloads)
-    finally:
-        signals.entry_applied.disconnect(hear)
+def test_a_repeat_says_which_entry_had_the_effect(database, table):
+    outcomes = apply_all(DatabaseStateMachine("default"), log_of(KEY, KEY).payloads)
     assert [outcome.index for outcome in outcomes[1:]] == [4, 5, 5]
-    assert told_of == [4, 5]
 
 
 def test_a_key_expires_by_log_time(database, table):
