@@ -49,9 +49,7 @@ LONGEST_PAUSE: Final = 1.0  # seconds between attempts
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("lock", metavar="NAME", help="name of the lock")
     parser.add_argument("--ttl", type=float, default=60.0, help="seconds until a dead holder's lock expires")
-    waiting = parser.add_mutually_exclusive_group()
-    waiting.add_argument("--wait", type=float, help="seconds to wait for the lock (default: forever)")
-    waiting.add_argument("--nonblocking", action="store_const", const=0.0, dest="wait", help="same as --wait 0")
+    parser.add_argument("--wait", type=float, help="seconds to wait for the lock (default: forever)")
     parser.add_argument("--once", metavar="KEY", help="run the command only once per KEY across the cluster")
     add_command(parser)
 
