@@ -23,12 +23,13 @@ from django.db import connections
 
 from raftlog.backup.empty import move_directory
 from raftlog.backup.new_cluster import open_directory
+from raftlog.backup.store import BackupError
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.consensus.entries import EntryBatch, Run
 from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.state import HardState
-from raftlog.exceptions import RaftlogError, StorageError
+from raftlog.exceptions import StorageError
 from raftlog.runtime import clock
 from raftlog.snapshots.unreplicated import look
 from raftlog.state_machine.apply import DatabaseStateMachine
@@ -36,10 +37,6 @@ from raftlog.state_machine.transactions.table_schema import OWN_TABLES
 from raftlog.storage import Storage, open_for_reading
 from raftlog.storage.data_directory import load_metadata
 from raftlog.storage.filesystem import RealFileSystem
-
-
-class AdoptError(RaftlogError):
-    """The database cannot be adopted by a cluster, or removed from one."""
 
 
 def earlier_log(settings: Settings, applied_index: int) -> str:
@@ -69,12 +66,12 @@ def has_begun(settings: Settings) -> bool:
 def adopt(settings: Settings) -> Configuration:
     """Turn this host, which has a database but no log, into a single-node cluster. Return its configuration.
 
-    Safe to call again after an interruption. Raises AdoptError, DirectoryInUse, StorageError, ApplyStopped, and
+    Safe to call again after an interruption. Raises BackupError, DirectoryInUse, StorageError, ApplyStopped, and
     database errors.
     """
     with open_directory(settings, new_incarnation=uuid.uuid4().hex) as storage:
         if storage.log.last_index > 1 or (storage.log.last_index == 1 and storage.log.base.index == 0):
-            raise AdoptError(
+            raise BackupError(
                 f"{settings.data_dir} already has a log, up to entry {storage.log.last_index}: run `raft init --adopt` "
                 "again to move it aside"
             )
@@ -91,7 +88,7 @@ def adopt(settings: Settings) -> Configuration:
 def _apply_first_entry(alias: str, configuration: Configuration, log_time: int) -> None:
     found = look(alias)
     if found.cluster_id == configuration.cluster_id and found.applied_index > 1:
-        raise AdoptError(
+        raise BackupError(
             f"DATABASES[{alias!r}] is already replicated (entry {found.applied_index} of cluster {found.cluster_id}): "
             "run `manage.py raft leave` to remove raftlog from it"
         )

@@ -15,16 +15,13 @@ from zlib import crc32
 
 import msgspec
 
+from raftlog.backup.store import BackupError
 from raftlog.consensus.entries import EntryBatch
-from raftlog.exceptions import InvalidEntry, RaftlogError
+from raftlog.exceptions import InvalidEntry
 from raftlog.snapshots.signing import SIGNATURE_BYTES, check_signed, signature
 
 MAGIC: Final = b"RLPIECE\n"
 _INSTEAD: Final = "use another copy of this file, or restore up to an entry before it (--to-index)"
-
-
-class PieceDamaged(RaftlogError):
-    """A file of archived entries is corrupt."""
 
 
 class Piece(msgspec.Struct, frozen=True):
@@ -43,12 +40,12 @@ def write_piece(file: BinaryIO, piece: Piece, key: bytes) -> None:
 
 
 def read_piece(file: BinaryIO, name: str, keys: Sequence[bytes] | None) -> Piece:
-    """Read a piece signed by one of `keys`, or by any key if that is None. Raises PieceDamaged, WrongSignature."""
+    """Read a piece signed by one of `keys`, or by any key if that is None. Raises BackupError, WrongSignature."""
     if file.read(len(MAGIC)) != MAGIC:
-        raise PieceDamaged(f"{name} is not a file of archived entries: {_INSTEAD}")
+        raise BackupError(f"{name} is not a file of archived entries: {_INSTEAD}")
     checksum, signed, data = file.read(4), file.read(SIGNATURE_BYTES), file.read()
     if crc32(data, crc32(signed)).to_bytes(4, "little") != checksum:
-        raise PieceDamaged(f"{name} is truncated or has been modified: {_INSTEAD}")
+        raise BackupError(f"{name} is truncated or has been modified: {_INSTEAD}")
     if keys is not None:
         check_signed(keys, data, signed, name)
     try:
@@ -56,5 +53,5 @@ def read_piece(file: BinaryIO, name: str, keys: Sequence[bytes] | None) -> Piece
         for batch in piece.batches:
             batch.check()
     except (msgspec.DecodeError, InvalidEntry) as error:
-        raise PieceDamaged(f"{name} is from another version of raftlog: restore with that version ({error})") from error
+        raise BackupError(f"{name} is from another version of raftlog: restore with that version ({error})") from error
     return piece

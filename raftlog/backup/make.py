@@ -135,8 +135,7 @@ def verify_storage(
 ) -> tuple[SnapshotHeader, int]:
     """Verify the newest backup of any cluster with this name, and the archive after it, using a copy in `directory`.
 
-    Returns the backup's header, and the number of archived entries that follow it. Raises BackupError, PieceDamaged,
-    WrongSignature.
+    Returns the backup's header, and the number of archived entries that follow it. Raises BackupError, WrongSignature.
     """
     stores = stores_of(open_storage_named(alias), settings.cluster)
     found = [(snapshot, store) for store in stores for snapshot in store.snapshots()]

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
 
-from raftlog.backup.archive import PieceDamaged, read_piece
+from raftlog.backup.archive import read_piece
 from raftlog.backup.empty import keep_database, move_directory, now_stamp
 from raftlog.backup.new_cluster import begin_new_cluster, open_directory
 from raftlog.backup.store import BackupError, BackupStore, StoredPiece, StoredSnapshot
@@ -123,7 +123,7 @@ def _reaches(store: BackupStore, piece: StoredPiece, goal: Goal, keys: Keys) -> 
 def archived_entries(
     store: BackupStore, pieces: list[StoredPiece], snapshot: SnapshotHeader, goal: Goal, keys: Keys
 ) -> Iterator[EntryBatch]:
-    """The entries after the snapshot up to the goal. Raises BackupError, PieceDamaged, WrongSignature."""
+    """The entries after the snapshot up to the goal. Raises BackupError, WrongSignature."""
     last_index, last_term = snapshot.index, snapshot.term
     for name, *_ in pieces:
         with store.opened(name) as file:
@@ -134,7 +134,7 @@ def archived_entries(
                 "each cluster's files in a separate directory, as `raft backup` does"
             )
         if piece.batches[0].first_index == last_index + 1 and piece.previous_term != last_term:
-            raise PieceDamaged(
+            raise BackupError(
                 f"{name} follows an entry of term {piece.previous_term}, but entry {last_index} has term "
                 f"{last_term}, so it comes from another cluster's log. Restore the entries before it with "
                 f"--to-index {last_index}"
@@ -144,7 +144,7 @@ def archived_entries(
                 continue
             batch = whole.slice(last_index + 1, whole.last_index)
             if batch.first_index != last_index + 1 or batch.runs[0].term < last_term:
-                raise PieceDamaged(
+                raise BackupError(
                     f"{name}: its entries cannot follow entry {last_index} of term {last_term}. Stop before it with "
                     f"--to-index {last_index}"
                 )
@@ -192,7 +192,7 @@ def restore(
     """Create this host's data directory and database from the snapshot at `path` and the entries after it.
 
     With `replace`, the old ones are moved aside once the new database is complete, and `note` is called for each. The
-    caller must have run check_signature() and refuse_unusable(). Raises BackupError, PieceDamaged, WrongSignature,
+    caller must have run check_signature() and refuse_unusable(). Raises BackupError, WrongSignature,
     SnapshotError, StorageError, OSError, DirectoryInUse.
     """
     stamp = now_stamp()

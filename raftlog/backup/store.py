@@ -32,7 +32,7 @@ COPY_BYTES: Final = 1 << 20
 
 
 class BackupError(RaftlogError):
-    """A backup could not be created, found or read."""
+    """A backup could not be created, found or read, or a database could not be adopted."""
 
 
 class StoredSnapshot(NamedTuple):

@@ -8,7 +8,8 @@ from django.db import connection
 
 from raftlog import conf
 from raftlog.backup import adopt as adopting
-from raftlog.backup.adopt import AdoptError, adopt, earlier_log, leave
+from raftlog.backup.adopt import adopt, earlier_log, leave
+from raftlog.backup.store import BackupError
 from raftlog.client.node_log import log_replaced
 from raftlog.client.transaction_log import InlineLog
 from raftlog.consensus.entries import EntryBatch, Run
@@ -80,7 +81,7 @@ def test_an_adopted_database_is_the_state_at_entry_one(databases, settings):
         assert sorted(Item.objects.values_list("name", flat=True)) == ["four", "one", "two"]
         connection.close()
         assert "up to entry 1" in earlier_log(settings, 4)
-        with pytest.raises(AdoptError, match="is already replicated"):
+        with pytest.raises(BackupError, match="is already replicated"):
             adopt(settings)
         assert any("tables were removed" in text for text in leave(settings, "before"))
     assert not settings.data_dir.exists()
@@ -121,7 +122,7 @@ def test_a_folder_or_a_database_of_a_cluster_is_refused(databases, settings, tmp
     storage.log.append(EntryBatch(1, [Run(count=1, term=1, log_time=1)], [b"\0"]))
     storage.log.sync()
     storage.close()
-    with default_database(ours), pytest.raises(AdoptError, match="already has a log, up to entry 1"):
+    with default_database(ours), pytest.raises(BackupError, match="already has a log, up to entry 1"):
         adopt(settings)
 
 
@@ -130,7 +131,7 @@ def test_a_missing_sqlite_file_has_no_tables_and_is_not_made(tmp_path, settings,
     with django_db_blocker.unblock(), default_database({"ENGINE": "django.db.backends.sqlite3", "NAME": str(path)}):
         assert look("default").tables == []
         with pytest.raises(
-            AdoptError, match=r"For a new project, .*`manage.py raft run`, then run `manage.py migrate`"
+            BackupError, match=r"For a new project, .*`manage.py raft run`, then run `manage.py migrate`"
         ):
             init.prepare(settings, {}, None)
         assert not path.exists()

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from django.core.files.storage import FileSystemStorage, InMemoryStorage
 
-from raftlog.backup.archive import Piece, PieceDamaged, read_piece, write_piece
+from raftlog.backup.archive import Piece, read_piece, write_piece
 from raftlog.backup.restore import Goal, archived_entries, choose_pieces, choose_snapshot
 from raftlog.backup.store import BackupError, BackupStore, open_storage_named, piece_name, stores_of
 from raftlog.consensus.configuration import Configuration
@@ -76,7 +76,7 @@ def test_a_piece_with_any_missing_or_changed_byte_is_refused():
     changed = [data[:cut] for cut in range(len(data))]
     changed += [data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :] for at in range(len(data))]
     for each in [*changed, data + b"x"]:
-        with pytest.raises(PieceDamaged):
+        with pytest.raises(BackupError):
             read_piece(io.BytesIO(each), "piece", [KEY])
 
 
@@ -117,13 +117,13 @@ def test_entries_before_a_gap_can_be_restored(store, archived):
 
 
 def test_a_piece_of_another_history_is_refused(store, archived):
-    with pytest.raises(PieceDamaged, match="from another cluster's log"):
+    with pytest.raises(BackupError, match="from another cluster's log"):
         restored(store, Goal(), term=3)
 
 
 def test_a_piece_with_a_gap_is_refused(store, save):
     save(piece_name(6, 15), encoded([batch(6, count=3), batch(11, count=5)]))
-    with pytest.raises(PieceDamaged, match="cannot follow entry 8"):
+    with pytest.raises(BackupError, match="cannot follow entry 8"):
         restored(store, Goal())
 
 

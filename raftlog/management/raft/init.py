@@ -27,10 +27,11 @@ from typing import Any, Final
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import connections
 
-from raftlog.backup.adopt import AdoptError, adopt, earlier_log, has_begun
+from raftlog.backup.adopt import adopt, earlier_log, has_begun
 from raftlog.backup.elsewhere import count_missing, find_member
 from raftlog.backup.empty import move_directory, now_stamp
 from raftlog.backup.losses import Loss, entries_not_applied
+from raftlog.backup.store import BackupError
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.conditions import STOP, describe_condition, raft_step
 from raftlog.conf import Settings, load_settings
@@ -74,7 +75,7 @@ def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list
     alias = settings.database
     found = look(alias)
     if not found.tables:
-        raise AdoptError(
+        raise BackupError(
             f"DATABASES[{alias!r}] has no tables, so there is nothing to adopt. For a new project, start the nodes "
             "with `manage.py raft run`, then run `manage.py migrate`."
         )
@@ -94,7 +95,7 @@ def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list
 
 
 def refuse_second_cluster(settings: Settings, tables: list[tuple[str, str]]) -> None:
-    """Raise AdoptError if another host has already created a cluster from a copy of this database."""
+    """Raise BackupError if another host has already created a cluster from a copy of this database."""
     member = find_member(settings)
     if member is None:
         return
@@ -103,7 +104,7 @@ def refuse_second_cluster(settings: Settings, tables: list[tuple[str, str]]) -> 
     if sum(count_missing(member, settings.database, tables).values()) < rows:
         fields = {"address": settings.address, "member": member.node_id}
         detail = f"{member.node_id} already has rows of this database"
-        raise AdoptError(
+        raise BackupError(
             in_plain_text(describe_condition("not_adopted_here", settings.node_id, **fields, detail=detail))
         )
 
