@@ -96,8 +96,6 @@ class Settings:
     scrub_bytes_per_second: int = _option(MIB // 2, 0, 10_000 * MIB, "bytes")
     # Uncommitted bytes that a leader accepts before it answers Overloaded.
     max_uncommitted_bytes: int = _option(128 * MIB, MIB, 4096 * MIB, "bytes")
-    # Proposals that may wait on this node for an outcome before it answers Overloaded.
-    max_waiting_proposals: int = _option(65_536, 1, 10_000_000, "proposals")
     # How long propose() waits for an outcome by default.
     proposal_timeout: float = _option(10.0, 0.01, 86_400, "seconds")
     # Lease-based linearizable reads. A node then grants no vote within election_timeout of hearing from the leader.

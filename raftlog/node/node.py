@@ -55,6 +55,7 @@ from raftlog.storage.data_directory import METADATA, MemberCommands, load_member
 from raftlog.storage.interest import Interest
 from raftlog.storage.raft_log import load_raft_log
 from raftlog.storage.verify import Finding
+from raftlog.transport.client_messages import MAX_WAITING_PROPOSALS
 from raftlog.transport.handshake import Identity, RemoteHello
 from raftlog.transport.peer_channel import WebSocketPeerChannel
 from raftlog.transport.refusals import Refusals
@@ -288,7 +289,7 @@ class Node:
             storage.hard_state,
             machine,
             self._channel_factory or self._websockets,
-            max_waiting_proposals=settings.max_waiting_proposals,
+            max_waiting_proposals=MAX_WAITING_PROPOSALS,
             max_payload_bytes=settings.max_transaction_bytes,
             peers=first_peers(settings, log),
             rng=rng,

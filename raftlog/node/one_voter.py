@@ -72,8 +72,7 @@ class HostProposer:
         self._start_over()
 
     def _new_client(self) -> NodeClient:
-        size, count = max_message_bytes(self.settings), self.settings.max_waiting_proposals
-        return connect(self.settings, max_message_bytes=size, max_waiting=count)
+        return connect(self.settings, max_message_bytes=max_message_bytes(self.settings))
 
     def _start_over(self) -> None:
         """Reset the state, at startup and in a forked child, which has neither the parent's node nor its threads."""

@@ -76,7 +76,6 @@ def run_node(
         on_hello=node.was_connected,
         refusals=node.refusals,
         max_message_bytes=max_message_bytes(settings),
-        max_waiting_proposals=settings.max_waiting_proposals,
         requests=node.requests() | requests_of(answers) | requests_of(live) | dict(requests),
         deferred_requests={"read_index": answers.read_index} | write_locks.deferred(),
         client_gone=write_locks.gone,

@@ -35,6 +35,7 @@ from raftlog.runtime.backoff import Backoff
 from raftlog.runtime.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome, not_proposed
 from raftlog.transport.client_messages import (
     CLIENT_CODEC,
+    MAX_WAITING_PROPOSALS,
     Answer,
     ClientMessage,
     Outcomes,
@@ -101,7 +102,7 @@ class NodeClient:
         client_tls: ClientTls = ssl.create_default_context,
         connect_timeout: float = CONNECT_TIMEOUT,
         max_message_bytes: int = MAX_MESSAGE_BYTES,
-        max_waiting: int = 65_536,
+        max_waiting: int = MAX_WAITING_PROPOSALS,
     ) -> None:
         forks.notice()  # otherwise a later call would reset this client too
         self.target = target

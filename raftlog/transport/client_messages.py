@@ -59,3 +59,4 @@ class RequestFailed(RaftlogError):
 ClientMessage = Propose | Request | Outcomes | Answer
 
 CLIENT_CODEC: Final[Codec[ClientMessage]] = Codec(ClientMessage)
+MAX_WAITING_PROPOSALS: Final = 65_536  # a node or client with this many pending proposals raises Overloaded

@@ -22,7 +22,15 @@ from raftlog.log_fields import log_fields
 from raftlog.runtime.deferred import at_the_end
 from raftlog.runtime.ports import Outcome, Proposal, not_proposed
 from raftlog.runtime.server import RaftServer
-from raftlog.transport.client_messages import CLIENT_CODEC, Answer, ClientMessage, Outcomes, Propose, Request
+from raftlog.transport.client_messages import (
+    CLIENT_CODEC,
+    MAX_WAITING_PROPOSALS,
+    Answer,
+    ClientMessage,
+    Outcomes,
+    Propose,
+    Request,
+)
 from raftlog.transport.close_codes import BAD_FRAME, OVERLOADED
 from raftlog.transport.frames import MAX_MESSAGE_BYTES, PEER_CODEC, Codec
 from raftlog.transport.handshake import HANDSHAKE_TIMEOUT, PEER, Identity, RemoteHello, ServerHandshake
@@ -52,7 +60,7 @@ class Inbound:
     allow_peer: Callable[[str], bool] = lambda node_id: True
     max_message_bytes: int = MAX_MESSAGE_BYTES
     # The maximum number of proposals per client whose outcomes have not been sent.
-    max_waiting_proposals: int = 65_536
+    max_waiting_proposals: int = MAX_WAITING_PROPOSALS
     handshake_timeout: float = HANDSHAKE_TIMEOUT
     # Handlers for client requests, by name.
     requests: Mapping[str, BlockingRequest] = field(default_factory=dict)
