@@ -5,7 +5,7 @@ from contextlib import closing
 from unittest.mock import Mock
 
 import pytest
-from django.db import OperationalError
+from django.db import OperationalError, connections
 
 from raftlog import conf
 from raftlog.backup import losses
@@ -34,9 +34,8 @@ def path(tmp_path, monkeypatch):
 
 
 def test_a_locked_database_ends_the_subcommand(count, settings, path, monkeypatch):
-    connect = sqlite3.connect
-    monkeypatch.setattr(sqlite3, "connect", lambda *arguments, **options: connect(*arguments, **options, timeout=0))
-    with closing(connect(path)) as holder:
+    monkeypatch.setitem(connections["default"].settings_dict, "OPTIONS", {"timeout": 0})
+    with closing(sqlite3.connect(path)) as holder:
         holder.execute("BEGIN EXCLUSIVE")
         with pytest.raises(BackupError, match=r"cannot be counted: database is locked\. Nothing was changed"):
             count(settings)
