@@ -81,6 +81,7 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument(
         "--mutation", default="", help="a bug, with --workload orm, that must be found; see --list-mutations"
     )
+    made.add_argument("--tls", action="store_true", help="use wss:// between the nodes (requires netns)")
     made.add_argument("--list-mutations", action="store_true", help="name the bugs and end")
     made.add_argument("--faults", metavar="NAME,…", help="only these (default: all)")
     made.add_argument("--list-faults", action="store_true", help="name the faults and end")
@@ -123,6 +124,7 @@ def main(arguments: list[str] | None = None) -> int:
         threads=given.threads,
         kinds=kinds,
         workload=given.workload,
+        tls=given.tls,
         mutation=given.mutation,
         directory=given.directory,
     )

@@ -44,6 +44,7 @@ class Options:
     threads: int = 3
     kinds: tuple[str, ...] = tuple(BY_NAME)
     workload: str = "commands"  # or "orm"
+    tls: bool = False  # wss:// between the nodes
     mutation: str = ""  # one of torture_site.mutations
     directory: Path | None = None  # None: a temporary folder, which stays only after a violation
     election_timeout: float = 0.5
@@ -58,6 +59,8 @@ class Options:
             parts.append(f"--clients {self.clients} --threads {self.threads}")
         if self.workload != "commands":
             parts.append(f"--workload {self.workload}")
+        if self.tls:
+            parts.append("--tls")
         if self.mutation:
             parts.append(f"--mutation {self.mutation}")
         if self.kinds != tuple(BY_NAME):
@@ -104,13 +107,16 @@ class _Run:
         self._workload: Workload = Orm(options.mutation) if options.workload == "orm" else Commands()
         names = node_names(options.nodes)
         disks = Disks(directory, names)
+        scheme = "wss:" if options.tls else "ws:"
+        if options.tls and network.kind == "proxy":
+            raise RaftlogError("--tls requires --network netns, because a proxy reads the name of the sending node")
         self._cluster = ProcessCluster(
             options.nodes,
             directory,
             settings_module=SETTINGS,
             options={
                 "CLUSTER": "torture",
-                "MEMBERS": network.members,
+                "MEMBERS": {name: url.replace("ws:", scheme) for name, url in network.members.items()},
                 "ELECTION_TIMEOUT": options.election_timeout,
                 "SEGMENT_BYTES": options.segment_bytes,
                 **self._workload.options,
@@ -161,6 +167,8 @@ class _Run:
         return self._report
 
     def _start(self) -> None:
+        for node in self._cluster if self._options.tls else ():
+            node.manage("raft", "certificates")
         self._tell("making databases")
         self._workload.before_start(self._cluster)
         for node in self._cluster:
