@@ -62,7 +62,7 @@ def test_every_try_is_shown():
     assert "COLLAPSED" in out.getvalue()
 
 
-def test_a_write_lock_of_the_loop_takes_time():
+def test_an_iteration_of_the_loop_takes_time():
     assert 0 < turn_seconds() < 1e-3
 
 
