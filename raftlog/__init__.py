@@ -15,6 +15,7 @@ __all__ = [
     "ChangedRow",
     "CommandContext",
     "CommandFailed",
+    "DatabaseLocked",
     "FeedProgress",
     "FeedReset",
     "IdempotencyKeyReused",
@@ -37,7 +38,7 @@ __all__ = [
     "TransactionNotProposed",
     "TransactionOutcomeUnknown",
     "UniqueConflict",
-    "WriteLockTimeout",
+    "WriteLockLost",
     "acatch_up",
     "aoutcome",
     "catch_up",
@@ -61,12 +62,13 @@ if TYPE_CHECKING:
     from raftlog.client.command import command
     from raftlog.client.effects import last_index
     from raftlog.client.exceptions import (
+        DatabaseLocked,
         NotReplicable,
         TransactionConflict,
         TransactionNotProposed,
         TransactionOutcomeUnknown,
         UniqueConflict,
-        WriteLockTimeout,
+        WriteLockLost,
     )
     from raftlog.client.follow import follow_changes
     from raftlog.client.idempotent import idempotent
@@ -115,7 +117,8 @@ _EXPORTS = {
         "TransactionNotProposed",
         "TransactionOutcomeUnknown",
         "UniqueConflict",
-        "WriteLockTimeout",
+        "DatabaseLocked",
+        "WriteLockLost",
     ),
     "client.follow": ("follow_changes",),
     "client.idempotent": ("idempotent",),

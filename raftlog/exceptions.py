@@ -45,6 +45,10 @@ class LeaderBusy(Overloaded):
     """The leader is temporarily rejecting proposals, because its disk is full or it is transferring leadership."""
 
 
+class WriteLockHeld(Overloaded):
+    """A transaction or a schema change held the cluster's write lock for the whole timeout of a command."""
+
+
 class ConfigurationChangeRefused(NotProposed):
     """A membership change was rejected, because it is invalid or another change came first."""
 

@@ -34,12 +34,3 @@ class BaseApplyPort(TransactionPort):
     def unexplained(self) -> Unexplained | None:
         found: Unexplained | None = self._transaction.applier.unexplained
         return found
-
-    def void_reserved_keys(self, index: int) -> None:
-        transaction = self._transaction
-        with transaction.internal():
-            for name in transaction.applier.schema.table_names():
-                transaction.applier.versions.set_table(
-                    name, transaction.applier.versions.table(name)._replace(key_epoch=index)
-                )
-            transaction.applier.versions.end_entry()

@@ -71,7 +71,7 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
         """Return primary keys for rows that are about to be inserted, or None to let the database assign them."""
         self.ensure_connection()
         with self.wrap_database_errors:
-            keys: list[int] | None = self.local_transaction.keys.take(table, count)
+            keys: list[int] | None = self.local_transaction.automatic_keys(table, count)
         return keys
 
 

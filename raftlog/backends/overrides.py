@@ -49,10 +49,9 @@ class LockingSchemaEditor(BaseDatabaseSchemaEditor):
 
 
 class InsertsWithKeys(SQLInsertCompiler):
-    """Fills in missing auto-increment primary keys from this process's reserved range (rule: key blocks)."""
+    """Fills in missing auto-increment primary keys that the database cannot assign itself (rule: keys in order)."""
 
     connection: Any
-    took_keys = False  # whether the last as_sql() took reserved keys
     _keys: Iterator[int] | None = None  # the keys not yet assigned to a row; None outside as_sql()
 
     def as_sql(self) -> Any:  # type: ignore[override]  # as Django's own
@@ -60,8 +59,7 @@ class InsertsWithKeys(SQLInsertCompiler):
         query: Any = self.query
         field = query.get_meta().auto_field
         names_keys = field is None or field in query.fields or query.raw
-        keys = None if names_keys else self.automatic_keys(len(query.objs))
-        self.took_keys = keys is not None
+        keys = None if names_keys else self.connection.automatic_keys(query.get_meta().db_table, len(query.objs))
         if keys is None:
             return super().as_sql()
         fields, self._keys = query.fields, iter(keys)
@@ -70,11 +68,6 @@ class InsertsWithKeys(SQLInsertCompiler):
             return super().as_sql()
         finally:
             query.fields, self._keys = fields, None
-
-    def automatic_keys(self, count: int) -> list[int] | None:
-        """Return reserved keys, or None to let the database assign them."""
-        keys: list[int] | None = self.connection.automatic_keys(self.query.get_meta().db_table, count)
-        return keys
 
     def pre_save_val(self, field: Any, obj: Any) -> Any:
         if self._keys is not None and field is self.query.get_meta().auto_field:

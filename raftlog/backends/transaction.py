@@ -13,12 +13,11 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from raftlog.backends.altering import BaseAltering
-from raftlog.backends.keys import TakenKeys
+from raftlog.backends.locking import TransactionWriteLock
 from raftlog.client import effects, retry
 from raftlog.client.exceptions import NotReplicable, TransactionConflict, TransactionTooLarge, conflict, too_large
 from raftlog.client.transaction_log import TransactionLog
-from raftlog.client.write_lock import TransactionWriteLock
-from raftlog.exceptions import NotProposed
+from raftlog.exceptions import NotProposed, WriteLockHeld
 from raftlog.state_machine.commands.context import is_applying, runs_command
 from raftlog.state_machine.transactions.altered import KeptTable
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
@@ -35,6 +34,8 @@ class State(enum.Enum):
     OPEN = "open"
     # SQLite only: the transaction holds the host's write lock, and its changes are being captured.
     WRITING = "writing"
+    # SQLite only: it has given the host's write lock back, and redoes its changes before its next statement.
+    PAUSED = "paused"
     # Rolled back by raftlog or the database. Every statement raises the reason until the outermost block exits.
     DEAD = "dead"
 
@@ -57,13 +58,14 @@ class BaseTransaction(ABC):
     connection's lock.
     """
 
-    keys: TakenKeys  # set by the vendor's StatementInterceptor
+    # Whether the cluster's write lock only makes conflicts rare (see locking.py).
+    lock_yields: bool
     altering: BaseAltering
     applier: Any
 
     def __init__(self, log: TransactionLog, *, max_bytes: int, snapshot_isolation: bool) -> None:
         self.log = log
-        self.cluster = TransactionWriteLock(log)
+        self.cluster = TransactionWriteLock(log, self.lock_timeout, yields=self.lock_yields)
         self.max_bytes = max_bytes
         self.snapshot_isolation = snapshot_isolation
         # set_autocommit(False): the next statement begins a transaction. On SQLite, a read does not.
@@ -80,6 +82,14 @@ class BaseTransaction(ABC):
     @abstractmethod
     def internal(self) -> AbstractContextManager[None]:
         """Return a context manager in which statements are raftlog's own and bypass all checks."""
+
+    @abstractmethod
+    def lock_timeout(self) -> float:
+        """Return the seconds to wait for another holder of the write lock."""
+
+    @abstractmethod
+    def automatic_keys(self, table: str, count: int) -> list[int] | None:
+        """Return primary keys for rows that the ORM is about to insert, or None to let the database assign them."""
 
     @property
     def in_autocommit(self) -> bool:
@@ -219,24 +229,28 @@ class BaseTransaction(ABC):
 
     def apply_result_of(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         """Propose an entry and return its result. Raises TransactionNotProposed or TransactionOutcomeUnknown."""
-        try:
-            apply_result = self._commit_entry(write_set, body)
-        except NotProposed:
-            raise
-        except BaseException:  # the outcome is unknown
-            self.keys.used()
-            effects.note_final_effect()
-            raise
+        while True:
+            try:
+                apply_result = self._commit_entry(write_set, body)
+                break
+            except WriteLockHeld as refusal:
+                holder = str(refusal)
+            except NotProposed:
+                raise
+            except BaseException:  # the outcome is unknown
+                effects.note_final_effect()
+                raise
+            self._queue_to_commit(holder)
         if apply_result.kind is ApplyStatus.APPLIED:
-            self.keys.used()
             effects.note_final_effect()
         return apply_result
+
+    def _queue_to_commit(self, holder: str) -> None:
+        self.cluster.take_to_commit(holder)
 
     def _refused(self, apply_result: ApplyResult) -> Exception:
         if apply_result.kind not in (ApplyStatus.INTEGRITY, ApplyStatus.REFUSED):
             effects.note_conflict()
-        if apply_result.kind is ApplyStatus.UNIQUE_CONFLICT:
-            self.keys.collided()
         return conflict(apply_result)
 
     @abstractmethod

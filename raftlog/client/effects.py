@@ -10,7 +10,7 @@ Rule: retries.
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Self
@@ -37,8 +37,10 @@ class _Scope:
 class Effects(_Scope):
     """Wraps work that may be retried. The functions below update the fields, which needs no lock."""
 
-    def __init__(self, attempt: int = 1) -> None:
+    def __init__(self, attempt: int = 1, can_restart: Callable[[], bool] = lambda: True) -> None:
         super().__init__(_effects)
+        # Whether the work's input can be read again.
+        self._can_restart = can_restart
         # Irreversible effects that a retry would repeat: committed entries, proposed commands and unknown outcomes.
         self.count = 0
         # The number of this attempt. It starts at 2 for work that conflicted recently.
@@ -48,6 +50,11 @@ class Effects(_Scope):
         self.has_conflicted = False
         # The most recent proposal failure, if any, even if the exception was caught.
         self.failure: ProposalError | None = None
+
+    @property
+    def can_retry(self) -> bool:
+        """Whether the work would be run again if a transaction conflicted now."""
+        return not self.count and self._can_restart()
 
     def note_final_effect(self) -> None:
         self.count += 1

@@ -25,10 +25,15 @@ class TransactionNotProposed(exceptions.NotProposed, OperationalError):
     """The transaction never reached the log, because there is no leader or node, or too many proposals are pending."""
 
 
-class WriteLockTimeout(exceptions.RaftlogError, OperationalError):
-    """The transaction held the host's write lock for too long and was rolled back.
+class DatabaseLocked(exceptions.RaftlogError, OperationalError):
+    """Other transactions held the write lock for the whole of `OPTIONS["timeout"]`. The statement did not run.
 
-    Do slow work before the first write, or use smaller transactions."""
+    As on Django's own SQLite backend, the message begins with "database is locked".
+    """
+
+
+class WriteLockLost(TransactionConflict):
+    """The transaction's process was stopped or its host was cut off, so it lost its lock. It was rolled back."""
 
 
 class TransactionTooLarge(exceptions.PayloadTooLarge, OperationalError):

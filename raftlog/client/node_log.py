@@ -2,25 +2,26 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 
 from raftlog.client import effects, propose
 from raftlog.client.exceptions import DatabaseMissing, TransactionNotProposed, TransactionOutcomeUnknown
-from raftlog.client.key_blocks import KeyBlocks
 from raftlog.client.session import ClientSession
 from raftlog.client.transaction_log import Applier, InlineLog, TransactionLog
-from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock
+from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock, despite_restart
 from raftlog.conf import load_settings
 from raftlog.consensus.entries import RESERVE, SCHEMA, TRANSACTION
-from raftlog.exceptions import NodeUnavailable, NotProposed
+from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError, WriteLockHeld
 from raftlog.runtime import forks
-from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome
+from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Draw, DrawnKeys, Outcome
 from raftlog.state_machine.failures import proposal_failure, refusal_of
 from raftlog.state_machine.transactions.certify import ApplyResult, decode_apply_result
-from raftlog.state_machine.transactions.write_set import WriteSet, reservation
+from raftlog.state_machine.transactions.write_set import Reserve, WriteSet, reservation
 
 TRANSACTION_SUFFIX = ":transaction"  # marks the proposal ID of a transaction, whose stored result is an ApplyResult
+MAX_DRAWING = 8  # concurrent requests for keys per process; further threads wait here
 
 
 class NodeLog:
@@ -29,34 +30,54 @@ class NodeLog:
     holds_write_lock = False
 
     def __init__(self) -> None:
-        self.key_blocks: KeyBlocks | None = KeyBlocks()
         # Seconds that a commit waits for its apply result.
         self.timeout = load_settings().proposal_timeout
         self._write_locks = ClusterWriteLocks()
-        # The cluster of the newest connection, or "" if unknown. connected() sets it from any thread, without a lock.
-        self._cluster_id = ""
+        self._start_over()
+        forks.in_child(self._start_over)
 
-    def commit(self, write_set: WriteSet, body: bytes, applier: Applier) -> ApplyResult:
-        write_lock = self._write_locks.of_this_thread()
+    def _start_over(self) -> None:
+        self._drawing = threading.BoundedSemaphore(MAX_DRAWING)
+
+    def commit(self, write_set: WriteSet, body: bytes, applier: Applier, lock: HeldWriteLock | None) -> ApplyResult:
+        apply_result = self._propose(SCHEMA if write_set.is_schema else TRANSACTION, body, lock)
+        if lock is not None:
+            lock.applied()
+        return apply_result
+
+    def take_write_lock(
+        self, user: object, timeout: float, *, is_schema_lock: bool, yields: bool
+    ) -> HeldWriteLock | None:
+        covering = self._write_locks.schema_lock()
+        if covering is not None and (not is_schema_lock or covering.thread is threading.current_thread()):
+            return None
         try:
-            return self._propose(SCHEMA if write_set.is_schema else TRANSACTION, body, write_lock)
-        except TransactionNotProposed:
-            if write_lock is not None:
-                write_lock.keep()
+            return self._write_locks.take(user, timeout, self.timeout, is_schema_lock=is_schema_lock, yields=yields)
+        except TransactionNotProposed as failure:
+            effects.note_failure(failure)
             raise
 
-    def cluster_write_lock(self, timeout: float, *, is_schema_lock: bool = False) -> AbstractContextManager[bool]:
-        return self._write_locks.write_lock(timeout, is_schema_lock=is_schema_lock)
-
-    def reserve(self, table: str, count: int) -> ApplyResult:
-        """Raises TransactionNotProposed. Keys from a reservation that timed out are never used."""
+    @forks.using_node
+    def draw_keys(self, draw: Draw) -> DrawnKeys:
+        reason = f"no leader has answered after {self.timeout:g} s"
         try:
-            return self._propose(RESERVE, reservation(table, count))
-        except TransactionOutcomeUnknown as unknown:
-            # Only the reservation's outcome is unknown. The transaction itself was not proposed.
-            raise TransactionNotProposed(
-                f"nothing was done: auto-increment keys for {table} could not be reserved in time. Try again"
-            ) from unknown
+            with self._drawing:
+                keys = despite_restart(
+                    lambda: propose.current_session().proposer.draw_keys(draw, self.timeout), self.timeout
+                )
+        except RaftlogError as error:
+            keys, reason = None, str(error)
+        if keys is None:
+            raise _no_keys(draw.table, reason)
+        return keys
+
+    def reserve(self, reserve: Reserve) -> ApplyResult:
+        try:
+            return self._propose(RESERVE, reservation(reserve))
+        except (TransactionOutcomeUnknown, WriteLockHeld) as error:
+            # At most the reservation's outcome is unknown. The transaction itself was not proposed.
+            reason = str(error) if isinstance(error, WriteLockHeld) else f"no answer after {self.timeout:g} s"
+            raise _no_keys(reserve.table, reason) from error
 
     @forks.using_node
     def make_database(self, path: str) -> None:
@@ -73,11 +94,6 @@ class NodeLog:
                 f"nothing can be read yet: this host's node has not created the database file {path}: {why}"
             ) from error
 
-    def connected(self, cluster_id: str) -> None:
-        if cluster_id and self._cluster_id and cluster_id != self._cluster_id and self.key_blocks is not None:
-            self.key_blocks.drop_all()
-        self._cluster_id = cluster_id or self._cluster_id
-
     def _propose(self, kind: int, body: bytes, write_lock: HeldWriteLock | None = None) -> ApplyResult:
         """Propose an entry and wait for it. Raises TransactionNotProposed, TransactionOutcomeUnknown."""
         reserved = write_lock.use if write_lock is not None else None
@@ -89,20 +105,30 @@ class NodeLog:
         except (TransactionNotProposed, TransactionOutcomeUnknown) as failure:
             effects.note_failure(failure)
             raise
+        except WriteLockHeld:
+            raise
         except NotProposed as error:
             refusal = TransactionNotProposed(f"nothing was done: {error}")
             effects.note_failure(refusal)
             raise refusal from error
 
 
+def _no_keys(table: str, reason: str) -> TransactionNotProposed:
+    failure = TransactionNotProposed(f"nothing was done: there are no primary keys for {table}: {reason}. Try again")
+    effects.note_failure(failure)
+    return failure
+
+
 def apply_result_of(outcome: Outcome) -> ApplyResult:
-    """Decode an outcome. Raises TransactionNotProposed, TransactionOutcomeUnknown."""
+    """Decode an outcome. Raises TransactionNotProposed, TransactionOutcomeUnknown, WriteLockHeld."""
     if outcome.status in (APPLIED, FAILED):
         return decode_apply_result(outcome.result)
     if outcome.status == UNKNOWN:
         proposal_id = propose.format_proposal_id(outcome.key) + TRANSACTION_SUFFIX
         raise TransactionOutcomeUnknown(refusal_of(outcome)[1], proposal_id)
     failure = proposal_failure(outcome)
+    if isinstance(failure, WriteLockHeld):
+        raise failure
     raise TransactionNotProposed(f"nothing was done: {failure}") from failure
 
 

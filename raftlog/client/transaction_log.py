@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
 from typing import Protocol
 
 from raftlog.client import effects
-from raftlog.client.key_blocks import KeyBlocks
+from raftlog.client.write_lock import HeldWriteLock
+from raftlog.runtime.ports import Draw, DrawnKeys
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
-from raftlog.state_machine.transactions.write_set import WriteSet
+from raftlog.state_machine.transactions.write_set import Reserve, WriteSet
 
 
 class Applier(Protocol):
@@ -26,37 +26,39 @@ class TransactionLog(Protocol):
 
     # Whether the committing connection keeps the host's write lock until the entry is applied.
     holds_write_lock: bool
-    # This process's reserved auto-increment keys, or None if the database assigns them because no other host writes.
-    key_blocks: KeyBlocks | None
+    # Seconds to wait for the node, a leader or a commit.
+    timeout: float
 
-    def commit(self, write_set: WriteSet, body: bytes, applier: Applier) -> ApplyResult:
+    def commit(self, write_set: WriteSet, body: bytes, applier: Applier, lock: HeldWriteLock | None) -> ApplyResult:
         """Propose an entry and return its apply result once this host's database has applied it.
 
-        `applier` belongs to the calling connection. Only a log that applies inline uses it.
+        `applier` belongs to the calling connection. Only a log that applies inline uses it. The entry ends `lock`,
+        unless that is a schema lock.
 
-        Raises TransactionOutcomeUnknown, TransactionNotProposed.
+        Raises TransactionOutcomeUnknown, TransactionNotProposed, or WriteLockHeld if another transaction has the lock.
         """
 
-    def cluster_write_lock(self, timeout: float, *, is_schema_lock: bool = False) -> AbstractContextManager[bool]:
-        """Hold the cluster's write lock, with all earlier entries applied on this host.
+    def take_write_lock(
+        self, user: object, timeout: float, *, is_schema_lock: bool, yields: bool
+    ) -> HeldWriteLock | None:
+        """Take the cluster's write lock for as long as `user` exists, with all earlier rows applied on this host.
 
-        Yields False if the lock was not granted within `timeout` seconds. The transaction may continue without it,
-        because every entry is certified regardless.
+        Returns None if no lock is needed, because this process has the schema lock. Do not call this while holding the
+        host's write lock, or if `holds_write_lock` is true.
 
-        A commit by the calling thread releases the lock, but a schema lock lasts until the end of the block. Do not
-        call this while holding the host's write lock, or if `holds_write_lock` is true.
+        Raises DatabaseLocked after waiting `timeout` seconds for other holders, or TransactionNotProposed.
 
         Rule: cluster's write lock.
         """
 
-    def reserve(self, table: str, count: int) -> ApplyResult:
-        """Reserve keys through the log and return which. Requires key_blocks; the write lock must not be held."""
+    def draw_keys(self, draw: Draw) -> DrawnKeys:
+        """Return keys from the leader's sequence. Raises TransactionNotProposed."""
+
+    def reserve(self, reserve: Reserve) -> ApplyResult:
+        """Reserve keys through the log. The result has the first one. Raises TransactionNotProposed."""
 
     def make_database(self, path: str) -> None:
         """Have the node create the missing database file. Raises DatabaseMissing."""
-
-    def connected(self, cluster_id: str) -> None:
-        """Record that a connection to this cluster's database was opened. The ID is "" if it is not known yet."""
 
 
 class InlineLog:
@@ -67,12 +69,12 @@ class InlineLog:
     """
 
     holds_write_lock = True
-    key_blocks: KeyBlocks | None = None
+    timeout = 0.0
 
     def __init__(self) -> None:
         self.observers: list[Callable[[int, bytes, ApplyResult], None]] = []
 
-    def commit(self, write_set: WriteSet, body: bytes, applier: Applier) -> ApplyResult:
+    def commit(self, write_set: WriteSet, body: bytes, applier: Applier, lock: HeldWriteLock | None) -> ApplyResult:
         index = applier.applied_index + 1
         apply_result = applier.apply_alone(index, body)
         for observer in self.observers:
@@ -81,14 +83,14 @@ class InlineLog:
             effects.note_written(index)
         return apply_result
 
-    def cluster_write_lock(self, timeout: float, *, is_schema_lock: bool = False) -> AbstractContextManager[bool]:
-        return nullcontext(True)  # the host's write lock is the only one
+    def take_write_lock(self, user: object, timeout: float, *, is_schema_lock: bool, yields: bool) -> None:
+        """The host's write lock is the only one."""
 
-    def reserve(self, table: str, count: int) -> ApplyResult:
+    def draw_keys(self, draw: Draw) -> DrawnKeys:
+        raise NotImplementedError("an inline log has no leader: this call is a bug in raftlog")
+
+    def reserve(self, reserve: Reserve) -> ApplyResult:
         raise NotImplementedError("an inline log reserves no keys: this call is a bug in raftlog")
 
     def make_database(self, path: str) -> None:
         raise NotImplementedError("an inline log creates no database file: this call is a bug in raftlog")
-
-    def connected(self, cluster_id: str) -> None:
-        """There is no cluster."""

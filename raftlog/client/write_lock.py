@@ -1,78 +1,137 @@
-"""Acquires, renews and releases the cluster's write lock for this process's transactions.
+"""Acquires, renews and releases the cluster's write lock for this process (rule: cluster's write lock).
 
-Rules: retries, cluster's write lock.
-
-A transaction first runs optimistically, without the lock. If it conflicts, the retry takes the lock so that it
-succeeds.
-
-Some transactions would never be retried, for example in a shell, a Celery task, a management command or a view without
-the middleware. These take the lock before the first write that another entry could invalidate: an UPDATE, a DELETE, an
-INSERT after reads, or an initial select_for_update(). Plain INSERTs do not need it, and neither does a single
-statement, which the backend retries itself.
-
-A schema change holds the lock exclusively across any number of transactions. This is called the schema lock.
+A lock lasts for as long as the process renews it, which a thread does in the background. backends/locking.py decides
+when a transaction needs it.
 """
 
 from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
-from typing import Final
+import weakref
+from collections.abc import Callable
+from typing import Final, TypeVar
 
-from raftlog.client import effects, propose
+from msgspec.structs import replace
+
+from raftlog.client import propose
+from raftlog.client.exceptions import DatabaseLocked, TransactionNotProposed, WriteLockLost
 from raftlog.client.session import ClientSession
-from raftlog.client.transaction_log import TransactionLog
 from raftlog.consensus.entries import proposal_key
-from raftlog.exceptions import NotProposed, RaftlogError
+from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError
 from raftlog.runtime import clock, forks
+from raftlog.runtime.ports import Claim, ClaimAnswer, ClaimStatus
+from raftlog.state_machine.metadata.sessions import this_program
 
-RENEWED_EVERY: Final = 1.0  # seconds; below the leader's lease
+RENEWED_EVERY: Final = 0.5  # seconds
+TRUSTED_FOR: Final = 1.0  # seconds after a renewal until a statement must wait for the next one
 MAX_ASKED: Final = 48  # concurrent lock requests per process; further threads wait here
-MAX_WAIT: Final = 10.0  # seconds that a transaction waits for the lock before continuing without it
-MAX_SCHEMA_LOCK_WAIT: Final = 60.0
+RETRY_INTERVAL: Final = 0.05  # seconds between attempts to reach a node that is restarting
+
+Result = TypeVar("Result")
+
+
+def despite_restart(ask: Callable[[], Result], patience: float) -> Result:
+    """Call `ask` again for `patience` seconds after it first raises NodeUnavailable."""
+    gives_up_at = None
+    while True:
+        try:
+            return ask()
+        except NodeUnavailable:
+            gives_up_at = gives_up_at or clock.monotonic() + patience
+            if clock.monotonic() >= gives_up_at:
+                raise
+        clock.sleep(RETRY_INTERVAL)
 
 
 class HeldWriteLock:
-    """A granted lock, identified by the sequence number that its holder will propose with. Not thread-safe."""
+    """A lock that is identified by the sequence number that its holder will propose with.
 
-    def __init__(self, session: ClientSession, sequence: int, *, is_schema_lock: bool) -> None:
+    Only the holder's thread calls the methods, except for renew().
+    """
+
+    def __init__(self, session: ClientSession, sequence: int, claim: Claim) -> None:
         self.session = session
         self.sequence = sequence
-        self.key = proposal_key(session.session_id, sequence)
-        self.is_schema_lock = is_schema_lock
-        # Whether the lock was released, either explicitly or by the proposal that ends it.
-        self.is_used = False
-        # The thread and the process that took the lock.
+        self.claim = claim
+        # Tests may have several hosts in one process (raftlog.testing.cluster).
+        self._proposer = getattr(session.proposer, "of_this_thread", session.proposer)
         self.thread = threading.current_thread()
-        self.pid = os.getpid()
+        self._pid = os.getpid()
+        self._renewed_at = 0.0
+        # Why the lock was lost, or "". Once set, it stays.
+        self.loss = ""
+        # Whether the holder has proposed the entry that ends the lock, and whether the lock is over.
+        self._is_used = self.is_released = False
+
+    def ask(self, timeout: float) -> ClaimAnswer:
+        """Ask for the lock, or renew it. Waits `timeout` seconds for other holders."""
+        gives_up_at = clock.monotonic() + timeout
+
+        def ask_node() -> ClaimAnswer:
+            if self.is_released:
+                return ClaimAnswer(ClaimStatus.LOST)
+            claim = replace(self.claim, timeout=max(gives_up_at - clock.monotonic(), 0.0))
+            answer: ClaimAnswer = self._proposer.claim_write_lock(claim)
+            if answer.status is ClaimStatus.STOPPING:
+                raise NodeUnavailable("the node is stopping")
+            return answer
+
+        asked_at = clock.monotonic()
+        try:
+            answer = despite_restart(ask_node, self.claim.patience)
+        except RaftlogError as error:
+            return ClaimAnswer(ClaimStatus.UNAVAILABLE, reason=str(error))
+        if answer.status is ClaimStatus.HELD:
+            # A process that was stopped while the answer was on its way must not trust it.
+            self.claim, self._renewed_at = replace(self.claim, granted_at=answer.index), asked_at
+        return answer
+
+    def renew(self) -> None:
+        answer = self.ask(0.0)
+        if self.is_released:
+            self._proposer.release_write_lock(self.claim.key)  # the renewal may have resumed it
+        elif answer.status is not ClaimStatus.HELD:
+            self.loss = self.loss or answer.reason or "others have written since"
+
+    def check(self) -> None:
+        """Raise WriteLockLost unless the lock is still held. This waits for the node if a renewal is overdue."""
+        if not self.loss and clock.monotonic() - self._renewed_at > TRUSTED_FOR:
+            self.renew()
+        if self.loss:
+            raise lost(self.loss)
 
     def use(self, session: ClientSession) -> int:
         """Return the sequence number for the proposal that ends the lock, or 0 to let the session choose one."""
-        if self.is_schema_lock or self.is_used:
+        if self.claim.is_schema_lock or self._is_used:
             return 0
         if session is not self.session:  # its session has expired, so the lock would now block its own holder
             self.release()
             return 0
-        self.is_used = True
+        self._is_used = True
         return self.sequence
 
-    def keep(self) -> None:
-        """Undo use(). The proposal never reached the log, so the thread still holds the lock."""
-        self.is_used = False
+    def applied(self) -> None:
+        """Record that the holder's entry has been applied, which has ended an ordinary lock."""
+        self.is_released |= self._is_used
 
     def release(self) -> None:
-        """Release the lock, unless a proposal has already ended it."""
-        if not self.is_used:
-            self.is_used = True
-            if not self.is_schema_lock:
+        was_released, self.is_released = self.is_released, True
+        if not was_released and self._pid == os.getpid():  # after a fork, the lock is the parent's
+            if not self._is_used:
                 self.session.forget(self.sequence)
-            self.session.proposer.release_write_lock(self.key)
+            self._proposer.release_write_lock(self.claim.key)
+
+
+def lost(reason: str) -> WriteLockLost:
+    return WriteLockLost(
+        f"the transaction lost the cluster's write lock and was rolled back ({reason}). That happens if its process is "
+        "stopped or its host is cut off for some seconds. Retry the transaction"
+    )
 
 
 class ClusterWriteLocks:
-    """The cluster write locks that this process holds, at most one per thread. Thread-safe."""
+    """The cluster write locks that this process holds. Thread-safe."""
 
     def __init__(self) -> None:
         self._start_over()
@@ -80,69 +139,56 @@ class ClusterWriteLocks:
         forks.using_node.stoppers.append(self._stop_renewer)
 
     def _start_over(self) -> None:
+        self._program = this_program()
         # Protects the fields below.
         self._lock = threading.Lock()
-        # Thread -> the lock that it holds.
-        self._held: dict[threading.Thread, HeldWriteLock] = {}
-        # The thread that renews the locks. _take() starts it, and it resets this to None when no lock is held.
+        # Each lock -> its user. A connection that is dropped without being closed must not keep its lock.
+        self._held: dict[HeldWriteLock, weakref.ref[object]] = {}
+        # The thread that renews the locks. take() starts it, and it resets this to None when no lock is held.
         self._renewer: threading.Thread | None = None
         self._stopping = threading.Event()  # wakes the renewer early
-        # Limits the threads that ask the leader at once.
         self._asking = threading.BoundedSemaphore(MAX_ASKED)
 
-    def of_this_thread(self) -> HeldWriteLock | None:
-        """Return the lock that the calling thread holds, if any. Each thread changes only its own item."""
-        return self._held.get(threading.current_thread())
+    def schema_lock(self) -> HeldWriteLock | None:
+        """Return the schema lock that a thread of this process holds, if any."""
+        with self._lock:
+            return next((each for each in self._held if each.claim.is_schema_lock and not each.is_released), None)
 
-    @contextmanager
-    def write_lock(self, timeout: float, *, is_schema_lock: bool) -> Iterator[bool]:
-        """See TransactionLog.cluster_write_lock()."""
-        with forks.using_node:
-            if self.of_this_thread() is not None:
-                yield True
-                return
-            held = self._take(timeout, is_schema_lock)
-            try:
-                yield held is not None
-            finally:
-                if held is not None and held.pid == os.getpid():  # after a fork, the lock is the parent's
-                    with self._lock:
-                        self._held.pop(held.thread, None)
-                    held.release()
-
-    def _take(self, timeout: float, is_schema_lock: bool) -> HeldWriteLock | None:
-        """Request the lock from the leader. Return None on timeout or if no leader can be reached."""
-        deadline = clock.monotonic() + timeout
+    def take(self, user: object, timeout: float, patience: float, **kind: bool) -> HeldWriteLock:
+        """See TransactionLog.take_write_lock()."""
+        gives_up_at = clock.monotonic() + timeout
         if not self._asking.acquire(timeout=timeout):
-            return None
+            raise locked(f"{MAX_ASKED} threads of this process are waiting for the write lock", timeout)
         try:
             session = propose.current_session()
-            session.open(timeout)
-            held = HeldWriteLock(session, session.reserve(), is_schema_lock=is_schema_lock)
-            if is_schema_lock:  # it lasts for many proposals, and must not keep them unacknowledged
-                session.forget(held.sequence)
-            remaining = max(deadline - clock.monotonic(), 0.001)
+            sequence = session.reserve()
+            claim = Claim(proposal_key(session.session_id, sequence), self._program, timeout, patience, **kind)
+            held = HeldWriteLock(session, sequence, claim)
+            if claim.is_schema_lock:  # it lasts for many proposals, and must not keep them unacknowledged
+                session.forget(sequence)
             try:
-                is_granted = session.proposer.take_write_lock(
-                    held.key, is_schema_lock=is_schema_lock, timeout=remaining
-                )
+                answer = held.ask(max(gives_up_at - clock.monotonic(), 0.0))
+                if answer.status is ClaimStatus.LOCKED:
+                    raise locked(answer.reason, timeout)
+                if answer.status is not ClaimStatus.HELD:
+                    raise NotProposed(f"there is no write lock: {answer.reason}; see `manage.py raft status`")
             except BaseException:
-                # A reserved sequence number that is never used would eventually block all proposals of this process.
-                session.forget(held.sequence)
-                raise
-            if not is_granted:
                 held.release()
-                return None
-        except RaftlogError:  # no node or no leader: the commit will report it
-            return None
+                raise
+        except NotProposed as error:
+            raise TransactionNotProposed(f"nothing was done: {error}") from error
         finally:
             self._asking.release()
+        self._keep(held, user)
+        return held
+
+    def _keep(self, held: HeldWriteLock, user: object) -> None:
         with self._lock:
-            self._held[held.thread] = held
+            self._held = {each: ref for each, ref in self._held.items() if not each.is_released}
+            self._held[held] = weakref.ref(user)
             if self._renewer is None:
                 self._renewer = threading.Thread(target=self._renew, name="raftlog-lock-renewer", daemon=True)
                 self._renewer.start()
-        return held
 
     def _stop_renewer(self) -> None:
         """Stop the renewer thread now. No lock may be held."""
@@ -156,83 +202,20 @@ class ClusterWriteLocks:
         while True:
             self._stopping.wait(RENEWED_EVERY)
             with self._lock:
+                self._held = {each: ref for each, ref in self._held.items() if not (each.is_released or each.loss)}
                 if not self._held:
                     self._renewer = None
                     return
-                held = [write_lock for write_lock in self._held.values() if not write_lock.is_used]
-            for write_lock in held:
-                try:
-                    write_lock.session.proposer.renew_write_lock(
-                        write_lock.key, is_schema_lock=write_lock.is_schema_lock
-                    )
-                except NotProposed:
-                    continue
+                held = list(self._held.items())
+            for write_lock, user in held:
+                if user() is None:
+                    write_lock.release()
+                else:
+                    write_lock.renew()
 
 
-class TransactionWriteLock:
-    """The cluster write lock as used by one connection's transactions. Not thread-safe."""
-
-    def __init__(self, log: TransactionLog) -> None:
-        self._log = log
-        # Closing one of these releases the transaction's lock or the schema lock, respectively.
-        self._transaction = ExitStack()
-        self._schema_lock = ExitStack()
-        # Whether this transaction has asked for the lock. It does not ask again, whatever the answer was.
-        self._was_asked = False
-        # Whether this transaction was granted the lock.
-        self.is_held = False
-        # Whether a schema change has requested the schema lock, even if it was not granted.
-        self.has_schema_lock = False
-
-    @property
-    def is_settled(self) -> bool:
-        """Whether take() would do nothing, because the lock was already requested or this log has none."""
-        return self._was_asked or self.has_schema_lock or self._log.holds_write_lock
-
-    def at_begin(self) -> None:
-        """Called when an explicit transaction begins. A retry takes the lock before it reads anything."""
-        if self.is_wanted(can_conflict=False):
-            self.take()
-
-    def before_write(self, *, attempt: int, can_conflict: bool) -> None:
-        """Called before the first write, while the host's write lock is not held.
-
-        Args:
-            attempt: The attempt number of an autocommit statement, which the backend retries; otherwise 0.
-            can_conflict: Whether another entry could invalidate what the transaction reads or writes.
-        """
-        if attempt > 1 or self.is_wanted(can_conflict=can_conflict and not attempt):
-            self.take()
-
-    def is_wanted(self, *, can_conflict: bool) -> bool:
-        """Return whether a transaction should hold the lock for its next statement."""
-        work = effects.current()
-        if work is None or work.count:  # nothing would retry it
-            return can_conflict
-        return work.attempt > 1
-
-    def take(self, *, is_schema_lock: bool = False) -> None:
-        """Take the lock until the transaction ends. The host's write lock must not be held."""
-        if not self.is_settled:
-            self._was_asked = True
-            wait = MAX_SCHEMA_LOCK_WAIT if is_schema_lock else MAX_WAIT
-            self.is_held = self._transaction.enter_context(
-                self._log.cluster_write_lock(wait, is_schema_lock=is_schema_lock)
-            )
-
-    def release(self) -> None:
-        """Release the lock at the end of the transaction."""
-        if self._was_asked:
-            self._was_asked = self.is_held = False
-            self._transaction.close()
-
-    def lock_schema(self) -> None:
-        """Take the schema lock until unlock_schema(). The host's write lock must not be held."""
-        if not self.is_settled:
-            self._schema_lock.enter_context(self._log.cluster_write_lock(MAX_SCHEMA_LOCK_WAIT, is_schema_lock=True))
-            self.has_schema_lock = True
-
-    def unlock_schema(self) -> None:
-        """Release the schema lock at the end of a schema change."""
-        self.has_schema_lock = False
-        self._schema_lock.close()
+def locked(reason: str, timeout: float) -> DatabaseLocked:
+    return DatabaseLocked(
+        f"database is locked: {reason}, and this connection waits for {timeout:g} s. Shorten that transaction, or "
+        "raise OPTIONS['timeout']"
+    )

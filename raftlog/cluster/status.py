@@ -18,6 +18,7 @@ from raftlog.storage.data_directory import read_last_end
 
 HAS_LEADER, NO_LEADER, UNREACHABLE = 0, 1, 2
 UNKNOWN: Final = "unknown"
+WAITERS_SHOWN: Final = 5  # for the write lock; --json lists all
 PATIENCE: Final = 0.5  # seconds to wait for the local node's member list before reading its data directory
 
 _SHOWN = (
@@ -334,12 +335,16 @@ def role_word(role: Any) -> str:
 
 
 def write_lock_sentence(report: dict[str, Any]) -> str:
-    """Name the holder of the cluster's write lock in one sentence, or return "" if there is none or it is unknown."""
+    """Name the holder of the write lock and those who wait, or return "" if there is none or it is unknown."""
     write_lock = report["write_lock"] or {}
-    if not write_lock.get("holder"):
+    if not (holder := write_lock.get("holder")):
         return ""
-    purpose = " for a schema change" if write_lock.get("schema_lock") else ""
-    return f"{write_lock['holder']} has the write lock{purpose}."
+    purpose = " for a schema change" if holder["schema_lock"] else ""
+    held = f"has held the write lock{purpose} for {holder['seconds']:.1f} s"
+    waiting = [f"{each['program']} (node {each['node']}, {each['seconds']:.1f} s)" for each in write_lock["waiting"]]
+    more = f" and {len(waiting) - WAITERS_SHOWN} more" if len(waiting) > WAITERS_SHOWN else ""
+    queue = f" Waiting: {', '.join(waiting[:WAITERS_SHOWN])}{more}." if waiting else ""
+    return f"{holder['program']} (node {holder['node']}) {held}.{queue}"
 
 
 def snapshot_of(row: dict[str, Any]) -> dict[str, Any] | None:

@@ -57,7 +57,10 @@ class RetryConflictsMiddleware:
         work = (request.method, request.path)
         is_contended = conflicted_lately(work)
         for attempt in range(1, ATTEMPTS + 1):
-            with Effects(attempt + is_contended) as effects, other_databases_watched(effects):
+            with (
+                Effects(attempt + is_contended, lambda: can_rewind(request)) as effects,
+                other_databases_watched(effects),
+            ):
                 run = request.raftlog_run = _Run(effects, is_last=attempt == ATTEMPTS)  # type: ignore[attr-defined]
                 response = self.get_response(request)
             if run.conflict is not None and effects.count:

@@ -11,6 +11,7 @@ import atexit
 import logging
 import threading
 from collections.abc import Callable
+from concurrent.futures import Future
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -26,7 +27,7 @@ from raftlog.log_fields import log_fields
 from raftlog.node.node import STOP_TIMEOUT, Node, max_message_bytes
 from raftlog.node.run import is_listening
 from raftlog.runtime import clock, forks
-from raftlog.runtime.ports import NOT_PROPOSED, Outcome, Proposer
+from raftlog.runtime.ports import NOT_PROPOSED, Claim, ClaimAnswer, ClaimStatus, Draw, DrawnKeys, Outcome, Proposer
 from raftlog.runtime.reads import ReadDone
 from raftlog.storage.data_directory import METADATA
 from raftlog.storage.interest import Interest
@@ -36,7 +37,6 @@ logger = logging.getLogger("raftlog.node")
 
 IDLE_TIME: Final = 0.3  # seconds after the last proposal until the node stops
 SHORTEST_STAY: Final = 0.1  # seconds that a busy process remains the node while another one is waiting
-WRITE_LOCK_STAY: Final = 3.0  # the same for a process that holds the cluster's write lock, since its last renewal
 POLL_INTERVAL: Final = 0.05  # seconds between checks for a waiting process
 YIELD: Final = 0.05  # seconds that a process yields to others before it tries again
 SEVERAL_FOR: Final = 10.0  # seconds until a log that had several voters is read again
@@ -83,8 +83,8 @@ class HostProposer:
         self._queue: list[Queued] = []  # in arrival order
         self._outstanding = 0  # payloads and reads that the in-process node has not answered yet
         self._used_at = 0.0  # when the node last took the queue or answered, or a write lock ended; 0 if never
-        # The cluster write locks that this process holds or has requested as the node -> time of the last renewal.
-        self._write_locks: dict[bytes, float] = {}
+        # The keys of the write locks that this process holds or has requested as the node, and its pending draws.
+        self._write_locks: set[object] = set()
         self._leaving = False  # whether a thread is waiting in leave()
         self._forks = 0  # threads that are about to fork
         self._is_still = True  # no node is starting, running or stopping here, so a fork is safe; see _has_work()
@@ -158,43 +158,47 @@ class HostProposer:
         else:
             self._client.read(timeout, done)
 
-    def take_write_lock(self, key: bytes, *, is_schema_lock: bool, timeout: float) -> bool:
-        """See ports.Proposer. While this process holds the lock it remains the node, for at most WRITE_LOCK_STAY."""
-        deadline = clock.monotonic() + timeout
+    def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
+        """See ports.Proposer. While this process holds the lock, it remains the node."""
+        service = self._service_for(claim.key, claim.timeout + claim.patience)
+        answer = service.claim_write_lock(claim)
+        if answer.status is not ClaimStatus.HELD:
+            self._write_lock_is_over(claim.key)
+        return answer
+
+    def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys | None:
+        """See ports.Proposer."""
+        use = object()
+        try:
+            return self._service_for(use, timeout).draw_keys(draw, timeout)
+        finally:
+            self._write_lock_is_over(use)
+
+    def _service_for(self, use: object, timeout: float) -> Proposer:
+        """Return `raft run`, or else the node in this process, which stays until `use` is over. Blocks.
+
+        Raises NodeUnavailable.
+        """
         with self._changed:
+            if self._node is not None:
+                self._write_locks.add(use)
+                return self._node.service
             is_away = self._supervisor is None
         if is_away:
-            try:
-                return self._client.take_write_lock(key, is_schema_lock=is_schema_lock, timeout=timeout)
-            except NodeUnavailable as error:
-                self._refuse_to_become(error)
-        arrived = threading.Event()
+            if not self._client.may_block() or is_listening(self.settings):
+                return self._client
+            self._refuse_to_become(NodeUnavailable(f"nothing listens on {self.settings.socket_path}"))
+        arrived: Future[Proposer] = Future()
 
         def here(_: list[Outcome]) -> None:
             with self._changed:
-                self._write_locks[key] = clock.monotonic()
-            arrived.set()
+                if self._node is not None:
+                    self._write_locks.add(use)
+                arrived.set_result(self._client if self._node is None else self._node.service)
 
-        self._become_for(Queued([], deadline, here))
-        arrived.wait(timeout)
-        with self._changed:
-            node = self._node
-        left = max(deadline - clock.monotonic(), 0.001)
-        granted = (
-            node.service.take_write_lock(key, is_schema_lock=is_schema_lock, timeout=left)
-            if node is not None
-            else False
-        )
-        if not granted:
-            self._write_lock_is_over(key)
-        return granted
-
-    def renew_write_lock(self, key: bytes, *, is_schema_lock: bool) -> None:
-        with self._changed:
-            node = self._node
-            if key in self._write_locks:
-                self._write_locks[key] = clock.monotonic()
-        (node.service if node is not None else self._client).renew_write_lock(key, is_schema_lock=is_schema_lock)
+        deadline = clock.monotonic() + timeout
+        self._become_for(Queued([], deadline, here, lambda text: arrived.set_exception(NodeUnavailable(text))))
+        return arrived.result()
 
     def release_write_lock(self, key: bytes) -> None:
         with self._changed:
@@ -202,9 +206,10 @@ class HostProposer:
         self._write_lock_is_over(key)
         (node.service if node is not None else self._client).release_write_lock(key)
 
-    def _write_lock_is_over(self, key: bytes) -> None:
+    def _write_lock_is_over(self, use: object) -> None:
         with self._changed:
-            if self._write_locks.pop(key, None) is not None:
+            if use in self._write_locks:
+                self._write_locks.remove(use)
                 self._used_at = clock.monotonic()
 
     def status(self) -> dict[str, Any]:
@@ -375,10 +380,9 @@ class HostProposer:
         """Decide whether the node must stop now. If so, queue new proposals and wait for outstanding answers."""
         with self._changed:
             now = clock.monotonic()
-            has_write_lock = any(now - renewed_at < WRITE_LOCK_STAY for renewed_at in self._write_locks.values())
-            in_use = self._outstanding > 0 or has_write_lock
+            in_use = self._outstanding > 0 or bool(self._write_locks)
             idle = 0.0 if in_use else now - self._used_at
-            hurried = is_wanted and (not in_use or stay > (WRITE_LOCK_STAY if has_write_lock else SHORTEST_STAY))
+            hurried = is_wanted and (not in_use or (stay > SHORTEST_STAY and not self._write_locks))
             must = self._leaving or hurried or idle > IDLE_TIME or node.failed.is_set()
             if not (must or self._forks):
                 return False
@@ -410,7 +414,7 @@ class HostProposer:
         self._outstanding += len(payloads)
         if self._write_locks:
             for payload in payloads:
-                self._write_locks.pop(payload[KEY], None)
+                self._write_locks.discard(payload[KEY])
 
     def _counted(self, done: Done) -> Done:
         def counted(outcomes: list[Outcome]) -> None:

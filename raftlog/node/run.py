@@ -27,8 +27,8 @@ from raftlog.runtime.component import Request, requests_of
 from raftlog.storage.access import share_socket
 from raftlog.storage.data_directory import LastEnd, forget_last_end, write_last_end
 from raftlog.transport.certificates import HOW_TO_MAKE, TlsFiles
-from raftlog.transport.client_write_locks import ClientWriteLocks
 from raftlog.transport.consumers import raft_application
+from raftlog.transport.leader_requests import LeaderRequests
 from raftlog.transport.local import LocalServer
 from raftlog.transport.project_loop import ProjectLoop
 from raftlog.transport.service import Inbound
@@ -63,7 +63,7 @@ def run_node(
     start_when_free(node, on_waiting)
     set_current_node(node)
     host, port = settings.bind
-    write_locks = ClientWriteLocks(node.service)
+    to_leader = LeaderRequests(node.service.state)
     answers = NodeRequests(node)
     live = Live(settings.cluster, answers.report, node.service.state)
     node.history.on_event = live.wake
@@ -77,8 +77,8 @@ def run_node(
         refusals=node.refusals,
         max_message_bytes=max_message_bytes(settings),
         requests=node.requests() | requests_of(answers) | requests_of(live) | dict(requests),
-        deferred_requests={"read_index": answers.read_index} | write_locks.deferred(),
-        client_gone=write_locks.gone,
+        deferred_requests={"read_index": answers.read_index} | to_leader.deferred(),
+        client_gone=to_leader.gone,
     )
     local = LocalServer(inbound, str(settings.socket_path))
     project = ProjectLoop(asgi_application)

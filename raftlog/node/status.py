@@ -13,6 +13,7 @@ from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.peer import Peer
 from raftlog.runtime.server import RaftServer
 from raftlog.runtime.threads import NodeThread
+from raftlog.runtime.write_lock_queue import Queued
 
 
 def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[str, Any]:
@@ -105,11 +106,18 @@ def _write_lock(state: ConsensusState, now: float) -> dict[str, Any]:
     """Describe the cluster's write lock, whose holder only the leader knows. The caller must hold the monitor."""
     write_locks = state.proposals.write_locks
     holder = write_locks.holder
+
+    def described(queued: Queued) -> dict[str, Any]:
+        return {
+            "node": queued.node_id,
+            "program": queued.claim.owner,
+            "schema_lock": queued.claim.is_schema_lock,
+            "seconds": round(now - queued.since, 3),
+        }
+
     return {
-        "holder": holder.node_id if holder else "",
-        "schema_lock": holder.is_schema_lock if holder else False,
-        "seconds": round(now - holder.granted_at, 3) if holder else 0.0,
-        "waiting": len(write_locks.waiting),
+        "holder": described(holder) if holder else None,
+        "waiting": list(map(described, write_locks.waiting.values())),
         "held_back": sum(len(each.payloads) for each in write_locks.held_back),
     }
 

@@ -41,7 +41,8 @@ from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.ports import PeerMessage
 from raftlog.runtime.proposals import Proposals
 from raftlog.runtime.reads import ReadDone, Reads
-from raftlog.runtime.write_lock import WriteLocks
+from raftlog.runtime.sequences import DrawDone, Sequences
+from raftlog.runtime.write_lock import ClaimDone, WriteLocks
 from raftlog.storage.interface import HardStateStore, LogStore
 
 logger = logging.getLogger("raftlog.consensus")
@@ -93,6 +94,7 @@ class ConsensusState(LogWriter):
         self.reads = Reads(raft, self.measures.reads)
         self.apply_pace = ApplyPace()
         self.write_locks = WriteLocks(raft, self.proposals.write_locks)
+        self.sequences = Sequences(raft, wall_clock())
         self._hard_state_store = hard_state_store
         self._on_event = on_event
         # The newest finite Ready.deadline, by which a delayed commit index or delayed entries must be sent. The
@@ -123,8 +125,10 @@ class ConsensusState(LogWriter):
                     self.step(message, now)
                 elif isinstance(message, ports.ForwardProposals):
                     deferred += self._route(self.proposals.propose_forwarded(message, now))
-                elif isinstance(message, ports.WriteLockRequest | ports.WriteLockReleased):
-                    deferred += self._route(self.write_locks.receive(message, now))
+                elif isinstance(message, ports.ClaimsReport):
+                    self.write_locks.receive_report(message, now)
+                elif isinstance(message, ports.DrawRequest):
+                    deferred += self._route(self.sequences.receive_request(message))
             self.save_hard_state()
             if self.raft.role is not Role.LEADER and not self.log_writer_busy:
                 while not self.disk_full and (work := self.take_log_work()) is not None:
@@ -140,8 +144,10 @@ class ConsensusState(LogWriter):
             for message in messages:
                 if isinstance(message, ports.ForwardResponse):
                     deferred += self.proposals.forward_answered(message, now)
-                elif isinstance(message, ports.WriteLockGranted):
-                    self.write_locks.granted(message.key, message.index)
+                elif isinstance(message, ports.WriteLockHolder):
+                    self.write_locks.receive_holder(message, now)
+                elif isinstance(message, ports.DrawResponse):
+                    deferred += self.sequences.receive_response(message)
                 elif isinstance(message, RaftMessage):
                     self.step(message, now)
             deferred += self.settle(now, wake=(peer,))
@@ -196,10 +202,43 @@ class ConsensusState(LogWriter):
                 deferred = self.settle(now, wake=self.peers)
         run(deferred)
 
+    def claim_write_lock(self, claim: ports.Claim, done: ClaimDone, is_busy: Callable[[], bool]) -> None:
+        """Ask for the cluster's write lock, or renew it. Monitor: takes it."""
+        with self.monitor:
+            now = self.monitor.monotonic()
+            deferred = self.write_locks.claim(claim, done, is_busy, now) + self.settle(now)
+        run(deferred)
+
+    def release_write_lock(self, key: bytes) -> None:
+        """Monitor: takes it."""
+        with self.monitor:
+            self.write_locks.release(key)
+            deferred = self.settle(self.monitor.monotonic())
+        run(deferred)
+
+    def draw_keys(self, draw: ports.Draw, timeout: float, done: DrawDone) -> None:
+        """Ask the leader for auto-increment keys. Monitor: takes it."""
+        with self.monitor:
+            now = self.monitor.monotonic()
+            self.sequences.draw(draw, now + timeout, done)
+            deferred = self.sequences.expire(inf) if self.stopping else self.settle(now)
+        run(deferred)
+
+    def requests_for(self, peer: str, now: float) -> list[PeerMessage]:
+        """Return the claims and draws that are due, if `peer` leads. Send them before proposals. Monitor: held."""
+        return [*self.write_locks.take_report(peer, now), *self.sequences.take_requests(peer)]
+
+    def connection_lost(self, peer: str, now: float) -> None:
+        """Resend what may have been lost with the connection to `peer`. Monitor: held."""
+        self.proposals.peer_lost(peer, now)
+        if peer == self.raft.leader_id:
+            self.sequences.ask_again()
+            self.write_locks.report_at = -inf
+
     def call_locked(self, action: Callable[[Raft, float], T]) -> T:
         """Call `action(raft, now)` inside the monitor, and return what it returns. Monitor: takes it.
 
-        This is for infrequent operations: membership and leadership changes, write locks and snapshots.
+        This is for infrequent operations: membership and leadership changes, and snapshots.
         """
         with self.monitor:
             now = self.monitor.monotonic()
@@ -232,19 +271,26 @@ class ConsensusState(LogWriter):
         for event in ready.events:
             answers.append((self._on_event, event))
         if ready.is_new_leadership:
-            proposals.leadership_changed(now)
+            reporting = [peer for peer, each in self.peers.items() if each.connected and raft.role is Role.LEADER]
+            proposals.write_locks.start_over(reporting, now + raft.settings.election_timeout / 2)
             self.write_locks.leadership_changed(now)
+            self.write_locks.report_to_itself(now)  # before its own proposals can overtake a holder
+            self.sequences.leadership_changed()
+            proposals.leadership_changed(now)
             self.role_changed.notify()
             self.step_down_timer_work.notify()
             wake = self.peers
-        if self.write_locks.asked or not proposals.write_locks.is_idle:
+        if not self.write_locks.is_idle:
             answers += self._move_write_locks(now)
+        if self.sequences.unsent:
+            answers += self.sequences.ask_itself()
         answers += proposals.refused
         proposals.refused.clear()
         if ready.reads:
             answers += self.reads.confirmed(ready.reads, now)
         if raft.role is Role.FOLLOWER:  # a follower sends requests only to its leader
-            wake = (raft.leader_id,) if proposals.to_forward or self.write_locks.to_send else ()
+            is_due = proposals.to_forward or self.sequences.unsent or self.write_locks.report_at <= now
+            wake = (raft.leader_id,) if is_due else ()
         deferred = self._hand_out_work(ready, wake, now) + answers
         if raft.log.last_index > last_index:  # waiting proposals were just appended, which is new input
             deferred += self.settle(now)
@@ -276,22 +322,25 @@ class ConsensusState(LogWriter):
         count = min(raft.commit_index, raft.log.stable_index) - raft.last_applied
         if count <= 0:
             return inf
-        is_awaited = bool(self.proposals.waiters or self.reads.waiting_for_apply or self.write_locks.asked)
+        is_awaited = bool(self.proposals.waiters or self.reads.waiting_for_apply or self.write_locks.is_waiting)
         return self.apply_pace.due_at(count, is_awaited=is_awaited)
 
     def _move_write_locks(self, now: float) -> DeferredCalls:
         """Append the entries that are no longer held back, and grant the lock to the next waiter. Monitor: held."""
+        write_locks = self.write_locks
+        write_locks.report_to_itself(now)
         responses, deferred = self.proposals.move_write_locks(now)
-        deferred += self._route(*responses)
-        holder = self.proposals.write_locks.grant(self.raft.log.last_index, now)
-        if holder is not None and holder.node_id == self.raft.node_id:
-            self.write_locks.granted(holder.key, holder.index)
-        elif holder is not None:
-            deferred += self._route(self.write_locks.grant_message(holder))
-            self.raft.expect_commit(holder.node_id, holder.index)  # the holder begins once its host has applied that
-            if (sender := self.peers.get(holder.node_id)) is not None:
+        holders = write_locks.grant(now)
+        deferred += self._route(*responses, *holders)
+        for holder in holders:  # it may be owed the commit index
+            if (sender := self.peers.get(holder.recipient)) is not None:
                 deferred += sender.take(now)
-        return deferred + self.write_locks.take_ready(now)
+        deferred += write_locks.take_ready(now)
+        if write_locks.report_at <= now and self.raft.role is Role.LEADER:  # a claim has just ended
+            deferred += self._move_write_locks(now)
+        if min(write_locks.next_deadline, self.proposals.write_locks.deadline) < self.step_down_timer_work.deadline:
+            self.step_down_timer_work.notify()
+        return deferred
 
     # The timer threads
 
@@ -306,6 +355,7 @@ class ConsensusState(LogWriter):
             self.proposals.write_locks.deadline,
             self.reads.next_deadline,
             self.write_locks.next_deadline,
+            self.sequences.next_deadline,
             *[sender.next_deadline() for sender in self.peers.values()],
         )
 
@@ -313,7 +363,7 @@ class ConsensusState(LogWriter):
         """Do everything that is due. Returns the calls to make outside the monitor. Monitor: held."""
         self.watch_disk(now)
         self.raft.tick(now)
-        ended = self.proposals.expire(now) + self.reads.expire(now)
+        ended = self.proposals.expire(now) + self.reads.expire(now) + self.sequences.expire(now)
         return self.settle(now, wake=self.peers) + ended
 
     # The state machine thread
@@ -325,11 +375,9 @@ class ConsensusState(LogWriter):
             self.raft.applied_to(index)
             self.measures.apply.passed(index, now)
             deferred = self.proposals.resolve(outcomes, now, self.measures.total) + self.reads.applied()
-            if self.write_locks.asked:
-                last_index = self.raft.log.last_index
-                deferred += self._move_write_locks(now)
-                if self.raft.log.last_index > last_index:  # a lock has expired: its held entries must be sent
-                    deferred += self.settle(now)
+            if self.write_locks.claims:
+                self.write_locks.applied(outcomes)
+                deferred += self.settle(now)
         run(deferred)
 
     # Stopping
@@ -370,7 +418,9 @@ class ConsensusState(LogWriter):
 
     def _end_callers(self, error: type[NotProposed], text: str) -> DeferredCalls:
         """Monitor: held."""
-        return self.proposals.end_all(error, text) + self.reads.end_all(text) + self.write_locks.end_all()
+        ended = self.proposals.end_all(error, text) + self.reads.end_all(text) + self.sequences.expire(inf)
+        status = ports.ClaimStatus.STOPPING if self.stopping else ports.ClaimStatus.UNAVAILABLE
+        return ended + self.write_locks.stop(ports.ClaimAnswer(status, reason=text))
 
     # Internals
 

@@ -89,8 +89,7 @@ class Peer:
                 self._has_more = False
                 break
         if self.peer == state.raft.leader_id:
-            # A request for the write lock goes before the entry that ends it.
-            messages += state.write_locks.take_messages(self.peer)
+            messages += state.requests_for(self.peer, now)
             if (forward := state.proposals.take_forward(self.peer)) is not None:
                 messages.append(forward)
                 self._has_more = True
@@ -227,7 +226,7 @@ class Peer:
             self.last_error = reason
             now = state.monitor.monotonic()
             state.raft.peer_reset(self.peer)
-            state.proposals.peer_lost(self.peer, now)
+            state.connection_lost(self.peer, now)
             state.raft.suspect_leader(self.peer, now)
             deferred = state.settle(now)
         logger.info(

@@ -6,8 +6,9 @@ MaintenanceHooks. `client` calls a Proposer, and `node` wires everything togethe
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Callable, Sequence
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -35,39 +36,95 @@ class ForwardResponse(Message, frozen=True, tag="fpr"):
     reason: str
     # The keys of the rejected payloads. If empty, a rejection applies to the whole request.
     keys: list[bytes] = []  # msgspec copies it
-    # The error message for the callers, if the reason is "unsupported" or "leader_busy".
+    # The error message for the callers, if the reason is "unsupported", "leader_busy" or "locked".
     text: str = ""
 
 
-# The cluster's write lock (write_lock.py). `key` identifies the requesting transaction by the session and sequence
-# number that it will propose with.
+# The cluster's write lock (write_lock.py)
 
 
-class WriteLockRequest(Message, frozen=True, tag="tq"):
-    """A node asks the leader for the write lock. It repeats the request until it has an answer.
+class Claim(msgspec.Struct, array_like=True, frozen=True):
+    """A caller's request for the cluster's write lock, or its renewal."""
 
-    `is_renewal`: the transaction has the lock, and needs it for longer.
-    """
-
+    # The session and sequence number of the entry that will end the lock.
     key: bytes
-    is_schema_lock: bool
-    is_renewal: bool
+    # The caller's program, for display.
+    owner: str
+    # Seconds to wait for other holders, and seconds to wait for a leader or for this host to catch up.
+    timeout: float
+    patience: float
+    # A schema lock covers all entries of its session, and only a release ends it.
+    is_schema_lock: bool = False
+    # Whether the lock ends if it keeps others waiting for long. On PostgreSQL it only makes conflicts rare.
+    yields: bool = False
+    # The index at which the lock was granted, or 0 until then.
+    granted_at: int = 0
 
 
-class WriteLockGranted(Message, frozen=True, tag="tg"):
-    """`key` has the write lock. Its transaction must begin from the leader's log up to `index`."""
+class ClaimStatus(enum.IntEnum):
+    HELD = 0
+    LOCKED = 1  # others held the lock for the whole timeout
+    LOST = 2  # it has lapsed, and others have used it or written since
+    UNAVAILABLE = 3  # there is no leader, or this host is behind or has diverged
+    STOPPING = 4  # ask again when the node has restarted
+
+
+class ClaimAnswer(msgspec.Struct, array_like=True, frozen=True):
+    """`index` is the `granted_at` of a lock that is held. `reason` describes the holder or the failure."""
+
+    status: ClaimStatus
+    index: int = 0
+    reason: str = ""
+
+
+class ClaimsReport(Message, frozen=True, tag="lc"):
+    """All claims of the sender's callers. `sent_at` is a time of the sender's monotonic clock."""
+
+    claims: list[Claim]
+    sent_at: float
+
+
+class WriteLockHolder(Message, frozen=True, tag="lh"):
+    """The holder as of the report that was `sent_at`. It must begin from the log up to `index`. No key: it is free."""
 
     key: bytes
     index: int
+    description: str
+    sent_at: float
 
 
-class WriteLockReleased(Message, frozen=True, tag="tr"):
-    """`key` no longer needs the write lock, whether it has the lock or waits for it."""
-
-    key: bytes
+# The leader's sequences (sequences.py)
 
 
-PeerMessage = RaftMessage | ForwardProposals | ForwardResponse | WriteLockRequest | WriteLockGranted | WriteLockReleased
+class Draw(msgspec.Struct, array_like=True, frozen=True):
+    """A request for `count` consecutive keys above `counter`. `epoch` rises when the table's counter is set back."""
+
+    table: str
+    count: int
+    counter: int
+    epoch: int
+
+
+class DrawnKeys(NamedTuple):
+    """The first of the keys, and the term of the leader whose sequence they come from."""
+
+    first: int
+    term: int
+
+
+class DrawRequest(Message, frozen=True, tag="dq"):
+    request_id: int
+    draw: Draw
+
+
+class DrawResponse(Message, frozen=True, tag="dr"):
+    request_id: int
+    keys: DrawnKeys
+
+
+PeerMessage = (
+    RaftMessage | ForwardProposals | ForwardResponse | ClaimsReport | WriteLockHolder | DrawRequest | DrawResponse
+)
 
 # Outcomes of proposals
 
@@ -195,6 +252,8 @@ class PeerChannel(Protocol):
 class Sender(Protocol):
     """Sends the core's messages to one peer (peer.py)."""
 
+    connected: bool
+
     def take(self, now: float) -> DeferredCalls:
         """Return the call that sends everything that is due, to run outside the monitor. Monitor: held."""
 
@@ -235,14 +294,14 @@ class Proposer(Protocol):
         NodeUnavailable.
         """
 
-    def take_write_lock(self, key: bytes, *, is_schema_lock: bool, timeout: float) -> bool:
-        """Wait until the cluster's write lock is granted and this host has applied all earlier entries.
+    def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
+        """Wait until the cluster's write lock is granted and this host has applied all earlier rows, or renew it.
 
-        Returns False on timeout. Raises NodeUnavailable.
+        Raises NodeUnavailable.
         """
 
-    def renew_write_lock(self, key: bytes, *, is_schema_lock: bool) -> None:
-        """Extend the write lock. Does not wait."""
-
     def release_write_lock(self, key: bytes) -> None:
-        """Release the write lock. Does not wait."""
+        """Release the write lock, or stop waiting for it. Does not wait."""
+
+    def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys | None:
+        """Wait for keys from the leader's sequence. Returns None on timeout. Raises NodeUnavailable."""

@@ -20,26 +20,30 @@ from typing import Final
 
 import msgspec
 
-from raftlog.consensus.entries import KEY
+from raftlog.consensus.entries import KEY, SCHEMA, TRANSACTION
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
-from raftlog.exceptions import CommandNotSupported, LeaderBusy, NoLeader, NotLeader, NotProposed, Overloaded
+from raftlog.exceptions import (
+    CommandNotSupported,
+    LeaderBusy,
+    NoLeader,
+    NotLeader,
+    NotProposed,
+    Overloaded,
+    WriteLockHeld,
+)
 from raftlog.runtime.deferred import DeferredCalls
 from raftlog.runtime.known_commands import KnownCommands
 from raftlog.runtime.measures import Histogram
 from raftlog.runtime.ports import UNKNOWN, Done, ForwardProposals, ForwardResponse, Outcome, Proposal, not_proposed
-from raftlog.runtime.write_lock_queue import WriteLockQueue
+from raftlog.runtime.write_lock_queue import HOLD_LIMIT, WriteLockQueue
 
 MAX_FORWARD_BYTES: Final = 1 << 20  # payload bytes in one ForwardProposals. A larger payload is sent on its own
 RETRY_INTERVAL: Final = 0.05  # seconds until a refused proposal is placed again with the same leader
 COMMITTED_EXTENSION: Final = 1.0  # seconds by which the deadline of a committed proposal moves each time
 DEADLINES_PER_SECOND: Final = 20  # deadlines are rounded up, so that many callers share one
 
-# The reason in a leader's response -> the message of the caller's Overloaded error.
-_REFUSALS: Final = {
-    "overloaded": "the leader is overloaded; try again later",
-    "schema_lock": "a schema change has held the cluster's write lock for too long; try again when it has finished",
-}
+_OVERLOADED: Final = "the leader is overloaded; try again later"
 
 
 @dataclass(slots=True)
@@ -158,7 +162,7 @@ class Proposals:
     def _partition(self, payloads: list[bytes]) -> tuple[list[bytes], list[bytes]]:
         """Returns the payloads that may be appended now, and those that the write lock holds back."""
         write_locks = self.write_locks
-        if write_locks.holder is None or self._raft.role is not Role.LEADER:
+        if not write_locks.is_closed or self._raft.role is not Role.LEADER:
             return payloads, []
         held_back = [payload for payload in payloads if write_locks.holds_back(payload)]
         return [payload for payload in payloads if not write_locks.holds_back(payload)], held_back
@@ -190,7 +194,7 @@ class Proposals:
         )
 
     def move_write_locks(self, now: float) -> tuple[list[ForwardResponse], DeferredCalls]:
-        """Append the payloads that are no longer held back, and reject those blocked too long by a schema lock.
+        """Append the payloads that are no longer held back, and refuse those that have been for too long.
 
         Returns the responses to peers and the calls for local callers.
         """
@@ -198,12 +202,12 @@ class Proposals:
         answered: DeferredCalls = []
         for payloads, peer, request_id, _ in self.write_locks.expire(now):
             keys = [payload[KEY] for payload in payloads]
+            holder = self.write_locks.holder.describe(now) if self.write_locks.holder else ""
             if peer:
-                responses.append(self._forward_response(peer, request_id, 0, "schema_lock", keys))
+                responses.append(self._forward_response(peer, request_id, 0, "locked", keys, holder))
             else:
-                answered += self._end(keys, Overloaded, _REFUSALS["schema_lock"])
-        while (held_back := self.write_locks.next_held_back()) is not None:
-            self.write_locks.taken()
+                answered += self._locked_out(self._unplace(keys), holder, now)
+        while (held_back := self.write_locks.take_released()) is not None:
             keys = [payload[KEY] for payload in held_back.payloads]
             if held_back.peer:
                 response = self._append_forwarded(held_back.peer, held_back.request_id, held_back.payloads, now)
@@ -211,6 +215,17 @@ class Proposals:
             else:
                 self._place(keys, now)
         return responses, answered
+
+    def _locked_out(self, keys: list[bytes], holder: str, now: float) -> DeferredCalls:
+        """Fail transactions, whose callers then queue for the write lock. Retry other entries if there is time."""
+        ended = {
+            key
+            for key in keys
+            if not (waiter := self.waiters[key]).placements
+            and (waiter.payload[0] in (TRANSACTION, SCHEMA) or waiter.deadline < now + 2 * HOLD_LIMIT)
+        }
+        self._park([key for key in keys if key not in ended], now)
+        return self._end([key for key in keys if key in ended], WriteLockHeld, f"{holder}; try again when it has ended")
 
     # From the log
 
@@ -257,7 +272,6 @@ class Proposals:
         """Place every proposal again, unless it is already placed with the current leader in the current term."""
         raft = self._raft
         self._leader_busy = ""
-        self.write_locks.forget()
         self._leaderless_since = None if raft.leader_id else (self._leaderless_since or now)
         place = (raft.leader_id, raft.current_term)
         for keys in (self.to_forward, *(keys for _, keys in self._forwarded.values())):
@@ -315,8 +329,10 @@ class Proposals:
             return answered
         if response.reason == "leader_busy":  # the callers keep waiting
             self._leader_busy = response.text
-        if text := _REFUSALS.get(response.reason):
-            return self._end(ended, Overloaded, text)
+        if response.reason == "locked":
+            return self._locked_out(refused, response.text, now)
+        if response.reason == "overloaded":
+            return self._end(ended, Overloaded, _OVERLOADED)
         self._park(refused, now)
         return []
 

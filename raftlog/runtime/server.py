@@ -32,6 +32,7 @@ from raftlog.exceptions import (
 from raftlog.runtime import ports
 from raftlog.runtime.apply import OnApplied, StateMachineThread
 from raftlog.runtime.consensus_state import ConsensusState
+from raftlog.runtime.deferred import run
 from raftlog.runtime.event_fields import event_fields
 from raftlog.runtime.log_sync import log_sync_main
 from raftlog.runtime.monitor import Monitor
@@ -40,12 +41,12 @@ from raftlog.runtime.ports import PeerMessage
 from raftlog.runtime.reads import ReadDone
 from raftlog.runtime.threads import NodeThread, SetStatus
 from raftlog.runtime.timers import election_timer_main, step_down_timer_main
-from raftlog.runtime.write_lock import WriteLockDone
 from raftlog.storage.interface import HardStateStore, LogStore
 
 logger = logging.getLogger("raftlog.runtime")
 
-GRACE: Final = 1.0  # seconds that a blocked caller waits for its answer beyond the time limit
+DRAIN_TIMEOUT: Final = 2.0  # seconds that a stopping node waits for its holder of the write lock
+DRAIN_INTERVAL: Final = 0.005  # seconds
 
 
 class RaftServer:
@@ -163,6 +164,7 @@ class RaftServer:
         """
         deadline = self.state.monitor.monotonic() + timeout
         if not self.failed.is_set():
+            self._drain_write_lock(min(DRAIN_TIMEOUT, timeout / 3))
             self._hand_over(min(deadline, self.state.monitor.monotonic() + 2 * self._election_timeout))
         self._calls.put(None)
         self.state.stop("the node is stopping")
@@ -174,6 +176,15 @@ class RaftServer:
             wake()
         self.machine.stop()
         return [t.name for t in list(self.threads) if not t.join(deadline - self.state.monitor.monotonic())]
+
+    def _drain_write_lock(self, timeout: float) -> None:
+        """Let a holder on this host commit, because its lock would not outlast a restart. Monitor: takes it."""
+        state = self.state
+        deadline = state.monitor.monotonic() + timeout
+        run(state.call_locked(lambda raft, now: state.write_locks.stop(holders_too=False)))
+        with state.monitor:
+            while state.write_locks.claims and (now := state.monitor.monotonic()) < deadline:
+                state.role_changed.wait_until(now + DRAIN_INTERVAL)
 
     def _hand_over(self, deadline: float) -> None:
         """Transfer leadership to the best responsive voter, and wait until this node is no longer the leader."""
@@ -287,7 +298,7 @@ class RaftServer:
 
         def lose(raft: Raft, now: float) -> None:
             raft.suspect_leader(peer_id, now)
-            self.state.proposals.write_locks.node_lost(peer_id)
+            self.state.proposals.write_locks.node_lost(peer_id, now)
 
         self.state.call_locked(lose)
 
@@ -361,26 +372,17 @@ class RaftServer:
         deadline = self.state.monitor.monotonic() + timeout
         self._calls.put(lambda: self.state.read(deadline, done))
 
-    def ask_write_lock(self, key: bytes, is_schema_lock: bool, timeout: float, done: WriteLockDone) -> None:
-        """Like take_write_lock(), but without waiting. `done` is called with whether the lock was granted."""
-        self._refuse_if_stopping()
-        deadline = self.state.monitor.monotonic() + timeout
-        take = partial(self.state.write_locks.take, key, is_schema_lock, deadline, done)
-        self._calls.put(lambda: self.state.call_locked(lambda raft, now: take(now)))
-
-    def take_write_lock(self, key: bytes, *, is_schema_lock: bool, timeout: float) -> bool:
+    def claim_write_lock(self, claim: ports.Claim) -> ports.ClaimAnswer:
         """See ports.Proposer. Monitor: takes it."""
-        answer: Future[bool] = Future()
-        self.ask_write_lock(key, is_schema_lock, timeout, answer.set_result)
-        try:
-            return answer.result(timeout + GRACE)
-        except TimeoutError:
-            return False
-
-    def renew_write_lock(self, key: bytes, *, is_schema_lock: bool) -> None:
-        self._calls.put(
-            lambda: self.state.call_locked(lambda raft, now: self.state.write_locks.renew(key, is_schema_lock, now))
-        )
+        answer: Future[ports.ClaimAnswer] = Future()
+        self.state.claim_write_lock(claim, answer.set_result, lambda: True)
+        return answer.result()
 
     def release_write_lock(self, key: bytes) -> None:
-        self._calls.put(lambda: self.state.call_locked(lambda raft, now: self.state.write_locks.release(key)))
+        self.state.release_write_lock(key)
+
+    def draw_keys(self, draw: ports.Draw, timeout: float) -> ports.DrawnKeys | None:
+        """See ports.Proposer. Monitor: takes it."""
+        answer: Future[ports.DrawnKeys | None] = Future()
+        self.state.draw_keys(draw, timeout, answer.set_result)
+        return answer.result()

@@ -1,152 +1,234 @@
-"""The requesting side of the cluster's write lock. The leader's side is in write_lock_queue.py.
+"""A node's claims to the cluster's write lock, on behalf of its callers. The leader's side is in write_lock_queue.py.
 
-A request is resent to the leader until it is answered, so lost messages and leader changes need no special handling. It
-succeeds once the lock is granted *and* this node has applied everything that was in the leader's log at that time, so
-that the caller starts from the newest state. Otherwise it fails at its deadline, or earlier if there is no leader,
-unless it is for the schema lock.
+The node reports all its claims to the leader, which answers with the holder. Both messages state facts instead of
+changes, so lost messages and leader changes need no special handling.
 
-Monitor: held, in every method.
+A caller has the lock once it is granted *and* this node has applied the rows that were in the leader's log at that
+time. The caller then renews it. A renewal also resumes a lock that has lapsed, if nobody else has used the lock since.
+
+Monitor: held, in every method. Methods return the calls to run outside the monitor instead of making them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from math import inf
 from typing import Final
 
+from msgspec.structs import replace
+
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
 from raftlog.runtime.deferred import DeferredCalls
-from raftlog.runtime.ports import WriteLockGranted, WriteLockReleased, WriteLockRequest
-from raftlog.runtime.write_lock_queue import Holder, WriteLockQueue
+from raftlog.runtime.ports import Claim, ClaimAnswer, ClaimsReport, ClaimStatus, Outcome, WriteLockHolder
+from raftlog.runtime.visibility import changes_no_rows
+from raftlog.runtime.write_lock_queue import LEASE, WriteLockQueue
 
-REPEAT: Final = 0.5  # seconds after which a request without an answer is sent again
+REPORT_INTERVAL: Final = 0.25  # seconds
+CONFIRMED_FOR: Final = LEASE / 2  # seconds for which the leader's answer is enough for a renewal
+STOPPING: Final = ClaimAnswer(ClaimStatus.STOPPING)
 
-# Called outside the monitor: whether the write lock was granted.
-WriteLockDone = Callable[[bool], None]
+ClaimDone = Callable[[ClaimAnswer], None]
 
 
 @dataclass(slots=True)
-class _Asked:
-    """A pending request."""
+class _Claimed:
+    """One caller's claim. All times are this node's."""
 
-    is_schema_lock: bool
-    deadline: float
-    done: WriteLockDone
-    # This node must have applied this entry before the caller is answered. 0: the lock is not granted yet.
+    claim: Claim
+    # Whether the caller is working, although it does not renew its lock. It must not block.
+    is_busy: Callable[[], bool]
+    # When the claim was made or granted. Answers to earlier reports say nothing about it.
+    since: float
+    # Receives the answer, or None if the caller has it and holds the lock.
+    done: ClaimDone | None = None
+    # When the caller stops waiting for another holder, and how long it waits for anything else.
+    locked_at: float = inf
+    patience: float = 0.0
+    # When the claim ends: the caller's patience runs out, or it has not renewed its lock.
+    deadline: float = inf
+    # The entry to apply before the caller has the lock, or 0 if the leader has not granted it.
     index: int = 0
-    repeat_at: float = 0.0  # when to ask again. Changes: _ask()
+    # When the last report was sent that the leader answered with this claim as the holder.
+    confirmed_at: float = -inf
+    # The description of another holder, if the leader has named one.
+    blocker: str = ""
+    is_lost: bool = False
 
 
 class WriteLocks:
-    """The requests of this node's callers to the leader, which may be this node itself."""
+    """The claims of this node's callers. The leader may be this node itself."""
 
     def __init__(self, raft: Raft, queue: WriteLockQueue) -> None:
         self._raft = raft
         self._queue = queue
-        # Key of a transaction that waits for the lock -> its request, from take() until its answer or release().
-        self.asked: dict[bytes, _Asked] = {}
-        # Messages for the present leader, until take_messages(). A change of leadership drops them.
-        self.to_send: list[WriteLockRequest | WriteLockReleased] = []
+        self.claims: dict[bytes, _Claimed] = {}  # by key, in the order in which they were made
+        # When the next report is due. It is -inf after a change.
+        self.report_at = inf
+        # On the leader: when each node sent its last report, and the nodes that are owed an answer.
+        self._reported_at: dict[str, float] = {}
+        self._to_answer: set[str] = set()
+        # The answer to new claims, and whether renewals get it too. Changes: stop().
+        self._refusal: ClaimAnswer | None = None
+        self._refuses_holders = False
+
+    @property
+    def is_idle(self) -> bool:
+        return not self.claims and self.report_at == inf and not self._to_answer and self._queue.is_idle
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a caller waits for entries to be applied."""
+        return any(each.index and each.done for each in self.claims.values())
 
     # From callers
 
-    def take(self, key: bytes, is_schema_lock: bool, deadline: float, done: WriteLockDone, now: float) -> None:
-        asked = self.asked[key] = _Asked(is_schema_lock, deadline, done)
-        self._ask(key, asked, now)
-
-    def renew(self, key: bytes, is_schema_lock: bool, now: float) -> None:
-        self._request(key, is_schema_lock, True, now)
+    def claim(self, claim: Claim, done: ClaimDone, is_busy: Callable[[], bool], now: float) -> DeferredCalls:
+        """Ask for the lock or, if the claim has been granted, renew it."""
+        if self._refusal is not None and (self._refuses_holders or not claim.granted_at):
+            return [(done, self._refusal)]
+        claimed = self.claims.get(claim.key)
+        if claimed is None:
+            claimed = self.claims[claim.key] = _Claimed(claim, is_busy, now)
+            self.report_at = -inf
+        claimed.done, claimed.is_busy, claimed.patience = done, is_busy, claim.patience
+        claimed.locked_at, claimed.deadline = now + claim.timeout, now + claim.patience
+        return []
 
     def release(self, key: bytes) -> None:
-        self.asked.pop(key, None)
-        raft = self._raft
-        if raft.role is Role.LEADER:
-            self._queue.release(key)
-        elif raft.leader_id:
-            self.to_send.append(WriteLockReleased(raft.current_term, raft.node_id, raft.leader_id, key))
+        if self.claims.pop(key, None) is not None:
+            self.report_at = -inf
 
-    def _ask(self, key: bytes, asked: _Asked, now: float) -> None:
-        asked.repeat_at = now + REPEAT
-        self._request(key, asked.is_schema_lock, False, now)
-
-    def _request(self, key: bytes, is_schema_lock: bool, is_renewal: bool, now: float) -> None:
-        raft = self._raft
-        if raft.role is Role.LEADER:
-            has_it = self._queue.ask(key, raft.node_id, is_schema_lock=is_schema_lock, is_renewal=is_renewal, now=now)
-            if has_it and self._queue.holder is not None:
-                self.granted(key, self._queue.holder.index)
-        elif raft.leader_id:
-            self.to_send.append(
-                WriteLockRequest(raft.current_term, raft.node_id, raft.leader_id, key, is_schema_lock, is_renewal)
-            )
-
-    # From the leader, and from peers
-
-    def receive(self, message: WriteLockRequest | WriteLockReleased, now: float) -> WriteLockGranted | None:
-        """Handle a peer's message on the leader. Returns the grant if the sender already holds the lock."""
-        if self._raft.role is not Role.LEADER:
-            return None
-        if isinstance(message, WriteLockReleased):
-            self._queue.release(message.key)
-            return None
-        has_it = self._queue.ask(
-            message.key, message.sender, is_schema_lock=message.is_schema_lock, is_renewal=message.is_renewal, now=now
-        )
-        return self.grant_message(self._queue.holder) if has_it and self._queue.holder is not None else None
-
-    def grant_message(self, holder: Holder) -> WriteLockGranted:
-        raft = self._raft
-        return WriteLockGranted(raft.current_term, raft.node_id, holder.node_id, holder.key, holder.index)
-
-    def granted(self, key: bytes, index: int) -> None:
-        """Record a grant to a local caller, which is notified once this node has applied `index`."""
-        asked = self.asked.get(key)
-        # If there is no request, this is a duplicate grant, or the caller gave up and its release is in flight.
-        if asked is not None:
-            asked.index = index
-
-    def take_messages(self, peer: str) -> list[WriteLockRequest | WriteLockReleased]:
-        """The messages to send to `peer` now."""
-        if not self.to_send:
-            return []
-        messages = [message for message in self.to_send if message.recipient == peer]
-        self.to_send = [message for message in self.to_send if message.recipient != peer]
-        return messages
+    def applied(self, outcomes: Iterable[Outcome]) -> None:
+        """Forget the claims whose entries have been applied. The leader ended their locks when it appended those."""
+        for outcome in outcomes:
+            claimed = self.claims.get(outcome.key)
+            if claimed is not None and claimed.done is None:
+                del self.claims[outcome.key]
 
     def leadership_changed(self, now: float) -> None:
-        """Send every pending request to the new leader, regardless of what the old one granted."""
-        self.to_send.clear()
-        for key, asked in self.asked.items():
-            asked.index = 0
-            self._ask(key, asked, now)
+        """Report to the new leader, even without a claim. A grant that no caller has heard of is void."""
+        self._reported_at.clear()
+        self._to_answer.clear()
+        self.report_at = -inf
+        for claimed in self.claims.values():
+            claimed.index, claimed.blocker = 0, ""
+
+    # Between nodes
+
+    def take_report(self, peer: str, now: float) -> list[ClaimsReport]:
+        """Return the report to send to `peer` now, if one is due."""
+        raft = self._raft
+        if self.report_at > now or peer != raft.leader_id:
+            return []
+        self.report_at = now + REPORT_INTERVAL if self.claims else inf
+        return [ClaimsReport(raft.current_term, raft.node_id, peer, [each.claim for each in self.claims.values()], now)]
+
+    def receive_report(self, report: ClaimsReport, now: float) -> None:
+        if self._raft.role is not Role.LEADER or report.term != self._raft.current_term:
+            return
+        self._queue.report(report.sender, report.claims, self._is_intact, now)
+        self._reported_at[report.sender] = report.sent_at
+        if report.claims:
+            self._to_answer.add(report.sender)
+
+    def _is_intact(self, claim: Claim) -> bool:
+        """A schema lock has entries of its own, and each of those is rejected if others have written before it."""
+        log = self._raft.log
+        return claim.is_schema_lock or changes_no_rows(log, claim.granted_at, log.last_index)
+
+    def report_to_itself(self, now: float) -> None:
+        for report in self.take_report(self._raft.node_id, now):
+            self.receive_report(report, now)
+
+    def grant(self, now: float) -> list[WriteLockHolder]:
+        """On the leader: grant the lock if it is free, and return the answers that other nodes are owed."""
+        raft = self._raft
+        if (granted := self._queue.grant(raft.log.last_index, now)) is not None:
+            self._to_answer.add(granted.node_id)
+            raft.expect_commit(granted.node_id, granted.index)  # the holder begins once its host has applied that
+        key, index, description = b"", 0, ""
+        if self._to_answer and (holder := self._queue.holder) is not None:
+            key, index, description = holder.claim.key, holder.index, holder.describe(now)
+        answers = [
+            WriteLockHolder(raft.current_term, raft.node_id, node_id, key, index, description, sent_at)
+            for node_id, sent_at in self._reported_at.items()
+            if node_id in self._to_answer
+        ]
+        self._to_answer.clear()
+        for answer in answers:
+            if answer.recipient == raft.node_id:
+                self.receive_holder(answer, now)
+        return [answer for answer in answers if answer.recipient != raft.node_id]
+
+    def receive_holder(self, holder: WriteLockHolder, now: float) -> None:
+        if holder.term != self._raft.current_term:
+            return
+        for key, claimed in self.claims.items():
+            if key == holder.key:
+                if not claimed.index and not claimed.claim.granted_at:
+                    claimed.deadline = max(claimed.locked_at, now + claimed.patience)
+                claimed.index, claimed.blocker = holder.index, ""
+                claimed.confirmed_at = max(claimed.confirmed_at, holder.sent_at)
+            elif holder.sent_at < claimed.since:
+                continue
+            elif claimed.claim.granted_at:
+                claimed.is_lost, claimed.blocker = True, holder.description
+            elif holder.key:
+                claimed.index, claimed.blocker, claimed.deadline = 0, holder.description, now + claimed.patience
 
     # Completion
 
     def take_ready(self, now: float) -> DeferredCalls:
-        """Notify the callers that hold the lock or have timed out, and resend the other requests."""
+        """Answer the callers whose wait is over, and end the locks that nobody renews."""
         ready: DeferredCalls = []
-        for key, asked in list(self.asked.items()):
-            if asked.index and asked.index <= self._raft.last_applied:
-                del self.asked[key]
-                ready.append((asked.done, True))
-            elif asked.deadline <= now or (
-                asked.repeat_at <= now and not self._raft.leader_id and not asked.is_schema_lock
-            ):
-                # Without a leader there is no write lock. The proposal itself waits for the next leader.
-                self.release(key)
-                ready.append((asked.done, False))
-            elif asked.repeat_at <= now:
-                self._ask(key, asked, now)
+        for key, claimed in list(self.claims.items()):
+            if claimed.done is None:
+                if claimed.deadline <= now and claimed.is_busy():
+                    claimed.deadline = now + LEASE
+                if claimed.deadline <= now or claimed.is_lost:
+                    self.release(key)
+            elif (answer := self._answer_for(claimed, now)) is not None:
+                ready.append((claimed.done, answer))
+                claimed.done, claimed.deadline = None, now + LEASE
+                if answer.status is not ClaimStatus.HELD:
+                    self.release(key)
+                elif not claimed.claim.granted_at:
+                    claimed.claim, claimed.since = replace(claimed.claim, granted_at=answer.index), now
         return ready
+
+    def _answer_for(self, claimed: _Claimed, now: float) -> ClaimAnswer | None:
+        raft, granted_at = self._raft, claimed.claim.granted_at
+        if claimed.is_lost:
+            return ClaimAnswer(ClaimStatus.LOST, reason=claimed.blocker)
+        is_visible = 0 < claimed.index <= raft.commit_index and changes_no_rows(
+            raft.log, raft.last_applied, claimed.index
+        )
+        if (granted_at or is_visible) and now < claimed.confirmed_at + CONFIRMED_FOR:
+            return ClaimAnswer(ClaimStatus.HELD, granted_at or claimed.index)
+        if claimed.blocker and claimed.locked_at <= now:
+            return ClaimAnswer(ClaimStatus.LOCKED, reason=claimed.blocker)
+        if claimed.deadline > now:
+            return None
+        is_behind = claimed.index > raft.last_applied and not granted_at
+        reason = f"this host has not applied entry {claimed.index} yet" if is_behind else "no leader has answered"
+        return ClaimAnswer(ClaimStatus.UNAVAILABLE, reason=f"{reason} after {claimed.patience:g} s")
 
     @property
     def next_deadline(self) -> float:
-        return min((min(asked.deadline, asked.repeat_at) for asked in self.asked.values()), default=inf)
+        """When a report or take_ready() is due. A report after a change is sent without a timer."""
+        deadline = self.report_at if self._raft.leader_id and self.report_at > -inf else inf
+        for each in self.claims.values():
+            deadline = min(deadline, each.deadline, each.locked_at if each.blocker and each.done else inf)
+        return deadline
 
-    def end_all(self) -> DeferredCalls:
-        """Fail every pending request, because the node is shutting down or has stopped serving."""
-        ended: DeferredCalls = [(asked.done, False) for asked in self.asked.values()]
-        self.asked.clear()
+    def stop(self, refusal: ClaimAnswer = STOPPING, *, holders_too: bool = True) -> DeferredCalls:
+        """Answer `refusal` from now on, because the node is shutting down or has stopped serving."""
+        self._refusal, self._refuses_holders = refusal, holders_too
+        ended: DeferredCalls = []
+        for key, claimed in list(self.claims.items()):
+            if holders_too or not claimed.claim.granted_at:
+                self.release(key)
+                ended += [(claimed.done, refusal)] if claimed.done else []
         return ended

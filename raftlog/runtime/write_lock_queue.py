@@ -1,15 +1,12 @@
 """The leader's side of the cluster's write lock (rule: cluster's write lock).
 
-The leader holds back other data entries, so that none enters the log between the state that the holder has seen and the
-holder's own entry. It serves requests in order, and holds back a limited number of entries for a limited time. The lock
-ends when the holder's entry is appended, it is released, the holder disconnects, its lease expires or leadership
-changes.
+Each node reports all claims of its callers, whenever they change and at short intervals. The leader grants them in the
+order of their arrival, and holds back other entries that change rows, so that none enters the log between the state
+that the holder has seen and the holder's own entry. The lock ends when that entry is appended, or when its node stops
+reporting the claim. There is no other time limit, except for a claim that yields.
 
-The lock is advisory. Every entry is still certified, so a mistake here can cause a conflict but never a wrong result.
-
-A *schema lock* is the write lock of a schema change. It also holds back commands, and covers everything that its
-session proposes, so it ends with a release or with its lease instead of with an entry. The leader rejects entries that
-a schema lock holds back for too long, whereas an ordinary write lock ends before that happens.
+The queue exists only in the leader's memory. A new leader waits briefly for a report from each node, so that a holder
+keeps its lock. Every entry is still certified, so a mistake here can cause a conflict but never a wrong result.
 
 The current time is passed as an argument. Monitor: held, in every method.
 """
@@ -17,42 +14,41 @@ The current time is passed as an argument. Monitor: held, in every method.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from math import inf
 from typing import Final, NamedTuple
 
-from raftlog.consensus.entries import COMMAND, KEY, SCHEMA, TRANSACTION
+from raftlog.consensus.entries import COMMAND, KEY, RESERVE
+from raftlog.runtime.ports import Claim
+from raftlog.runtime.visibility import CHANGE_ROWS
 
-LEASE: Final = 3.0  # seconds that a write lock lasts without a renewal
-REPEATED_WITHIN: Final = 3.0  # seconds after which a request is forgotten unless it is repeated
-# Seconds that an ordinary write lock may hold back an entry. If other requests wait, it lasts at most twice that.
-HOLD_LIMIT: Final = 5.0
-SCHEMA_LOCK_HOLD_LIMIT: Final = 8.0  # the same for a schema lock; below the proposal timeout, so callers learn why
-MAX_WAITING: Final = 4_096  # requests that wait
-SERVED: Final = 64  # keys that are remembered after they had the lock
+LEASE: Final = 3.0  # seconds that a claim lasts without a report
+RECONNECT_WITHIN: Final = 1.0  # the same, for a holder whose node has disconnected
+YIELD_AFTER: Final = 5.0  # seconds for which a claim that yields may keep others waiting
+HOLD_LIMIT: Final = 0.5  # seconds after which an entry that is held back is refused, so that its caller can queue
+ENDED: Final = 64  # keys that are remembered after their entry has ended the lock
 MAX_HELD: Final = 4_096  # payloads held back
 MAX_HELD_BYTES: Final = 64 << 20
 
 _SESSION: Final = slice(KEY.start, KEY.start + 16)
 
 
-class Holder(NamedTuple):
-    """The transaction `key` of `node_id` has the write lock. It was granted when the log ended at `index`."""
+@dataclass(slots=True)
+class Queued:
+    """A claim of a caller on `node_id`, which has waited for the lock or held it `since` then."""
 
-    key: bytes
+    claim: Claim
     node_id: str
-    is_schema_lock: bool
-    index: int  # type: ignore[assignment]  # hides tuple.index
-    granted_at: float
+    since: float
     lease_until: float
+    # For the holder: the end of the log when the lock was granted, and when it must yield to those who wait.
+    index: int = 0
+    yields_at: float = inf
 
-
-class Waiting(NamedTuple):
-    """A request that is waiting for the write lock. `asked_at` is when it was last received."""
-
-    node_id: str
-    is_schema_lock: bool
-    asked_at: float
+    def describe(self, now: float) -> str:
+        purpose = " for a schema change" if self.claim.is_schema_lock else ""
+        return f"{self.claim.owner} (node {self.node_id}) has held the write lock{purpose} for {now - self.since:.1f} s"
 
 
 class HeldBack(NamedTuple):
@@ -65,81 +61,94 @@ class HeldBack(NamedTuple):
 
 
 class WriteLockQueue:
-    """The holder, the requests that wait for the write lock, and the payloads that are held back."""
+    """The holder, the claims that wait for the write lock, and the payloads that are held back."""
 
     def __init__(self) -> None:
-        # None: the write lock is free. grant() sets it, and ask() renews its lease.
-        # release(), appended(), node_lost(), forget() and expire() end it.
-        self.holder: Holder | None = None
-        self.waiting: dict[bytes, Waiting] = {}  # in the order in which they are served
-        self.held_back: deque[HeldBack] = deque()  # oldest first. Changes: hold(), taken(), forget()
+        self.holder: Queued | None = None  # None: the write lock is free
+        self.waiting: dict[bytes, Queued] = {}  # by key, in the order in which they are served
+        self.held_back: deque[HeldBack] = deque()  # oldest first
         # The number and the bytes of all payloads in `held_back`.
         self._held_count = 0
         self._held_bytes = 0
-        # The newest holders that release() has ended. Their repeated requests and renewals are not new requests.
-        self._served: deque[bytes] = deque(maxlen=SERVED)
+        # The key of the last holder in this term, if any. Only that claim may resume a lock that has lapsed.
+        self._last_key = b""
+        # Claims that are over, although their nodes may still report them.
+        self._ended: deque[bytes] = deque(maxlen=ENDED)
+        # The nodes whose first report a new leader waits for, and until when.
+        self._awaited: set[str] = set()
+        self._awaited_until = inf
 
     @property
     def is_idle(self) -> bool:
-        return self.holder is None and not self.waiting and not self.held_back
+        return not (self.holder or self.waiting or self.held_back or self._awaited)
 
-    # Requests
+    @property
+    def is_closed(self) -> bool:
+        """Whether some payloads have to wait."""
+        return self.holder is not None or bool(self._awaited)
 
-    def ask(self, key: bytes, node_id: str, *, is_schema_lock: bool, is_renewal: bool, now: float) -> bool:
-        """Handle a new or repeated request or a renewal. Returns True if the grant to `key` must be resent."""
-        holder = self.holder
-        if holder is not None and holder.key == key:
-            self.holder = holder._replace(lease_until=now + LEASE)
-            return not is_renewal
-        if key in self.waiting:
-            self.waiting[key] = self.waiting[key]._replace(asked_at=now)
-        elif key in self._served:
-            return False
-        elif is_renewal:
-            if is_schema_lock:  # an earlier leader has granted it, so it goes first
-                self.waiting = {key: Waiting(node_id, is_schema_lock, now), **self.waiting}
-        elif len(self.waiting) < MAX_WAITING:
-            self.waiting[key] = Waiting(node_id, is_schema_lock, now)
-        return False
-
-    def release(self, key: bytes) -> None:
-        self.waiting.pop(key, None)
-        if self.holder is not None and self.holder.key == key:
-            self._served.append(key)
-            self.holder = None
-
-    def node_lost(self, node_id: str) -> None:
-        """Drop the lock and the requests of a node that has disconnected."""
-        if self.holder is not None and self.holder.node_id == node_id:
-            self.holder = None
-        self.waiting = {key: waiting for key, waiting in self.waiting.items() if waiting.node_id != node_id}
-
-    def forget(self) -> None:
-        """Reset after a leadership change. Nodes resend their requests and the entries that were held back."""
-        self.holder = None
+    def start_over(self, awaited: Iterable[str] = (), until: float = inf) -> None:
+        """Reset after a leadership change. Nodes resend their claims and the entries that were held back."""
+        self.holder, self._last_key = None, b""
         self.waiting.clear()
         self.held_back.clear()
+        self._ended.clear()
         self._held_count = self._held_bytes = 0
+        self._awaited, self._awaited_until = set(awaited), until
 
-    def grant(self, last_index: int, now: float) -> Holder | None:
-        """Give the lock to the next request, at the log's `last_index`. None: the lock is taken, or nobody waits."""
-        if self.holder is not None or not self.waiting:
+    # Claims
+
+    def report(self, node_id: str, claims: Iterable[Claim], is_intact: Callable[[Claim], bool], now: float) -> None:
+        """Replace a node's claims. `is_intact` tells whether nobody has written since a claim was granted."""
+        self._awaited.discard(node_id)
+        listed = {claim.key: claim for claim in claims if claim.key not in self._ended}
+        holder = self.holder
+        if holder is not None and holder.node_id == node_id:
+            if listed.pop(holder.claim.key, None) is None:
+                self.holder = None
+            holder.lease_until = now + LEASE
+        for key in [key for key, each in self.waiting.items() if each.node_id == node_id and key not in listed]:
+            del self.waiting[key]
+        for key, claim in listed.items():
+            if not claim.granted_at:
+                self.waiting.setdefault(key, Queued(claim, node_id, now, 0.0)).lease_until = now + LEASE
+            elif self.holder is None and self._last_key in (b"", key) and is_intact(claim):
+                self.holder, self._last_key = Queued(claim, node_id, now, now + LEASE, claim.granted_at), key
+
+    def node_lost(self, node_id: str, now: float) -> None:
+        """Drop the waiting claims of a node that has disconnected, and shorten its holder's lease."""
+        self._awaited.discard(node_id)
+        if self.holder is not None and self.holder.node_id == node_id:
+            self.holder.lease_until = min(self.holder.lease_until, now + RECONNECT_WITHIN)
+        self.waiting = {key: each for key, each in self.waiting.items() if each.node_id != node_id}
+
+    def grant(self, last_index: int, now: float) -> Queued | None:
+        """Give the lock to the next claim, at the log's `last_index`. None: the lock is taken, or nobody waits."""
+        if self.is_closed or not self.waiting:
             return None
-        key = next(iter(self.waiting))
-        node_id, is_schema_lock, _ = self.waiting.pop(key)
-        self.holder = Holder(key, node_id, is_schema_lock, last_index, now, now + LEASE)
-        return self.holder
+        self._last_key = next(iter(self.waiting))
+        holder = self.holder = self.waiting.pop(self._last_key)
+        holder.since, holder.index = now, last_index
+        return holder
+
+    def _end(self) -> None:
+        assert self.holder is not None
+        self._ended.append(self.holder.claim.key)
+        self.holder = None
 
     # Payloads that are held back
 
     def holds_back(self, payload: bytes) -> bool:
         """Whether this payload has to wait until the write lock ends."""
-        holder = self.holder
-        if holder is None:
+        kind = payload[0]
+        if not self.is_closed or (kind not in CHANGE_ROWS and kind != RESERVE):
             return False
-        if holder.is_schema_lock:
-            return payload[0] in (TRANSACTION, SCHEMA, COMMAND) and payload[_SESSION] != holder.key[:16]
-        return payload[0] in (TRANSACTION, SCHEMA) and payload[KEY] != holder.key
+        if self.holder is None:
+            return True
+        claim = self.holder.claim
+        if claim.is_schema_lock or kind == RESERVE:
+            return payload[_SESSION] != claim.key[:16]
+        return payload[KEY] != claim.key and not (claim.yields and kind == COMMAND)
 
     def has_room(self, payloads: Iterable[bytes]) -> bool:
         sizes = [len(payload) for payload in payloads]
@@ -150,17 +159,19 @@ class WriteLockQueue:
         self._count(payloads, 1)
 
     def appended(self, payloads: Iterable[bytes]) -> None:
-        """Record that these payloads are in the log. An ordinary write lock ends with its holder's entry."""
+        """Record that these payloads are in the log. The lock ends with its holder's entry."""
         holder = self.holder
-        if holder is not None and not holder.is_schema_lock and any(payload[KEY] == holder.key for payload in payloads):
-            self.release(holder.key)
+        if holder is not None and any(payload[KEY] == holder.claim.key for payload in payloads):
+            self._end()
 
-    def next_held_back(self) -> HeldBack | None:
-        """Return the payloads to append next, or None if there are none or the lock is held. Then call taken()."""
-        return self.held_back[0] if self.held_back and self.holder is None else None
+    def take_released(self) -> HeldBack | None:
+        """Remove and return the payloads to append next, or None if there are none or they must go on waiting."""
+        return self._take() if self.held_back and not self.is_closed else None
 
-    def taken(self) -> None:
-        self._count(self.held_back.popleft().payloads, -1)
+    def _take(self) -> HeldBack:
+        taken = self.held_back.popleft()
+        self._count(taken.payloads, -1)
+        return taken
 
     def _count(self, payloads: list[bytes], sign: int) -> None:
         self._held_count += sign * len(payloads)
@@ -170,36 +181,30 @@ class WriteLockQueue:
 
     @property
     def deadline(self) -> float:
-        """When expire() has something to do."""
+        """When expire() has something to do. A waiting claim that has expired does no harm until it is next."""
         holder = self.holder
-        deadlines = [waiting.asked_at + REPEATED_WITHIN for waiting in self.waiting.values()]
-        if holder is not None:
-            deadlines.append(holder.lease_until)
-            if self.held_back:
-                deadlines.append(
-                    self.held_back[0].since + (SCHEMA_LOCK_HOLD_LIMIT if holder.is_schema_lock else HOLD_LIMIT)
-                )
-            if self.waiting and not holder.is_schema_lock:
-                deadlines.append(holder.granted_at + 2 * HOLD_LIMIT)
-        return min(deadlines, default=inf)
+        deadline = self._awaited_until if self._awaited else inf
+        if holder is None:
+            return deadline
+        refuses_at = self.held_back[0].since + HOLD_LIMIT if self.held_back else inf
+        return min(deadline, holder.lease_until, holder.yields_at, refuses_at)
 
     def expire(self, now: float) -> list[HeldBack]:
-        """End expired locks and requests, and return the payloads that a schema lock has blocked for too long."""
-        lost = [key for key, waiting in self.waiting.items() if waiting.asked_at + REPEATED_WITHIN <= now]
-        for key in lost:
-            del self.waiting[key]
+        """End expired claims, and return the payloads that have been held back for too long."""
+        if now >= self._awaited_until:
+            self._awaited.clear()
+        while self.waiting and next(iter(self.waiting.values())).lease_until <= now:
+            del self.waiting[next(iter(self.waiting))]
         holder = self.holder
         if holder is None:
             return []
-        if not holder.is_schema_lock:
-            held_too_long = bool(self.held_back) and self.held_back[0].since + HOLD_LIMIT <= now
-            if held_too_long or (self.waiting and holder.granted_at + 2 * HOLD_LIMIT <= now):
-                self.holder = None
-        refused: list[HeldBack] = []
-        if holder.lease_until <= now:
+        if holder.claim.yields and (self.waiting or self.held_back):
+            holder.yields_at = min(holder.yields_at, now + YIELD_AFTER)
+        if holder.yields_at <= now:
+            self._end()
+        elif holder.lease_until <= now:
             self.holder = None
-        elif holder.is_schema_lock:
-            while self.held_back and self.held_back[0].since + SCHEMA_LOCK_HOLD_LIMIT <= now:
-                refused.append(self.held_back[0])
-                self.taken()
+        refused: list[HeldBack] = []
+        while self.holder and self.held_back and self.held_back[0].since + HOLD_LIMIT <= now:
+            refused.append(self._take())
         return refused

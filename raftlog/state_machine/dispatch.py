@@ -130,7 +130,7 @@ class Dispatcher:
     def _adopt_cluster(self, entry: Entry) -> None:
         """Store the cluster id from the first configuration entry in the database.
 
-        The id changes only when a new cluster continues this one's log, which invalidates all reserved keys.
+        The id changes only when a new cluster continues this one's log.
         """
         run = self._run
         try:
@@ -143,7 +143,6 @@ class Dispatcher:
                 raise ApplyStopped(
                     f"entry {entry.index} belongs to cluster {new}, but the database to {known}. {REBUILD_ADVICE}"
                 )
-            self._database.transactions.void_reserved_keys(entry.index)
             run.feed_begins(entry.index)
         run.applied = msgspec.structs.replace(run.applied, cluster_id=new)
 

@@ -73,9 +73,6 @@ class TransactionPort:
         """Return the row and table versions for the apply metadata after the last entry, `index`, or None."""
         return None
 
-    def void_reserved_keys(self, index: int) -> None:
-        """Invalidate all reserved keys, because entry `index` starts a new cluster."""
-
     def take_effects(self) -> tuple[bytes, list[Group]]:
         """Return and clear the last entry's running_hash.encode_differences() and its changes for the feed."""
         return b"", []

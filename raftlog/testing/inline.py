@@ -27,7 +27,7 @@ from raftlog.client.transaction_log import InlineLog
 from raftlog.consensus.entries import COMMAND, KEY, OPEN_SESSION
 from raftlog.exceptions import NotProposed, OutcomeUnknown
 from raftlog.runtime import clock
-from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome
+from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Claim, ClaimAnswer, ClaimStatus, Draw, DrawnKeys, Outcome
 from raftlog.state_machine.batch import Entry, Run, after_commit
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.commands.call import find_command
@@ -182,11 +182,11 @@ class Inline:
     def find(self, key: bytes) -> Outcome | None:
         return self._results.get(key)
 
-    def take_write_lock(self, key: bytes, *, is_schema_lock: bool, timeout: float) -> bool:
-        return True  # nothing competes for the lock in a test
+    def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
+        return ClaimAnswer(ClaimStatus.HELD, self._last_index or 1)  # nothing competes for the lock in a test
 
-    def renew_write_lock(self, key: bytes, *, is_schema_lock: bool) -> None:
-        """Do nothing, because nothing competes for the lock in a test."""
+    def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys:
+        return DrawnKeys(draw.counter + 1, TERM)
 
     def release_write_lock(self, key: bytes) -> None:
         """Do nothing, because nothing competes for the lock in a test."""

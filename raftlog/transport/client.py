@@ -32,7 +32,18 @@ from raftlog.exceptions import FrameRefused, NodeUnavailable, Overloaded, Payloa
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock, forks
 from raftlog.runtime.backoff import Backoff
-from raftlog.runtime.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome, not_proposed
+from raftlog.runtime.ports import (
+    NOT_PROPOSED,
+    REFUSED,
+    UNKNOWN,
+    Claim,
+    ClaimAnswer,
+    Done,
+    Draw,
+    DrawnKeys,
+    Outcome,
+    not_proposed,
+)
 from raftlog.transport.client_messages import (
     CLIENT_CODEC,
     MAX_WAITING_PROPOSALS,
@@ -206,13 +217,16 @@ class NodeClient:
         if sends_itself:
             self._send_waiting()
 
-    def take_write_lock(self, key: bytes, *, is_schema_lock: bool, timeout: float) -> bool:
+    def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
         """See ports.Proposer. Raises RequestFailed too."""
-        arguments = {"key": key, "schema_lock": is_schema_lock, "timeout": timeout}
-        return bool(self.request("take_write_lock", arguments, timeout + GRACE))
+        name = "renew_write_lock" if claim.granted_at else "take_write_lock"
+        answer = self.request(name, {"claim": claim}, claim.timeout + 2 * claim.patience + GRACE)
+        return msgspec.convert(answer, ClaimAnswer)
 
-    def renew_write_lock(self, key: bytes, *, is_schema_lock: bool) -> None:
-        self.tell("renew_write_lock", {"key": key, "schema_lock": is_schema_lock})
+    def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys | None:
+        """See ports.Proposer. Raises RequestFailed too."""
+        answer = self.request("draw_keys", {"draw": draw, "timeout": timeout}, timeout + GRACE)
+        return None if answer is None else msgspec.convert(answer, DrawnKeys)
 
     def release_write_lock(self, key: bytes) -> None:
         self.tell("release_write_lock", {"key": key})

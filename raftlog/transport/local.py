@@ -10,6 +10,7 @@ import logging
 import os
 import socket
 import stat
+import struct
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -80,6 +81,8 @@ class LocalConnection:
         self._inbound = inbound
         self._socket: MessageSocket[ClientMessage] = MessageSocket(sock, SEND_TIMEOUT)
         self.service = ClientService(inbound, REMOTE, self._flush, self._refuse)
+        with suppress(AttributeError, OSError):  # only Linux has SO_PEERCRED
+            self.service.pid = struct.unpack("3i", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
 
     def open(self) -> None:
         """Authenticate the client and start its service thread."""

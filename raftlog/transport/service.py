@@ -39,7 +39,7 @@ from raftlog.transport.refusals import Refusals
 logger = logging.getLogger("raftlog.transport")
 
 MAX_REQUESTS: Final = 64  # unanswered requests per client
-# These are accepted beyond MAX_REQUESTS, because a client ignores their answers and so would never retry them.
+# These are accepted beyond MAX_REQUESTS, because the holder of a lock must not queue behind those who wait for it.
 NEVER_REFUSED: Final = ("renew_write_lock", "release_write_lock")
 REQUEST_THREADS: Final = 4
 MAX_TIMEOUT: Final = 86_400.0  # the longest timeout of a proposal, in seconds
@@ -158,6 +158,7 @@ class ClientService(Outbox):
         super().__init__(2 * (inbound.max_waiting_proposals + MAX_REQUESTS), flush, refuse)
         self.inbound = inbound
         self._name = name
+        self.pid = 0  # the client's process, if it is on this host
         self._proposals = self._requests = 0  # received; only the service thread changes these
         self._proposals_ended = self._requests_ended = 0  # answered; only take() changes these
 

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import sqlite3
-from contextlib import nullcontext
 
 from django.db import connections
 from django.db.backends.sqlite3._functions import register
 
 from raftlog.backends.sqlite3.applier import TransactionApplier
-from raftlog.client.key_blocks import KeyBlocks
 from raftlog.client.node_log import use_log
+from raftlog.runtime.ports import DrawnKeys
 from raftlog.state_machine.transactions.certify import ApplyResult
-from raftlog.state_machine.transactions.write_set import reservation
 from tests.backends.conftest import contents
 
 
@@ -21,11 +19,11 @@ class Host:
     connection."""
 
     holds_write_lock = False
+    timeout = 10.0
 
     def __init__(self, cluster: Cluster, name: str, path, **options) -> None:
         self.cluster = cluster
         self.name = name
-        self.key_blocks = KeyBlocks()
         use_log(name, self)
         options = {"init_command": "PRAGMA synchronous = OFF", **options}
         connections.databases[name] = {**connections.databases["default"], "NAME": str(path), "OPTIONS": options}
@@ -38,25 +36,22 @@ class Host:
         self.applier.make_tables()
         self.apply_results: list[ApplyResult] = []  # of the entries that this host has applied; catch_up() adds to them
 
-    def commit(self, write_set, body, applier) -> ApplyResult:
+    def commit(self, write_set, body, applier, lock) -> ApplyResult:
         self.cluster.entries.append(body)
         return self.catch_up()
 
-    def cluster_write_lock(self, timeout, *, is_schema_lock=False):
-        """Never grants the write lock, because these tests are about conflicts."""
-        return nullcontext(False)
+    def take_write_lock(self, user, timeout, *, is_schema_lock, yields):
+        """Locks nothing, because these tests are about conflicts."""
 
     @property
     def holds_locks(self) -> bool:
         """Applying here would wait for the transaction that is open."""
         return self.connection.local_transaction.write_lock.held
 
-    def reserve(self, table, count) -> ApplyResult:
-        self.cluster.entries.append(reservation(table, count))
-        return self.catch_up()
-
-    def connected(self, cluster_id) -> None:
-        """The hosts of a test belong to one cluster."""
+    def draw_keys(self, draw) -> DrawnKeys:
+        first = max(draw.counter, self.cluster.sequences.get(draw.table, 0)) + 1
+        self.cluster.sequences[draw.table] = first + draw.count - 1
+        return DrawnKeys(first, self.cluster.term)
 
     def catch_up(self, upto: int | None = None) -> ApplyResult:
         for index in range(len(self.apply_results) + 1, (len(self.cluster.entries) if upto is None else upto) + 1):
@@ -84,7 +79,12 @@ class Cluster:
 
     def __init__(self, folder, count: int, **options) -> None:
         self.entries: list[bytes] = []  # the log: a host appends to it when it commits
+        self.sequences: dict[str, int] = {}  # the last key that was drawn for each table in `term`
+        self.term = 1
         self.hosts = [Host(self, f"host{number}", folder / f"{number}.sqlite3", **options) for number in range(count)]
+
+    def elect(self) -> None:
+        self.sequences, self.term = {}, self.term + 1
 
     def assert_equal(self) -> None:
         first, *others = self.hosts

@@ -127,13 +127,10 @@ class Database:
 def make_database(tmp_path, django_db_blocker):
     made = []
 
-    def make(name="db.sqlite3", *, write_lock_timeout=None, **options) -> Database:
+    def make(name="db.sqlite3", **options) -> Database:
         database = Database(name if name.startswith(":") else tmp_path / name, **options)
         made.append(database)
         database.script(SCHEMA)
-        database.local_transaction.write_lock_timeout = (
-            write_lock_timeout  # from now on: a slow machine may need longer until here
-        )
         return database
 
     with django_db_blocker.unblock():

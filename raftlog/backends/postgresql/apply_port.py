@@ -83,10 +83,6 @@ class ApplyPort(BaseApplyPort):
         before, self._edits = self._edits, edits
         return bool(edits != before)
 
-    def void_reserved_keys(self, index: int) -> None:
-        self._transaction.ensure_open()
-        super().void_reserved_keys(index)
-
     def close_versions(self, index: int) -> bytes:
         self._transaction.ensure_open()
         return super().close_versions(index)

@@ -2,7 +2,7 @@
 
 This runs in the connection's thread, without a lock.
 
-Rules: order of changes, key blocks, schema entries, host's write lock.
+Rules: order of changes, keys in order, schema entries, host's write lock.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import psycopg
 from psycopg import sql as psycopg_sql
 
-from raftlog.backends.postgresql.keys import TransactionKeys
+from raftlog.backends.postgresql.keys import take_keys
 from raftlog.backends.postgresql.settings import own_names
 from raftlog.backends.postgresql.settings import read as read_settings
 from raftlog.backends.postgresql.setup import CANONICAL, EFFECTS_OF_CODE, NOT_CAPTURING, READ_ONLY
@@ -51,11 +51,13 @@ class StatementInterceptor(Transaction):
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
-        self.keys: TransactionKeys = TransactionKeys(self)
         # The session's own values for the settings that are overridden while entries are applied.
         self._own_settings: dict[str, str] = {}
         # Words that may be names of settings that the project has changed in this session. The set only grows.
         self._setting_names: set[str] = set()
+
+    def automatic_keys(self, table: str, count: int) -> list[int] | None:
+        return take_keys(self, table, count)
 
     # Statements
 
@@ -186,19 +188,21 @@ class StatementInterceptor(Transaction):
             self.context.set("SELECT set_config(%s, %s, false)", setting, lasts=True)
 
     def _before_write(self, info: StatementInfo) -> None:
-        if not self.capture.has_changes:
-            was_settled = self.cluster.is_settled
-            can_conflict = not self._attempt and (info.has_targets or bool(self.read_set) or self._draws_keys(info))
+        was_settled, is_first = self.cluster.is_settled, not self.capture.has_changes
+        if not was_settled and self._draws_keys(info):
+            self.cluster.take()  # no other host reserves keys meanwhile, and this one's sequences are up to date
+        elif is_first:
+            can_conflict = info.has_targets or bool(self.read_set) or info.inserts_into is None
             self.cluster.before_write(attempt=self._attempt, can_conflict=can_conflict)
-            if not was_settled and self.cluster.is_held and self.state is State.OPEN:
-                self.renew_snapshot()
-        elif info.word in ("INSERT", "COPY") and not self.cluster.is_settled and not self._attempt:
-            self.cluster.before_write(attempt=0, can_conflict=self._draws_keys(info))
+        if is_first and not was_settled and self.cluster.held and self.state is State.OPEN:
+            self.renew_snapshot()
 
     def _draws_keys(self, info: StatementInfo) -> bool:
-        """Return whether an INSERT may take keys from a sequence, which another host's sequence could duplicate."""
-        if info.inserts_into is None:
+        """Return whether a statement may take keys from a sequence, which another host could hand out too."""
+        if info.kind is Kind.CODE or self._runs_own_code(info):
             return True
+        if info.inserts_into is None:
+            return info.kind is Kind.WRITE and (info.word in ("COPY", "MERGE") or "insert" in info.words)
         table, columns = info.inserts_into
         table_schema = self.schema.find(table)
         if table_schema is None:  # a view or a partitioned table

@@ -1,4 +1,4 @@
-"""A cache of table schemas and key epochs, shared by all connections of this process.
+"""A cache of table schemas, shared by all connections of this process.
 
 Django closes its connection after each request, so without the cache every request would query the catalog again.
 
@@ -43,8 +43,6 @@ class Database:
         self.positions_table = positions_table
         # The table schemas as of the last entry that changed the schema.
         self.catalogs: Newest[Catalog] = Newest(Catalog)
-        # Table -> index of the last entry that reset its auto-increment counter, as of the last reset of any table.
-        self.key_epochs: Newest[dict[str, int]] = Newest(dict)
 
 
 # (log, the name from setup.start_session()) -> the database. Changes: note().

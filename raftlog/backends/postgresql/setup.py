@@ -190,15 +190,6 @@ def start_session(cursor: psycopg.Cursor) -> tuple[str, str]:
     return schema, database
 
 
-def cluster_id_of(cursor: psycopg.Cursor, own: str) -> str:
-    """Return the id of this database's cluster, or "" if it is unknown. `own` is the prefix of raftlog's tables."""
-    table = f"{own}raftlog_appliedindex"
-    if cursor.execute("SELECT to_regclass(%s) IS NULL", (table,)).fetchone() == (True,):
-        return ""
-    row = cursor.execute(f"SELECT cluster_id FROM {table}".encode()).fetchone()
-    return str(row[0]) if row else ""
-
-
 def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> None:
     """Create any of raftlog's tables, functions and triggers that are missing. Call outside a transaction."""
     cursor.execute("BEGIN READ WRITE")

@@ -23,7 +23,7 @@ from raftlog.backends.postgresql.apply import TransactionApplier
 from raftlog.backends.postgresql.capture import ROWS, START, Capture
 from raftlog.backends.postgresql.context import Context
 from raftlog.backends.postgresql.read_set import ADVISORY, LOCKS, Lock, ReadSet
-from raftlog.backends.postgresql.setup import ADVISORY_KEY, cluster_id_of
+from raftlog.backends.postgresql.setup import ADVISORY_KEY
 from raftlog.backends.postgresql.statements import ADVISORY_REFUSAL
 from raftlog.backends.postgresql.unblocker import Unblocker
 from raftlog.backends.transaction import BaseTransaction, State
@@ -54,6 +54,7 @@ class Transaction(BaseTransaction):
 
     altering: Altering
     applier: TransactionApplier
+    lock_yields = True
 
     def __init__(
         self,
@@ -77,8 +78,6 @@ class Transaction(BaseTransaction):
         self.capture = Capture(self._cursor, self.schema)
         self.read_set = ReadSet(self.schema)
         self._database = database  # its name for known.py
-        # A cache for key_epoch(), shared between connections. _see() replaces it.
-        self._key_epochs: dict[str, int] = {}
         # Whether a statement has violated a constraint since the transaction began or last rolled back to a savepoint.
         self._has_collided = False
         self.context = Context()
@@ -145,17 +144,12 @@ class Transaction(BaseTransaction):
     def _see(self, versions: bytes, table: int) -> int:
         """Switch to the process's cache for the state with these versions (known.py), and return the applied index.
 
-        `table` is the OID of raftlog_appliedindex. Installing a snapshot changes it, along with all other OIDs. If the
-        snapshot came from another cluster, reserved keys become invalid (rule: installed snapshots).
+        `table` is the OID of raftlog_appliedindex. Installing a snapshot changes it, along with all other OIDs
+        (rule: installed snapshots).
         """
-        database = known.find(self.log, self._database, table)
-        if database is None:
-            with self.internal():
-                self.log.connected(cluster_id_of(self._cursor, self._own))
-            database = known.note(self.log, self._database, table)
+        database = known.find(self.log, self._database, table) or known.note(self.log, self._database, table)
         recent = decode_recent(versions)
         self.schema.share(recent.last_schema, database.catalogs.after(recent.last_schema))
-        self._key_epochs = database.key_epochs.after(recent.last_key_epoch)
         return recent.applied
 
     def look(self) -> bool:
@@ -172,14 +166,8 @@ class Transaction(BaseTransaction):
         self.base = self._see(*row)
         return True
 
-    def key_epoch(self, table: str, *, has_looked: bool = False) -> int:
-        """Return the index of the last entry that reset the table's key counter. `has_looked` saves a look()."""
-        with self.internal():
-            if not has_looked and not self.look():
-                return 0
-            if table not in self._key_epochs:
-                self._key_epochs[table] = self.applier.versions.table(table).key_epoch
-            return self._key_epochs[table]
+    def lock_timeout(self) -> float:
+        return self.log.timeout
 
     def next_keys(self, table: str, count: int) -> list[int]:
         with self.internal():
@@ -225,11 +213,11 @@ class Transaction(BaseTransaction):
 
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         if not self.log.holds_write_lock:
-            return self.log.commit(write_set, body, self.applier)
+            return self.log.commit(write_set, body, self.applier, self.cluster.held)
         # A connection that applies its own entries must be the only one that does so.
         self.execute_internally(f"SELECT pg_advisory_lock({ADVISORY_KEY})")
         try:
-            return self.log.commit(write_set, body, self.applier)
+            return self.log.commit(write_set, body, self.applier, self.cluster.held)
         finally:
             self.execute_internally(f"SELECT pg_advisory_unlock({ADVISORY_KEY})")
 
@@ -276,7 +264,6 @@ class Transaction(BaseTransaction):
             self.schema.forget()
         self.capture.clear()
         self.altering.clear()
-        self.keys.used()
         self.read_set = ReadSet(self.schema)
         self.cluster.release()
 
@@ -348,4 +335,3 @@ class Transaction(BaseTransaction):
 
     def collided(self) -> None:
         self._has_collided = True
-        self.keys.collided()

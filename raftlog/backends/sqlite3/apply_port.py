@@ -144,8 +144,3 @@ class ApplyPort(BaseApplyPort):
             (version,) = self._transaction.cursor.execute("PRAGMA data_version").fetchone()
         before, self._data_version = self._data_version, version
         return bool(version != before)
-
-    def void_reserved_keys(self, index: int) -> None:
-        with self._transaction.internal():
-            self._transaction.applier.schema.refresh()
-        super().void_reserved_keys(index)

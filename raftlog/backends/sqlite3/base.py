@@ -1,9 +1,7 @@
 """Django's SQLite backend, extended so that its transactions are replicated through the log.
 
-ENGINE = "raftlog.backends.sqlite3" accepts two OPTIONS in addition to those of the stock backend:
-
-- "isolation": "serializable" (the default) or "snapshot".
-- "write_lock_timeout": how many seconds a transaction may hold the host's write lock (default 30, None for no limit).
+ENGINE = "raftlog.backends.sqlite3". It adds one key to OPTIONS: "isolation", which is "serializable" (the default) or
+"snapshot".
 """
 
 from __future__ import annotations
@@ -12,7 +10,7 @@ import contextlib
 import sqlite3
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from django.db.backends.sqlite3 import base as stock
 
@@ -32,8 +30,6 @@ from raftlog.client.node_log import log_for
 from raftlog.runtime import forks
 from raftlog.state_machine.sqlite_connection import SideConnection
 from raftlog.storage.access import make_database
-
-DEFAULT_WRITE_LOCK_TIMEOUT: Final = 30.0  # seconds
 
 
 class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
@@ -56,7 +52,6 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def get_connection_params(self) -> dict[str, Any]:
         params = super().get_connection_params()
-        self._write_lock_timeout = params.pop("write_lock_timeout", DEFAULT_WRITE_LOCK_TIMEOUT)
         params["isolation_level"] = None
         params["factory"] = self._make_connection
         return params
@@ -121,12 +116,8 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
                 snapshot_isolation=self._snapshot_isolation,
             )
             connection.transaction, connection.interceptor = transaction, StatementInterceptor(transaction)
-            # In tests, there is no time limit by default.
-            if not log.holds_write_lock or self._write_lock_timeout != DEFAULT_WRITE_LOCK_TIMEOUT:
-                transaction.write_lock_timeout = self._write_lock_timeout
             transaction.belongs_to_node = self._makes_file
             transactions.add(transaction)
-        transaction.database.notice_cluster()
         return connection
 
     def _make_write_lock(self, unshared: str) -> WriteLock:
@@ -195,11 +186,6 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             yield
         finally:
             interceptor.replays_next = False
-
-    def reserve_automatic_keys(self, table: str, count: int) -> None:
-        """Reserve `count` keys, provided that the transaction can still wait for the log."""
-        self.ensure_connection()
-        self.connection.interceptor.keys.reserve(table, count)
 
     def _set_autocommit(self, autocommit: bool) -> None:
         transaction: Transaction = self.connection.transaction

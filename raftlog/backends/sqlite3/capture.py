@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import itertools
 import sqlite3
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
@@ -89,7 +89,7 @@ class RowSink:
         # Whether changed rows are ignored, because raftlog itself or a replayed statement is changing them. If neither
         # this nor `enabled` is set, a changed row is an error.
         self.muted = False
-        # Trigger number -> its table. Capture and Transaction.pause() maintain it.
+        # Trigger number -> its table. Capture and Pausing.resume() maintain it.
         self.table_schemas: dict[int, Table] = {}
         self.clear()
 
@@ -190,7 +190,6 @@ class Capture:
         self.sink = RowSink(max_bytes)
         self.installed: dict[str, int] = {}  # table -> trigger number, or 0 for a view, which has none
         self._numbers = itertools.count(1)
-        self._fast_numbers: dict[str, int] = {}  # like `installed`, but for add_rows()
         # Whether triggers have been created or dropped since the last rolled_back() or committed().
         self._dirty = False
         self._version = -1  # the schema_version that the triggers were created for
@@ -204,13 +203,6 @@ class Capture:
         self.sees_replaced = False
         # Whether only the current transaction needs those. see_replaced() sets this, and renew() then drops them.
         self._has_replaced = False
-
-    def add_rows(self, table_schema: Table, images: Iterable[Sequence[Any]]) -> None:
-        """Record new rows that SQLite has not seen yet, under a table number that no trigger uses."""
-        number = self._fast_numbers.setdefault(table_schema.name, -1 - len(self._fast_numbers))
-        self.sink.table_schemas[number] = table_schema
-        for image in images:
-            self.sink.changes.append((INSERT, number, tuple(image)))
 
     def check_foreign_keys(self) -> None:
         """Check deferred foreign keys, which SQLite would check only on COMMIT (rule: apply results)."""

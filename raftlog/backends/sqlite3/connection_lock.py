@@ -1,4 +1,4 @@
-"""The lock that guards every use of a connection, and the deadline for a writing transaction.
+"""The lock that guards every use of a connection.
 
 SQLite calls back into Python (the authorizer and capture) while it holds the connection's mutex. A second thread could
 then wait for that mutex while holding the GIL, while the first waits for the GIL. Both would hang without releasing the
@@ -48,43 +48,3 @@ class ConnectionLock:
                 self._on_error(error)
         finally:
             self.release()
-
-
-class Deadline:
-    """Aborts a transaction that has held the host's write lock for too long."""
-
-    def __init__(self, lock: ConnectionLock, interrupt: Callable[[], None], expire: Callable[[], None]) -> None:
-        self._lock = lock
-        self._interrupt = interrupt
-        self._expire = expire
-        # `_is_on` changes only with both locks held, so either is enough to read it. The guard is held during an
-        # interrupt, so that none can arrive after end().
-        self._guard = threading.Lock()
-        self._is_on = True
-        # Whether passed() has interrupted a statement. It stays true after the transaction ends.
-        self.has_interrupted = False
-
-    def end(self) -> None:
-        """Cancel the deadline. The caller holds the connection's lock."""
-        with self._guard:
-            self._is_on = False
-
-    def expire_if_passed(self) -> None:
-        """Call this before each statement, holding the connection's lock, because an interrupt can miss a short one."""
-        if self._is_on and self.has_interrupted:
-            self._expire()
-
-    def passed(self) -> bool:
-        """Called by the watchdog thread when the time is up, and repeatedly for as long as it returns True."""
-        if self._lock.acquire(blocking=False):
-            try:
-                if self._is_on:
-                    self._expire()
-            finally:
-                self._lock.release()
-            return False
-        with self._guard:
-            if self._is_on:
-                self.has_interrupted = True
-                self._interrupt()
-            return self._is_on

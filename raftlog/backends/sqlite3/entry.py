@@ -60,6 +60,19 @@ def has_row(cursor: sqlite3.Cursor, table: str, columns: Sequence[str], values: 
     return bool(cursor.execute(f"SELECT 1 FROM main.{quoted(table)} WHERE {where} LIMIT 1", values).fetchall())
 
 
+def counter_of(cursor: sqlite3.Cursor, table: str) -> int:
+    """Return the highest key that an AUTOINCREMENT table has ever had, or 0."""
+    found = cursor.execute("SELECT seq FROM main.sqlite_sequence WHERE name = ?", (table,)).fetchall()
+    return found[0][0] if found and isinstance(found[0][0], int) else 0
+
+
+def first_free_key(cursor: sqlite3.Cursor, table_schema: Table) -> int:
+    """Return the key that SQLite would give to the next row of an AUTOINCREMENT table."""
+    sql = f"SELECT max({quoted(table_schema.autoincrement)}) FROM main.{quoted(table_schema.name)}"
+    [(highest,)] = cursor.execute(sql).fetchall()
+    return max(counter_of(cursor, table_schema.name), highest or 0) + 1
+
+
 class SqliteEntry(TransactionEntry):
     """One entry that is being applied to an SQLite database."""
 
@@ -177,23 +190,17 @@ class SqliteEntry(TransactionEntry):
     def sequence(self, step: SequenceSet) -> None:
         before = self.counter(step.table)
         self.set_counter(step.table, step.value)
-        if step.value is None or step.value < before:
-            self.set_back.add(step.table)
+        (self.set_back if step.value is None or step.value < before else self.raised).add(step.table)
 
     def first_free_key(self, table_schema: Any) -> int | None:
-        if not table_schema.autoincrement:
-            return None
-        sql = f"SELECT max({quoted(table_schema.autoincrement)}) FROM main.{quoted(table_schema.name)}"
-        (highest,) = self.cursor.execute(sql).fetchone()
-        return max(self.counter(table_schema.name), highest or 0) + 1
+        return first_free_key(self.cursor, table_schema) if table_schema.autoincrement else None
 
     def counters(self) -> dict[str, int]:
         found = self.cursor.execute("SELECT 1 FROM main.sqlite_master WHERE name = 'sqlite_sequence'").fetchall()
         return dict(self.cursor.execute("SELECT name, seq FROM main.sqlite_sequence").fetchall()) if found else {}
 
     def counter(self, table: str) -> int:
-        found = self.cursor.execute("SELECT seq FROM main.sqlite_sequence WHERE name = ?", (table,)).fetchall()
-        return found[0][0] if found and isinstance(found[0][0], int) else 0
+        return counter_of(self.cursor, table)
 
     def set_counter(self, table: str, value: int | None) -> None:
         self.cursor.execute("DELETE FROM main.sqlite_sequence WHERE name = ?", (table,))

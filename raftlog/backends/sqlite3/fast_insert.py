@@ -1,9 +1,9 @@
-"""Fast path for simple INSERTs, which `create()` and `bulk_create()` generate (rule: insert fast path).
+"""Fast path for a simple INSERT in autocommit mode, as `create()` generates it (rule: insert fast path).
 
 Normally a write runs locally, its row changes are captured, and it is rolled back before the changes are replicated.
-When the stored values can be predicted, this module skips the local run and proposes the rows directly. Otherwise, or
-if the log refuses a row, the statement runs as usual, so that any error is raised where Django expects it. Inside a
-transaction, the rows are held until the commit, or until another statement needs to see them.
+When the stored values can be predicted, this module skips the local run and proposes the rows directly. They get their
+keys when the entry is applied, so concurrent inserts are in order without a lock. Otherwise, or if the log refuses a
+row, the statement runs as usual, so that any error is raised where Django expects it.
 
 The compiler announces the statement (overrides.py), which then passes through Django's cursor like any other. Query
 logging and execute wrappers therefore see it. If a wrapper changes the SQL, the statement runs as usual.
@@ -19,23 +19,16 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.backends.sqlite3.capture import table_schema_of
 from raftlog.backends.sqlite3.entry import has_row
-from raftlog.backends.sqlite3.keys import TransactionKeys
-from raftlog.backends.sqlite3.transaction import Transaction, UniqueValues
-from raftlog.backends.transaction import State
+from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.state_machine.sqlite.schema import Table, affinity
 from raftlog.state_machine.transactions.certify import ApplyStatus
-from raftlog.state_machine.transactions.table_schema import quoted
-from raftlog.state_machine.transactions.versions import Recent
 from raftlog.state_machine.transactions.write_set import FAST_INSERT, FORMAT, Inserts, Value, WriteSet, encode_write_set
 
 # The CHECK constraints of Django's own fields. They can reject a row, but cannot raise any other error.
 _FIELD_CHECKS: Final = re.compile(r'CHECK \(("\w+" >= 0|\(JSON_VALID\("\w+"\) OR "\w+" IS NULL\))\)')
 # ON CONFLICT lets an INSERT skip its row or remove another one. Any other CHECK could raise an arbitrary error.
 _UNCERTAIN: Final = re.compile(r"\b(ON\s+CONFLICT|CHECK)\b", re.IGNORECASE)
-# Like NOT NULL, these can reject a row because of its own values.
-_REFUSES: Final = re.compile(r"\b(CHECK|STRICT)\b", re.IGNORECASE)
 _DIGITS: Final = 15  # decimal digits that a float represents exactly
-_MAX_KEY: Final = 2**63 - 1
 
 
 class Uncertain(Exception):
@@ -43,7 +36,7 @@ class Uncertain(Exception):
 
 
 class PlainInsert(NamedTuple):
-    """An INSERT whose parameters are exactly the values of `columns`, row by row, with reserved keys."""
+    """An INSERT whose parameters are exactly the values of `columns`, row by row."""
 
     sql: str
     table: str
@@ -90,149 +83,84 @@ class KnownTable(NamedTuple):
     unique: list[tuple[str, ...]]
     # Columns that must not be NULL.
     required: set[str]
-    # Whether a constraint that raftlog does not evaluate could reject a row.
-    may_refuse: bool
 
 
 class FastInsert:
-    """Adds rows for one connection without running their INSERT. take_keys() and add() take the connection's lock."""
+    """Adds rows for one connection without running their INSERT. Callers of add() hold the connection's lock."""
 
-    # The log positions as of the last _load(), which take_keys() calls before it accepts a table.
-    _positions: Recent
-
-    def __init__(self, transaction: Transaction, keys: TransactionKeys) -> None:
+    def __init__(self, transaction: Transaction) -> None:
         self._transaction = transaction
-        self._keys = keys
         self.announced: PlainInsert | None = None  # set by the compiler while it executes the statement
         # The tables at this schema version. A value of None means that the table cannot use the fast path.
         self._version = -1
         self._tables: dict[str, KnownTable | None] = {}
-        # Table -> a range of keys that were unused at some point after `_positions` was read.
-        self._free: dict[str, range] = {}
-
-    def take_keys(self, table: str, count: int) -> list[int] | None:
-        """Return keys for `count` new rows, or None if the rows cannot take the fast path."""
-        transaction, blocks = self._transaction, self._transaction.log.key_blocks
-        with transaction.lock:
-            if blocks is None or not self._accepts(table, count):
-                return None
-            return self._keys.take_or_reserve(
-                blocks, table, count, transaction.database.key_epoch(table, self._positions)
-            )
-
-    def _accepts(self, table: str, count: int) -> bool:
-        transaction = self._transaction
-        if transaction.applies or transaction.log.holds_write_lock or transaction.cluster.has_schema_lock:
-            return False
-        is_alone = transaction.in_autocommit
-        if not is_alone and (not transaction.may_hold(count) or self._tables.get(table, self) is None):
-            return False
-        if transaction.cluster.is_wanted(can_conflict=not is_alone and bool(transaction.read_set)):
-            return False
-        if is_alone and not transaction.file.is_same():
-            return False
-        # Held rows imply an open snapshot, so the schema cannot have changed.
-        known = self._tables[table] if transaction.held and table in self._tables else self._load(table)
-        return known is not None and (is_alone or not known.may_refuse)
 
     def add(self, sql: str, parameters: Sequence[Any]) -> list[int] | None:
         """Add the rows of the announced statement and return their keys, or None if it must run as usual.
 
-        Raises TransactionNotProposed or TransactionOutcomeUnknown.
+        Raises DatabaseLocked, TransactionNotProposed or TransactionOutcomeUnknown.
         """
         insert, transaction = self.announced, self._transaction
         if insert is None or sql != insert.sql or len(parameters) != insert.row_count * len(insert.columns):
             return None
         self.announced = None
-        known, is_alone = self._tables.get(insert.table), transaction.in_autocommit
-        # A field's pre_save() or an execute wrapper may have used the connection since take_keys().
-        can_hold = transaction.state is State.OPEN and transaction.may_hold(insert.row_count)
-        if known is None or not (is_alone or can_hold):
+        if transaction.applies or transaction.cluster.is_settled or not transaction.in_autocommit:
             return None
-        table_schema, width = known.table_schema, len(insert.columns)
-        rows = (parameters[start : start + width] for start in range(0, len(parameters), width))
-        unique: set[UniqueValues] = set()
+        transaction.read_ahead()  # an open result would hide the new rows from the next query
         with transaction.internal():
+            database = transaction.database
+            if not (transaction.file.is_same() and database.pragma("foreign_keys") and database.tables_exist()):
+                return None
+            # Read the index first, so that any schema change that is missed here has a higher index.
+            base = transaction.applier.applied_index
+            known, width = self._known(insert.table), len(insert.columns)
+            if known is None:
+                return None
+            rows = (parameters[start : start + width] for start in range(0, len(parameters), width))
             try:
-                images = [self._image(known, dict(zip(insert.columns, row, strict=True)), unique) for row in rows]
+                images = [self._image(known, dict(zip(insert.columns, row, strict=True))) for row in rows]
             except Uncertain:
                 return None
-            if not is_alone:
-                transaction.base = self._positions.applied
-                transaction.capture.add_rows(table_schema, images)
-                transaction.held |= unique
-            elif not self._propose(table_schema, images):
-                return None
-        return [image[table_schema.positions[table_schema.autoincrement]] for image in images]
+        return self._propose(known.table_schema, base, images)
 
-    def _propose(self, table_schema: Table, images: list[list[Any]]) -> bool:
-        """Propose the rows as an entry of their own. Returns whether it was applied."""
+    def _propose(self, table_schema: Table, base: int, images: list[list[Any]]) -> list[int] | None:
+        """Propose the rows as an entry of their own. Returns their keys if it was applied."""
         transaction, tables = self._transaction, [(table_schema.name, table_schema.digest)]
-        write_set = WriteSet(FORMAT, self._positions.applied, FAST_INSERT, tables, [Inserts(0, images)], [], [])
+        write_set = WriteSet(FORMAT, base, FAST_INSERT, tables, [Inserts(0, images)], [], [])
         body = encode_write_set(write_set)
         if len(body) > transaction.max_bytes:
-            return False
-        apply_result = transaction.apply_result_of(write_set, body)
-        if apply_result.kind is ApplyStatus.UNIQUE_CONFLICT:
-            self._keys.collided()
-        return apply_result.kind is ApplyStatus.APPLIED
+            return None
+        try:
+            status, _, first_key = transaction.apply_result_of(write_set, body)
+        finally:
+            transaction.cluster.release()  # it has queued for the lock if another transaction held that
+        return list(range(first_key, first_key + len(images))) if status is ApplyStatus.APPLIED else None
 
-    def _image(self, known: KnownTable, row: dict[str, Any], unique: set[UniqueValues]) -> list[Any]:
-        """Return the row as SQLite would store it, and add its unique values to `unique`. Raises Uncertain."""
-        table_schema = known.table_schema
-        if row.keys() != table_schema.positions.keys() or None in map(row.get, known.required):
+    def _image(self, known: KnownTable, row: dict[str, Any]) -> list[Any]:
+        """Return the row as SQLite would store it, without a key. Raises Uncertain."""
+        table_schema, cursor = known.table_schema, self._transaction.cursor
+        positions = table_schema.positions
+        if positions.keys() ^ row.keys() != {table_schema.autoincrement} or None in map(row.get, known.required):
             raise Uncertain
         image = list(map(stored, map(row.get, table_schema.columns), known.affinities))
-        key = row[table_schema.autoincrement]
-        own: UniqueValues = (table_schema.name, (table_schema.autoincrement,), (key,))
-        if type(key) is not int or own in unique or own in self._transaction.held:
-            raise Uncertain
-        if not self._is_free(table_schema, key):
-            raise Uncertain
-        unique.add(own)
         for columns in known.unique:
-            own = (table_schema.name, columns, tuple([image[table_schema.positions[column]] for column in columns]))
-            if None not in own[2] and self._is_there(own, unique):
+            values = tuple([image[positions[column]] for column in columns])
+            if None not in values and has_row(cursor, table_schema.name, columns, values):
                 raise Uncertain
-            unique.add(own)
         for each in table_schema.foreign_keys:
-            values = tuple([image[table_schema.positions[column]] for column in each.columns])
-            if None not in values and not self._is_there((each.parent, each.parent_columns, values), unique):
+            values = tuple([image[positions[column]] for column in each.columns])
+            if None not in values and not has_row(cursor, each.parent, each.parent_columns, values):
                 raise Uncertain
         return image
 
-    def _is_there(self, values: UniqueValues, new: set[UniqueValues]) -> bool:
-        return values in new or values in self._transaction.held or has_row(self._transaction.cursor, *values)
-
-    def _is_free(self, table_schema: Table, key: int) -> bool:
-        """Check that raw SQL has not used a reserved key. Keys ascend, so one query covers many rows."""
-        if key not in self._free.get(table_schema.name, ()):
-            column = quoted(table_schema.autoincrement)
-            sql = f"SELECT min({column}) FROM main.{quoted(table_schema.name)} WHERE {column} BETWEEN ? AND ?"
-            [(taken,)] = self._transaction.cursor.execute(sql, (key, _MAX_KEY)).fetchall()
-            self._free[table_schema.name] = range(key, _MAX_KEY if taken is None else int(taken))
-        return key in self._free[table_schema.name]
-
-    def _load(self, table: str) -> KnownTable | None:
-        """Read the applied index, and reload the schema if it has changed."""
-        transaction = self._transaction
-        schema = transaction.capture.schema
-        transaction.read_ahead()  # an open result would hide the new rows from the next query
-        with transaction.internal():
-            if not transaction.database.foreign_keys_enforced():
-                return None
-            transaction.open_snapshot()
-            if not transaction.database.tables_exist():
-                return None
-            # Read the index first, so that any schema change that is missed here has a higher index.
-            self._positions, self._free = transaction.applier.versions.positions(), {}
-            schema.refresh()  # Transaction.pause() notices later changes
-            if schema.version != self._version:
-                transaction.database.notice_cluster()
-                self._version, self._tables = schema.version, {}
-            if table not in self._tables:
-                self._tables[table] = self._read(table)
-            return self._tables[table]
+    def _known(self, table: str) -> KnownTable | None:
+        schema = self._transaction.capture.schema
+        schema.refresh()
+        if schema.version != self._version:
+            self._version, self._tables = schema.version, {}
+        if table not in self._tables:
+            self._tables[table] = self._read(table)
+        return self._tables[table]
 
     def _read(self, table: str) -> KnownTable | None:
         """Describe the table, or return None if its stored rows or the equality of its values cannot be predicted.
@@ -255,6 +183,5 @@ class FastInsert:
         if declared.keys() != table_schema.positions.keys():  # it has a generated column
             return None
         affinities = [affinity(declared[name]) for name in table_schema.columns]
-        return KnownTable(
-            table_schema, affinities, [each for each, _ in unique], required, bool(_REFUSES.search(definition))
-        )
+        required = required - {table_schema.autoincrement}
+        return KnownTable(table_schema, affinities, [each for each, _ in unique], required)

@@ -27,7 +27,7 @@ from raftlog.runtime import clock, forks
 
 logger = logging.getLogger("raftlog.apply")
 
-LONGEST_WAIT: Final = 30.0  # seconds; the default write_lock_timeout
+LONGEST_WAIT: Final = 30.0  # seconds
 POLL_INTERVAL: Final = 0.001  # seconds
 
 # The transactions of all open connections. DatabaseWrapper adds each, with the gate held.

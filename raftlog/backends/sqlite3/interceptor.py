@@ -2,7 +2,7 @@
 
 Errors about BEGIN, COMMIT and savepoints use SQLite's own wording, as they do on the stock backend.
 
-Rules: order of changes, key blocks, schema entries, host's write lock.
+Rules: order of changes, schema entries, cluster's write lock.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ from typing import Any, Final
 
 from raftlog.backends.sqlite3.connection import GuardedCursor
 from raftlog.backends.sqlite3.fast_insert import FastInsert
-from raftlog.backends.sqlite3.keys import TransactionKeys
 from raftlog.backends.sqlite3.statements import StatementInfo, describe, savepoint_name
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.sqlite3.writer import Writer
@@ -32,8 +31,7 @@ class StatementInterceptor:
 
     def __init__(self, transaction: Transaction) -> None:
         self.transaction = transaction
-        self.keys = transaction.keys = TransactionKeys(transaction)
-        self.fast_insert = FastInsert(transaction, self.keys)
+        self.fast_insert = FastInsert(transaction)
         self._writer = Writer(transaction)
         # Whether statements are replicated as SQL, as a table copy is. DatabaseWrapper.replaying() sets it.
         self.replays_next = False
@@ -45,12 +43,11 @@ class StatementInterceptor:
         kind = info.kind
         cursor.clear()
         with transaction.lock:
-            transaction.check_deadline()
+            if kind is not Kind.COMMIT and kind is not Kind.ROLLBACK:
+                transaction.before_statement()
             if kind is Kind.WRITE and (keys := self.fast_insert.add(sql, parameters)):
                 cursor.inserted(keys)
                 return
-            if transaction.held and kind not in (Kind.COMMIT, Kind.ROLLBACK):
-                transaction.run_held()
             if kind is Kind.OTHER:  # perhaps a PRAGMA
                 sql = self._before_pragma(sql, info)
             if self.replays_next or kind is Kind.SCHEMA:
@@ -65,7 +62,7 @@ class StatementInterceptor:
                     cursor.run(sql, parameters)
                     cursor.read_ahead()
             elif kind in (Kind.BEGIN, Kind.COMMIT, Kind.ROLLBACK):
-                self._begin_or_end(kind)
+                self._begin_or_end(info)
             else:
                 transaction.savepoint(kind, savepoint_name(sql))
 
@@ -89,7 +86,7 @@ class StatementInterceptor:
         info = self._statements.get(sql) or self._describe(sql)
         cursor.clear()
         with transaction.lock:
-            transaction.run_held()
+            transaction.before_statement()
             if info.kind is Kind.WRITE:
                 self._writer.write(cursor, sql, rows, info, is_many=True)
             else:
@@ -166,8 +163,8 @@ class StatementInterceptor:
         """
         transaction = self.transaction
         with transaction.lock:
-            if transaction.state is State.BEGUN and not transaction.applies:
-                transaction.cluster.before_write(attempt=0, can_conflict=True)
+            if transaction.state is State.BEGUN and transaction.cluster.is_wanted(can_conflict=True):
+                transaction.lock_early()
             read_set = transaction.read_set
             read_set.locks = True
         try:
@@ -175,8 +172,8 @@ class StatementInterceptor:
         finally:
             read_set.locks = False
 
-    def _begin_or_end(self, kind: Kind) -> None:
-        transaction = self.transaction
+    def _begin_or_end(self, info: StatementInfo) -> None:
+        transaction, kind = self.transaction, info.kind
         if kind is not Kind.BEGIN:
             if transaction.state is State.IDLE:
                 raise sqlite3.OperationalError(f"cannot {kind.value} - no transaction is active")
@@ -187,5 +184,4 @@ class StatementInterceptor:
         elif transaction.applies:
             transaction.start_writing()
         else:
-            transaction.cluster.at_begin()
-            transaction.state = State.BEGUN
+            transaction.begin(locks_at_once=info.locks_at_once)

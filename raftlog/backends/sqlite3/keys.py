@@ -1,66 +1,89 @@
-"""Takes auto-increment keys from the process's ranges, and reserves more when they run out (rule: key blocks)."""
+"""Auto-increment keys for transactions that run optimistically (rule: keys in order).
+
+A transaction that holds the cluster's write lock lets SQLite assign its keys. Concurrent ones would all get the same
+key that way, so the ORM draws theirs from the leader's sequence instead.
+"""
 
 from __future__ import annotations
 
-from raftlog.backends.keys import TakenKeys
-from raftlog.backends.sqlite3.transaction import Transaction
-from raftlog.client.key_blocks import KeyBlocks
-from raftlog.state_machine.transactions.certify import ApplyStatus
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Final
+
+from raftlog.backends.sqlite3.applier import TransactionApplier
+from raftlog.backends.sqlite3.capture import table_schema_of
+from raftlog.backends.sqlite3.entry import counter_of, first_free_key
+from raftlog.client.transaction_log import TransactionLog
+from raftlog.runtime.ports import Draw
+from raftlog.state_machine.transactions.certify import check_keys_in_order
+from raftlog.state_machine.transactions.write_set import DrawnFrom, Inserts, StepBuilder
+
+_LAST_KEY: Final = 2**63 - 1
 
 
-class TransactionKeys(TakenKeys):
-    """take() and reserve() take the connection's lock. Callers of the other methods must hold it."""
+@dataclass
+class _Drawn:
+    """The keys for one table. `term` is 0 if they come from several leaders."""
 
-    _transaction: Transaction
+    base: int
+    term: int
+    keys: set[int] = field(default_factory=set)
 
-    def take(self, table: str, count: int) -> list[int] | None:
-        """Return keys, or None to let SQLite assign them. Raises TransactionConflict, or the reason for an abort."""
-        transaction = self._transaction
-        with transaction.lock:
-            blocks = self._blocks_for(table)
-            if blocks is None:
-                return None
-            epoch = transaction.database.key_epoch(table)
-            if not transaction.write_lock.held:
-                return self.take_or_reserve(blocks, table, count, epoch)
-            if blocks.missing(table, count, epoch):
-                if not transaction.can_pause():
-                    return None  # a schema entry, so no other transaction can insert rows
-                transaction.pause(lambda: self.reserve(table, count))
-                epoch = transaction.database.key_epoch(table)
-            return self._take_from(blocks, table, count, epoch)
 
-    def take_or_reserve(self, blocks: KeyBlocks, table: str, count: int, epoch: int) -> list[int]:
-        """This may wait for the log, so the caller must not hold the host's write lock."""
-        keys = blocks.take(table, count, epoch)
-        if keys is None:
-            return self._take_from(blocks, table, count, self._refill(blocks, table, count, epoch))
-        self._taken.append((table, keys, epoch))
-        return keys
+class DrawnKeys:
+    """The keys that one transaction has drawn. Callers are inside the transaction's internal()."""
 
-    def reserve(self, table: str, count: int) -> None:
-        """Make sure that `count` keys are reserved, provided that the transaction can still wait for the log."""
-        transaction = self._transaction
-        with transaction.lock:
-            blocks = self._blocks_for(table)
-            if blocks is not None and not transaction.write_lock.held:
-                self._refill(blocks, table, count, transaction.database.key_epoch(table))
+    def __init__(self, applier: TransactionApplier) -> None:
+        self._applier = applier
+        self.tables: dict[str, _Drawn] = {}
 
-    def _blocks_for(self, table: str) -> KeyBlocks | None:
-        transaction = self._transaction
-        transaction.raise_if_dead()
-        # A command takes its keys from the table's counter, which is identical on every node.
-        if transaction.log.key_blocks is None or transaction.applies or not transaction.database.counted_column(table):
+    def request(self, table: str, count: int) -> tuple[Draw, int] | None:
+        """Return the request for keys and the index that it is based on, or None if the table has no counter."""
+        applier = self._applier
+        # Read the index first, so that any change of the counter that is missed here has a higher one.
+        base = applier.applied_index
+        applier.schema.refresh()
+        table_schema = table_schema_of(applier.schema, table)
+        if table_schema is None or not table_schema.autoincrement:
             return None
-        if not transaction.write_lock.held:
-            transaction.database.notice_cluster()
-        return transaction.log.key_blocks
+        counter = first_free_key(applier.cursor, table_schema) - 1
+        if counter + count > _LAST_KEY // 2:  # near the end, SQLite's own error applies
+            return None
+        return Draw(table_schema.name, count, counter, applier.versions.table(table_schema.name).schema_changed), base
 
-    def _refill(self, blocks: KeyBlocks, table: str, count: int, epoch: int) -> int:
-        """Reserve the missing keys through the log, and return the epoch of the table's counter."""
-        if missing := blocks.missing(table, count, epoch):
-            apply_result = self._transaction.log.reserve(table, missing)
-            if apply_result.kind is ApplyStatus.APPLIED:
-                blocks.add(table, apply_result.first_key, missing, apply_result.key_epoch)
-                return max(epoch, apply_result.key_epoch)
-        return epoch
+    def draw(self, log: TransactionLog, draw: Draw, base: int) -> list[int]:
+        """Wait for the leader. This does not use SQLite. Raises TransactionNotProposed."""
+        first, term = log.draw_keys(draw)
+        drawn = self.tables.setdefault(draw.table, _Drawn(base, term))
+        drawn.term = term if term == drawn.term else 0
+        drawn.keys.update(range(first, first + draw.count))
+        return list(range(first, first + draw.count))
+
+    def check(self) -> None:
+        """Raise Refused if the keys are no longer valid, before INSERT OR IGNORE can mistake one for a duplicate."""
+        applier = self._applier
+        for table, drawn in self.tables.items():
+            if drawn.base != applier.applied_index:
+                origin = DrawnFrom(table, min(drawn.keys), drawn.base, drawn.term)
+                check_keys_in_order(applier.versions, origin, lambda name: counter_of(applier.cursor, name))
+
+    def settle(self, builder: StepBuilder) -> tuple[list[DrawnFrom], set[str]]:
+        """Return the origins of the drawn keys in the steps, and the tables in which other keys were inserted."""
+        inserted: dict[str, list[int]] = {}
+        for step in builder.steps:
+            if type(step) is Inserts and (name := builder.tables[step.table][0]):
+                table_schema = table_schema_of(self._applier.schema, name)
+                if table_schema is not None and table_schema.autoincrement:
+                    position = table_schema.positions[table_schema.autoincrement]
+                    inserted.setdefault(name, []).extend(row[position] for row in step.rows)
+        counted = self.counted((name, key) for name, keys in inserted.items() for key in keys)
+        origins = [
+            DrawnFrom(name, min(used), drawn.base, 0 if name in counted else drawn.term)
+            for name, drawn in self.tables.items()
+            if (used := drawn.keys.intersection(inserted.get(name, ())))
+        ]
+        return origins, counted
+
+    def counted(self, keys: Iterable[tuple[str, int]]) -> set[str]:
+        """Return the tables of the keys that were not drawn. Such a key depends on the whole table, like a read."""
+        return {name for name, key in keys if name not in self.tables or key not in self.tables[name].keys}

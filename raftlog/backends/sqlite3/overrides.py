@@ -10,23 +10,18 @@ import sqlite3
 from collections.abc import Sequence
 from contextlib import closing, nullcontext
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
-from django.db import IntegrityError
 from django.db.backends.sqlite3 import creation, features, introspection, operations, schema
-from django.db.models.constants import OnConflict
 from django.db.models.sql import compiler
 from django.db.models.sql.compiler import SQLAggregateCompiler, SQLDeleteCompiler, SQLUpdateCompiler
 from django.utils.functional import cached_property
 
 from raftlog.backends.creation import InlineTestDatabases
 from raftlog.backends.overrides import InsertsWithKeys, LockingSchemaEditor, OwnTablesHidden
-from raftlog.backends.sqlite3.fast_insert import FastInsert, PlainInsert
+from raftlog.backends.sqlite3.fast_insert import PlainInsert
 
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
-
-_TAKEN: Final = "UNIQUE constraint failed: {}.{}"  # SQLite's error for a duplicate key
-MAX_ATTEMPTS: Final = 3  # for an INSERT whose reserved key is already in use
 
 
 class DatabaseCreation(InlineTestDatabases, creation.DatabaseCreation):
@@ -72,19 +67,10 @@ class DatabaseFeatures(features.DatabaseFeatures):
 
 
 class DatabaseOperations(operations.DatabaseOperations):
-    """Selects raftlog's compilers, and reserves the keys for a whole bulk_create() in advance."""
+    """Selects raftlog's compilers."""
 
     connection: Any
     compiler_module = __name__
-
-    def bulk_batch_size(self, fields: Sequence[Any], objs: Sequence[Any]) -> int:
-        # Django calls this with all objects before the first batch, so before the write lock is taken.
-        size: int = super().bulk_batch_size(fields, objs)
-        if len(objs) > size and hasattr(objs[0], "_meta"):
-            meta = objs[0]._meta
-            if meta.auto_field is not None and meta.auto_field not in fields:
-                self.connection.reserve_automatic_keys(meta.db_table, len(objs))
-        return size
 
     def _quote_params_for_last_executed_query(self, params: Sequence[Any]) -> tuple[str, ...]:
         """Bypass the interceptor, so that logging a query has no effect on the transaction."""
@@ -126,63 +112,34 @@ class SQLCompiler(compiler.SQLCompiler):
 
 
 class SQLInsertCompiler(InsertsWithKeys):
-    """Announces simple INSERTs to the fast path, and skips reserved keys that a row already has (from raw SQL)."""
+    """Announces simple INSERTs in autocommit mode to the fast path."""
 
     _is_simple = False  # during execute_sql(): the query returns at most its keys, and has no ON CONFLICT
-    _fast_insert: FastInsert | None = None  # set once it has accepted the table
     _columns: list[str] | None = None  # None unless every value is a plain parameter
 
     def execute_sql(self, returning_fields: Any = None) -> Any:  # type: ignore[override]  # as Django's own
-        for _ in range(MAX_ATTEMPTS):
-            try:
-                return self._execute_once(returning_fields)
-            except IntegrityError as error:
-                meta: Any = self.query.get_meta()
-                if not self.took_keys or str(error) != _TAKEN.format(meta.db_table, meta.auto_field.column):
-                    raise
-        return self._execute_once(returning_fields)
-
-    def _execute_once(self, returning_fields: Any) -> Any:
         query: Any = self.query
         returnable = [query.get_meta().auto_field] if self.connection.features.can_return_columns_from_insert else []
-        self._is_simple = query.on_conflict is None and list(returning_fields or ()) in ([], returnable)
+        is_plain = query.on_conflict is None and list(returning_fields or ()) in ([], returnable)
+        self._is_simple = is_plain and not self.connection.in_atomic_block
         try:
             return super().execute_sql(returning_fields)
         finally:
-            if self._fast_insert is not None:
-                self._fast_insert.announced = None
-            self._is_simple, self._fast_insert = False, None
+            if self._is_simple and self.connection.connection is not None:
+                self.connection.connection.interceptor.fast_insert.announced = None
+            self._is_simple = False
 
     def as_sql(self) -> Any:  # type: ignore[override]  # as Django's own
         statements = super().as_sql()
-        if self._fast_insert is not None and self._columns is not None and len(statements) == 1:
+        if self._is_simple and self._columns is not None and len(statements) == 1:
             query: Any = self.query
             sql = statements[0][0].replace("%s", "?")
-            self._fast_insert.announced = PlainInsert(sql, query.get_meta().db_table, self._columns, len(query.objs))
+            insert = PlainInsert(sql, query.get_meta().db_table, self._columns, len(query.objs))
+            self.connection.connection.interceptor.fast_insert.announced = insert
         return statements
 
     def assemble_as_sql(self, fields: Any, value_rows: Any) -> Any:
         placeholder_rows, parameter_rows = super().assemble_as_sql(fields, value_rows)
-        is_plain = self._fast_insert is not None and all(each == "%s" for row in placeholder_rows for each in row)
-        self._columns = [field.column for field in fields] if is_plain else None
+        is_plain = self._is_simple and all(each == "%s" for row in placeholder_rows for each in row)
+        self._columns = [field.column for field in fields] if is_plain and all(fields) else None
         return placeholder_rows, parameter_rows
-
-    def automatic_keys(self, count: int) -> list[int] | None:
-        query: Any = self.query
-        if self._is_simple:
-            fast_insert: FastInsert = self.connection.connection.interceptor.fast_insert
-            with self.connection.wrap_database_errors:
-                keys = fast_insert.take_keys(query.get_meta().db_table, count)
-            if keys is not None:
-                self._fast_insert = fast_insert
-                return keys
-        keys = super().automatic_keys(count)
-        if keys is None or query.on_conflict is not OnConflict.IGNORE:
-            return keys
-        # SQLite would silently ignore a new row whose key is already in use.
-        name = query.get_meta().auto_field.attname
-        rows = query.model._base_manager.using(self.using).order_by()
-        while taken := set(rows.filter(**{f"{name}__in": keys}).values_list(name, flat=True)):
-            keys = [key for key in keys if key not in taken]
-            keys += super().automatic_keys(len(taken)) or []
-        return keys

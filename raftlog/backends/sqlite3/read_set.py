@@ -80,8 +80,11 @@ class ReadSet:
 
     def failed(self, info: StatementInfo) -> None:
         """Record that a statement conflicted with an existing row, which amounts to reading that row."""
+        self.add_tables(info.reads | info.writes)
+
+    def add_tables(self, tables: set[str]) -> None:
         for reads in (self._reads, self._targets):
-            reads.tables |= info.reads | info.writes
+            reads.tables |= tables
 
     def undone(self, changes: Iterable[Captured], table_schemas: Mapping[int, Table]) -> None:
         """Record the reads implied by changes that are being rolled back to a savepoint.

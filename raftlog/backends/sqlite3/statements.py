@@ -72,8 +72,7 @@ class StatementInfo:
     replaces: bool = False  # REPLACE, OR REPLACE
     target: str = ""  # the table that it writes to, in lower case
     makes_trigger: bool = False  # set by the authorizer
-    # The table of an INSERT, and the columns for which it has values.
-    inserts_into: tuple[str, frozenset[str]] | None = None
+    locks_at_once: bool = False  # BEGIN IMMEDIATE or EXCLUSIVE
 
     def tables_read(self) -> set[str]:
         """Return the tables that this statement reads when it runs."""
@@ -116,7 +115,7 @@ def describe(sql: str) -> StatementInfo:
         has_select=has_second_table,
         replaces="REPLACE" in (word, clause),
         target=words.write_target() if kind is Kind.WRITE else "",
-        inserts_into=words.insert_target() if word in ("INSERT", "REPLACE") else None,
+        locks_at_once=kind is Kind.BEGIN and words[verb + 1] in ("IMMEDIATE", "EXCLUSIVE"),
         adds_rows_only=word == "INSERT" and not has_second_table and not has_conflict_clause,
         by_column=None if has_second_table else _by_column(word, without_comments(sql, tokens), tokens),
         sets_sequence=any(token.text.lower() == "sqlite_sequence" for token in tokens),

@@ -1,47 +1,53 @@
 """The life cycle of a transaction on SQLite: BEGIN, taking the host's write lock, and committing through the log.
 
-A transaction begins as a reader. Its first write takes the locks, and proceeds only if what it has read is unchanged.
+A deferred transaction begins as a reader. Its first write takes the locks, and proceeds only if what it has read is
+unchanged. BEGIN IMMEDIATE and EXCLUSIVE take them at once.
 
-Every use of the connection holds its `lock`, including when the watchdog thread aborts a transaction.
+Every use of the connection holds its `lock`, including when the watchdog thread pauses a transaction.
 
-Rules: reads before writes, host's write lock.
+Rules: reads before writes, host's write lock, cluster's write lock.
 """
 
 from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from contextlib import suppress
+from typing import Any, Final, TypeVar
+
+from django.db.utils import IntegrityError
 
 from raftlog.backends.sqlite3 import modules
 from raftlog.backends.sqlite3.altering import Altering
 from raftlog.backends.sqlite3.applier import TransactionApplier
 from raftlog.backends.sqlite3.authorizer import Authorizer
-from raftlog.backends.sqlite3.capture import Capture, changed_rows
+from raftlog.backends.sqlite3.capture import Capture
 from raftlog.backends.sqlite3.connection import Connection
-from raftlog.backends.sqlite3.connection_lock import ConnectionLock, Deadline
+from raftlog.backends.sqlite3.connection_lock import ConnectionLock
 from raftlog.backends.sqlite3.database_state import DatabaseState
 from raftlog.backends.sqlite3.file import DatabaseFile
-from raftlog.backends.sqlite3.pause import redo
+from raftlog.backends.sqlite3.keys import DrawnKeys
+from raftlog.backends.sqlite3.pause import Pausing
 from raftlog.backends.sqlite3.read_set import ReadSet
 from raftlog.backends.sqlite3.savepoints import Savepoints
-from raftlog.backends.sqlite3.write_lock import WriteLock, watchdog
+from raftlog.backends.sqlite3.write_lock import WriteLock
 from raftlog.backends.statements import Kind
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects
-from raftlog.client.exceptions import NotReplicable, TransactionConflict, WriteLockTimeout, retry_error
+from raftlog.client.exceptions import DatabaseLocked, NotReplicable, TransactionConflict, WriteLockLost, retry_error
 from raftlog.client.node_log import NodeLog
 from raftlog.client.transaction_log import TransactionLog
+from raftlog.client.write_lock import locked
 from raftlog.conf import load_settings
 from raftlog.state_machine.sqlite.config import guard_shadows
 from raftlog.state_machine.transactions.certify import ApplyResult, Refused, check_unchanged_since
 from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
-from raftlog.state_machine.transactions.write_set import FOREIGN_KEYS_OFF, Statement, StepBuilder, WriteSet
+from raftlog.state_machine.transactions.write_set import FOREIGN_KEYS_OFF, StepBuilder, WriteSet
 
-MAX_HELD: Final = 64  # rows that the insert fast path may hold back
+# Seconds that an optimistic transaction waits for the host's write lock, before it queues for the cluster's.
+OPTIMISTIC_WAIT: Final = 0.5
 
-# A table, some of its columns, and values that at most one row may have in those columns.
-UniqueValues = tuple[str, tuple[str, ...], tuple[Any, ...]]
+Result = TypeVar("Result")
 
 
 class Transaction(BaseTransaction):
@@ -49,6 +55,7 @@ class Transaction(BaseTransaction):
 
     altering: Altering
     applier: TransactionApplier
+    lock_yields = False
 
     def __init__(
         self, connection: Connection, write_lock: WriteLock, log: TransactionLog, file: DatabaseFile, **options: Any
@@ -57,8 +64,8 @@ class Transaction(BaseTransaction):
         self.connection = connection
         self.file = file
         self.write_lock = write_lock
-        self.write_lock_timeout: float | None = None  # DatabaseWrapper sets this from OPTIONS
-        self.lock = ConnectionLock(self.raise_if_expired)
+        self.pausing = Pausing(self)
+        self.lock = ConnectionLock(self.pausing.raise_if_interrupted)
         self.authorizer = Authorizer(self.lock)
         self.capture = Capture(connection, self.max_bytes)
         self.applier = TransactionApplier(connection)
@@ -67,21 +74,13 @@ class Transaction(BaseTransaction):
         self.cursor = connection.cursor(sqlite3.Cursor)
         self.cursor.row_factory = None
         self.altering = Altering(self.cursor, self.applier, self.capture)
-        self.database = DatabaseState(
-            self.cursor,
-            self.authorizer,
-            self.capture.schema,
-            self.applier.versions,
-            lambda each: self.log.connected(each),
-        )
+        self.database = DatabaseState(self.cursor, self.authorizer)
         self.savepoints = Savepoints(self.execute_internally)
-        # The keys and unique values of captured rows that SQLite has not seen yet (rule: insert fast path).
-        # FastInsert.add() adds to it, and _roll_back_locally() clears it.
-        self.held: set[UniqueValues] = set()
-        # The deadline of the last writing transaction, or None if it has none or its interrupt has been raised.
-        self._deadline: Deadline | None = None
-        # Whether a schema editor is open, in which case transactions have no deadline.
-        self.changes_schema = False
+        self.keys = DrawnKeys(self.applier)
+        # Whether the transaction began with BEGIN IMMEDIATE or EXCLUSIVE.
+        self._locked_at_once = False
+        # Whether an entry has been proposed since _run_alone() began.
+        self._has_proposed = False
         # Whether this is the node's own connection. DatabaseWrapper sets it.
         self.belongs_to_node = False
         # Whether the application may have set a PRAGMA since DatabaseWrapper.connect().
@@ -104,6 +103,25 @@ class Transaction(BaseTransaction):
 
     # Begin
 
+    def begin(self, *, locks_at_once: bool) -> None:
+        """Begin an application's transaction. Raises like start_writing(), in which case there is none."""
+        self.state, self._locked_at_once = State.BEGUN, locks_at_once
+        try:
+            if locks_at_once:
+                self._wait(self.cluster.take)
+                self.start_writing()
+            elif (work := effects.current()) is not None and (work.attempt > 1 or work.count):
+                self.lock_early()  # a conflict would waste a retry, or leave the request half done
+        except BaseException:
+            self._abandon()
+            raise
+
+    def lock_early(self) -> None:
+        """Take the cluster's write lock before reading. SQLite would not, so a timeout is no error yet."""
+        if not self.applies:
+            with suppress(DatabaseLocked):
+                self._wait(self.cluster.take)
+
     def open_snapshot(self) -> None:
         """Begin a read transaction in SQLite, unless one is already open."""
         if self.state is not State.BEGUN:
@@ -113,19 +131,58 @@ class Transaction(BaseTransaction):
         self.state = State.OPEN
         self.savepoints.recreate()
 
-    def start_writing(self, *, can_conflict: bool = True, attempt: int = 0) -> None:
+    def before_statement(self, *, is_commit: bool = False) -> None:
+        """Raise WriteLockLost if the lock has been lost, and resume the transaction if it is paused."""
+        self.pausing.give_way_if_passed()
+        if self.cluster.held is not None:
+            try:
+                self.lock.outside(self.cluster.check)
+            except WriteLockLost as loss:
+                if self.state is not State.IDLE:
+                    self.die(loss)
+                raise
+        if self.state is State.PAUSED:
+            if not is_commit:  # it is slow, so it would only be paused again
+                self._wait(self.cluster.take)
+            self.pausing.resume()
+
+    def automatic_keys(self, table: str, count: int) -> list[int] | None:
+        """Work that runs optimistically draws its keys, also in a retry, which would otherwise take those of others."""
+        work = effects.current()
+        if work is None or not work.can_retry or self.in_autocommit or self._locked_at_once:
+            return None
+        if self.applies or self.log.holds_write_lock or self.cluster.has_schema_lock:
+            return None
+        with self.lock:
+            self.before_statement()
+            self.raise_if_dead()
+            with self.internal():
+                request = self.keys.request(table, count) if self.database.tables_exist() else None
+            return request and self.lock.outside(self.keys.draw, self.log, *request)
+
+    # The write locks
+
+    def lock_timeout(self) -> float:
+        return self.database.pragma("busy_timeout") / 1000
+
+    def _wait(self, function: Callable[..., Result], *arguments: Any, **keywords: Any) -> Result:
+        """Call a function that waits for a lock."""
+        self.lock_timeout()  # it must not use SQLite itself
+        return self.lock.outside(function, *arguments, **keywords)
+
+    def start_writing(self, attempt: int = 0) -> None:
         """Take the write locks for the first write, and check that what the transaction has read is unchanged.
 
-        The arguments are those of TransactionWriteLock.before_write() (rule: cluster's write lock).
+        `attempt` is as for TransactionWriteLock.before_write(). Raises TransactionConflict, which aborts the
+        transaction, or DatabaseLocked or TransactionNotProposed, which do not.
         """
         if self.state is State.IDLE:
             self.state = State.BEGUN
         self.read_ahead()
         self.file.check()
-        can_conflict = can_conflict or bool(self.read_set)
         if not self.applies:
-            self.lock.outside(self.cluster.before_write, attempt=attempt, can_conflict=can_conflict)
-        self.lock.outside(self.write_lock.take, ahead=self.cluster.is_held)
+            self._wait(self.cluster.before_write, attempt=attempt, can_conflict=True)
+        self._take_hosts_write_lock()
         try:
             self._begin_with_write_lock()
         except TransactionConflict as conflict:
@@ -137,18 +194,24 @@ class Transaction(BaseTransaction):
             raise
         self.capture.sink.clear(enabled=True)
         self.state = State.WRITING
-        self._deadline = None
-        if self.write_lock_timeout is not None and not self.applies and not self.changes_schema:
-            self._deadline = Deadline(self.lock, self.connection.interrupt, lambda: self.die(self._expiry()))
-            watchdog.watch(self.write_lock, self.write_lock_timeout, self._deadline.passed)
+        self.pausing.watch()
 
-    def check_deadline(self) -> None:
-        if self._deadline is not None:
-            self._deadline.expire_if_passed()
+    def _take_hosts_write_lock(self) -> None:
+        if self.applies:
+            self.lock.outside(self.write_lock.take)
+            return
+        timeout = self.lock_timeout()
+        if not self.cluster.is_settled:
+            if self._wait(self.write_lock.take, min(timeout, OPTIMISTIC_WAIT)):
+                return
+            self._wait(self.cluster.take)
+        timeout = max(timeout, self.log.timeout)  # the node may be applying entries
+        if not self._wait(self.write_lock.take, timeout, ahead=True):
+            raise locked("another connection on this host is writing", timeout)
 
-    def end_deadline(self) -> None:
-        if self._deadline is not None:
-            self._deadline.end()
+    def give_up_hosts_write_lock(self) -> None:
+        self._roll_back_locally()
+        self.write_lock.release()
 
     def read_ahead(self) -> None:
         """Fetch the rest of every open result, because an unfinished statement pins an old snapshot."""
@@ -159,64 +222,73 @@ class Transaction(BaseTransaction):
     def _begin_with_write_lock(self) -> None:
         with self.internal():
             has_read = self.state is State.OPEN and bool(self.read_set)
-            seen = self.applier.applied_index if has_read and self.database.tables_exist() else 0
+            seen, cluster_id = 0, ""
+            if has_read and self.database.tables_exist():
+                seen, cluster_id = self.applier.applied_index, self.database.cluster_id()
             if self.connection.in_transaction:
                 self.cursor.execute("ROLLBACK")
             if not self.database.tables_exist():
                 self.applier.make_tables()
             self.capture.renew()
-            is_another = self.capture.schema.version != self.database.noticed_version and self.database.notice_cluster()
             self.cursor.execute("BEGIN IMMEDIATE")
             self.applier.versions.forget()
-            self.savepoints.recreate()
+            if self.state is not State.PAUSED:
+                self.savepoints.recreate()
             self.base = self.applier.applied_index
-            if has_read and (self.base < seen or is_another):
+            if has_read and (self.base < seen or cluster_id not in ("", self.database.cluster_id())):
                 raise retry_error("another snapshot of the database was installed in the meantime")
-            if has_read and self.base != seen:
-                self._check_since(seen, (), "before its first write")
+            try:
+                if has_read and self.base != seen:
+                    self.check_since(seen, ())
+                self.keys.check()
+            except Refused as refused:  # SQLite's own words for a snapshot that is out of date
+                raise retry_error(f"database is locked: {refused}, before its first write") from None
 
-    def _check_since(self, base: int, changed: Iterable[tuple[TableSchema, Any, Any]], when: str) -> None:
-        """Raise TransactionConflict if an entry after `base` changed something that the transaction read or wrote."""
+    def check_since(self, base: int, changed: Iterable[tuple[TableSchema, Any, Any]]) -> None:
+        """Raise Refused if an entry after `base` changed something that the transaction read or wrote."""
         reads = self.read_set.settle()
         rows, tables = list(reads.rows), set()
         for table_schema, old, _ in changed:
             tables.add(table_schema.name)
             if old is not None:
                 rows.append((table_schema.name, table_schema.key_of(old)))
-        try:
-            check_unchanged_since(self.applier.versions, base, sorted(reads.tables), rows, tables)
-        except Refused as refused:
-            raise retry_error(f"{refused}, {when}") from None
+        check_unchanged_since(self.applier.versions, base, sorted(reads.tables), rows, tables)
+
+    def _queue_to_commit(self, holder: str) -> None:
+        self._wait(self.cluster.take_to_commit, holder)
+
+    # Statements in autocommit mode
 
     def _run_alone(self, run: Callable[[], None], attempt: int) -> None:
-        self.state = State.BEGUN
+        """A statement that fails or changes nothing has no entry to certify, so it counts only under the lock."""
+        self.state, self._has_proposed = State.BEGUN, False
+        is_optimistic = False
         try:
-            self.start_writing(attempt=attempt)
+            self.start_writing(attempt)
+            is_optimistic = not (self.applies or self.cluster.is_settled)
             run()
             self.commit()
-        except BaseException:
+        except BaseException as error:
             self.rollback()
-            raise
+            if not is_optimistic or self._has_proposed or not isinstance(error, (sqlite3.Error, IntegrityError)):
+                raise
+        if is_optimistic and not self._has_proposed:
+            self._run_alone(run, attempt + 1)
 
     # Schema changes
 
     def _begin_schema_change(self) -> None:
+        if self.state is State.WRITING and not (self.applies or self.cluster.is_settled):
+            self.pausing.pause()
         if self.state is not State.WRITING:
-            super()._begin_schema_change()
-            self.start_writing()
+            self._wait(super()._begin_schema_change)
+            (self.pausing.resume if self.state is State.PAUSED else self.start_writing)()
 
     def lock_schema(self) -> None:
         """The cluster's write lock is granted through the log, so never wait for it with the host's write lock held."""
         with self.lock:
-            self.changes_schema = True
-            self.end_deadline()
             if self.state in (State.IDLE, State.BEGUN):
                 super().lock_schema()
-
-    def unlock_schema(self) -> None:
-        with self.lock:
-            self.changes_schema = False
-            super().unlock_schema()
 
     # Savepoints
 
@@ -242,67 +314,21 @@ class Transaction(BaseTransaction):
         with self.internal():
             self.capture.sync()
 
-    # Rows held by the insert fast path
-
-    def may_hold(self, count: int) -> bool:
-        """Return whether `count` more rows can be held until the commit or the next statement of another kind."""
-        if self.manual or self.savepoints.open or self.state not in (State.BEGUN, State.OPEN):
-            return False
-        return len(self.capture.sink.changes) + count <= MAX_HELD
-
-    def run_held(self) -> None:
-        """Insert the held rows so that the next statement sees them. Like a first write, raises TransactionConflict."""
-        if self.held:
-            self.pause(lambda: None)
-
-    # Pause
-
-    def can_pause(self) -> bool:
-        """Schema statements are never run twice. They hold an exclusive lock, so no other entry can intervene."""
-        return not any(isinstance(change, Statement) for change in self.capture.sink.changes)
-
-    def pause(self, work: Callable[[], object]) -> None:
-        """Roll back, call `work` without the host's write lock, and redo the captured changes (see pause.py).
-
-        Raises TransactionConflict if anything that the transaction read or wrote has changed in the meantime.
-        Exceptions from `work` propagate.
-        """
-        sink, schema = self.capture.sink, self.capture.schema
-        changes, table_schemas, version = sink.changes, dict(sink.table_schemas), schema.version
-        savepoints, base = self.savepoints.open, self.base
-        self.read_set.settle()
-        self.read_ahead()
-        self._roll_back_locally()
-        self.write_lock.release()
-        self.state = State.BEGUN
-        try:
-            work()
-            self.savepoints.open = []
-            self.start_writing(can_conflict=False)
-            with self.internal(), sink.muting():
-                if self.base != base:
-                    self._check_since(base, changed_rows(changes, table_schemas), "while the write lock was released")
-                if schema.version != version and version != -1:
-                    raise retry_error("the schema changed while the write lock was released")
-                redo(self.cursor, changes, table_schemas, savepoints, schema)
-        except BaseException as error:
-            if isinstance(error, TransactionConflict):
-                effects.note_conflict()
-            self.die(error if isinstance(error, TransactionConflict) else TransactionConflict(str(error)))
-            raise
-        sink.table_schemas.update(table_schemas)
-        sink.changes, sink.enabled = changes, True
-        self.savepoints.open = savepoints
-
     # Commit and rollback
 
     def commit(self) -> None:
         """End the transaction, through the log if it changed anything. Raises an error unless the entry is applied."""
         with self.lock:
             self.check_end(has_changes=bool(self.capture.sink.changes))
+            try:
+                if self.state is not State.IDLE:
+                    self.before_statement(is_commit=True)
+            except BaseException:
+                self._abandon()
+                raise
             if self.state is State.DEAD:
                 self._end_dead()
-            elif self.state is not State.WRITING and not self.held:
+            elif self.state is not State.WRITING:
                 if self.connection.in_transaction:
                     self.execute_internally("COMMIT /* raftlog */")
                 self._reset()
@@ -322,11 +348,15 @@ class Transaction(BaseTransaction):
             builder.add_all(sink.changes)
             if not builder.changes_anything:
                 return None
-            enforced = self.database.foreign_keys_enforced()
-            if enforced and not self.held:
+            enforced = self.database.pragma("foreign_keys")
+            if enforced:
                 self.capture.check_foreign_keys()
+            drawn, counted = self.keys.settle(builder)
+            self.read_set.add_tables(counted)
             reads = self.read_set.settle(targets_only=self.snapshot_isolation)
-            return self.write_set(builder, reads, 0 if enforced else FOREIGN_KEYS_OFF)
+            write_set = self.write_set(builder, reads, 0 if enforced else FOREIGN_KEYS_OFF)
+        write_set.drawn = drawn
+        return write_set
 
     def _dry_run(self, write_set: WriteSet) -> None:
         if self.authorizer.modules and isinstance(self.log, NodeLog):
@@ -335,27 +365,23 @@ class Transaction(BaseTransaction):
             super()._dry_run(write_set)
 
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
+        self._has_proposed = True
         if not self.log.holds_write_lock:
             self.write_lock.release()
-            return self.lock.outside(self.log.commit, write_set, body, self.applier)
+            return self.lock.outside(self.log.commit, write_set, body, self.applier, self.cluster.held)
         with self.internal(), self.capture.sink.muting():
             if write_set.is_schema:
                 self.capture.drop()
                 self.capture.rolled_back()
-            return self.log.commit(write_set, body, self.applier)
+            return self.log.commit(write_set, body, self.applier, None)
 
     def rollback(self) -> None:
         with self.lock:
             super().rollback()
 
     def _roll_back_locally(self) -> None:
-        self.end_deadline()
-        self.held = set()
         with self.internal():
-            if self._deadline is not None and self._deadline.has_interrupted:
-                # After an interrupt, SQLite also interrupts every new statement until all open ones have ended.
-                for cursor in self.connection.given_cursors():
-                    cursor.lose(self._expiry())
+            self.pausing.end_watch()
             if self.connection.in_transaction:
                 self.cursor.execute("ROLLBACK")
             self.capture.sink.clear()
@@ -376,7 +402,8 @@ class Transaction(BaseTransaction):
         self.authorizer.modules.clear()
         self.capture.sink.clear()
         self.altering.clear()
-        self.keys.used()
+        self.keys.tables.clear()
+        self.pausing.paused, self._locked_at_once = None, False
         self.read_set = ReadSet(self.capture.schema)
         self.cluster.release()
 
@@ -391,19 +418,3 @@ class Transaction(BaseTransaction):
         """Close the files of an idle connection. This avoids the log, which may no longer exist after a test."""
         self.write_lock.close()
         self.connection.close_files()
-
-    def raise_if_expired(self, error: BaseException) -> None:
-        """Raise WriteLockTimeout if `error` is an interrupt from the watchdog."""
-        is_interrupt = getattr(error, "sqlite_errorname", "") == "SQLITE_INTERRUPT"
-        if not is_interrupt or self._deadline is None or not self._deadline.has_interrupted:
-            return
-        if self.state is not State.IDLE:
-            self.die(self._expiry())
-        self._deadline = None
-        raise self._expiry() from error
-
-    def _expiry(self) -> WriteLockTimeout:
-        return WriteLockTimeout(
-            f"the transaction held the write lock for longer than {self.write_lock_timeout} s and was rolled back; "
-            "do slow work before the first write, or use smaller transactions"
-        )

@@ -1,7 +1,7 @@
 """The host's write lock: one blocking lock per database file, shared by all threads and processes.
 
-SQLite's own busy handler polls, so unlucky writers can wait for seconds. A `flock` blocks in the kernel, which wakes
-the next writer, and is released when its process exits. The lock file contains the holder's PID. The state machine has
+SQLite's own busy handler polls, so unlucky writers can wait for seconds. Here writers queue on a `flock`, which the
+kernel hands on, and releases when its process exits. The lock file contains the holder's PID. The state machine has
 priority over waiting writers. An in-memory database uses an in-process lock instead. Rule: host's write lock.
 """
 
@@ -14,6 +14,7 @@ import sqlite3
 import threading
 import weakref
 from collections.abc import Callable
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -24,8 +25,8 @@ from raftlog.storage.access import open_beside
 logger = logging.getLogger("raftlog.apply")
 
 REPEAT_INTERVAL: Final = 0.02  # seconds
-FIRST_POLL: Final = 0.001  # seconds between a greenlet's attempts to take a lock, doubled up to LAST_POLL
-LAST_POLL: Final = 0.016
+FIRST_POLL: Final = 0.0001  # seconds between attempts to take a lock, doubled up to LAST_POLL
+LAST_POLL: Final = 0.004
 LONG_WAIT: Final = 2.0  # seconds; the node reports a problem if the state machine waits longer
 
 # Name of an in-memory database -> its lock. It is changed by a single setdefault(), which is atomic.
@@ -57,36 +58,43 @@ class WriteLock:
             self._lock = _memory_locks.setdefault(database, threading.Lock())
         _write_locks.add(self)
 
-    def take(self, *, ahead: bool = False) -> None:
-        """Block until this connection holds the write lock.
+    def take(self, timeout: float = inf, *, ahead: bool = False) -> bool:
+        """Wait for the write lock, and return whether this connection got it within `timeout` seconds.
 
-        `ahead` skips the queue. It is for a connection that holds the cluster's write lock, which the commits of all
-        queued writers would have to wait for.
+        `ahead` skips the queue. It is for a connection that may keep the lock for long, because a wait in the queue
+        cannot time out. The node's connection always waits without a limit.
         """
         if self.held:
-            return
+            return True
         if self._in_memory:
-            self._lock.acquire()
-        elif self.goes_first:
+            self.held = self._lock.acquire(timeout=-1 if timeout == inf else timeout)
+            return self.held
+        if self.goes_first:
             self._take_first()
-        else:
-            self._take_queued(ahead)
-        if not self._in_memory:
-            os.pwrite(self._write_lock.open(), b"%-20d\n" % os.getpid(), 0)
+        elif not self._take_queued(clock.monotonic() + timeout, ahead):
+            return False
+        os.pwrite(self._write_lock.open(), b"%-20d\n" % os.getpid(), 0)
         self.held = True
+        return True
 
-    def _take_queued(self, ahead: bool) -> None:
+    def _take_queued(self, deadline: float, ahead: bool) -> bool:
         if not ahead:
             self._queue.take()
         try:
-            # Wait here while the state machine waits.
-            self._first.take(shared=True)
-            self._first.release()
-            self._write_lock.take()
+            is_taken = _poll(self._try_behind_node, deadline)
         except BaseException:  # gevent.Timeout, or an exception from a signal handler
             self.close()
             raise
-        self._holds_queue = not ahead
+        if not is_taken and not ahead:
+            self._queue.release()
+        self._holds_queue = is_taken and not ahead
+        return is_taken
+
+    def _try_behind_node(self) -> bool:
+        if not self._first.try_take(fcntl.LOCK_SH):  # the state machine is waiting
+            return False
+        self._first.release()
+        return self._write_lock.try_take()
 
     def _take_first(self) -> None:
         if self._write_lock.try_take():
@@ -161,16 +169,11 @@ class _Lock:
         self._database = database
         self._descriptor = -1  # -1 while the file is not open
 
-    def take(self, *, shared: bool = False) -> None:
-        operation = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
-        if not clock.has_green_threads():
-            fcntl.flock(self.open(), operation)
-            return
-        # The holder may be another greenlet of this process, which a blocking flock() would stop as well.
-        pause = FIRST_POLL
-        while not self.try_take(operation):
-            clock.sleep(pause)
-            pause = min(2 * pause, LAST_POLL)
+    def take(self) -> None:
+        if clock.has_green_threads():  # the holder may be another greenlet, which a blocking flock() would stop too
+            _poll(self.try_take, inf)
+        else:
+            fcntl.flock(self.open(), fcntl.LOCK_EX)
 
     def try_take(self, operation: int = fcntl.LOCK_EX) -> bool:
         try:
@@ -197,6 +200,17 @@ class _Lock:
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
+
+
+def _poll(attempt: Callable[[], bool], deadline: float) -> bool:
+    """Repeat `attempt` until it succeeds. Returns False at the deadline."""
+    pause = FIRST_POLL
+    while not attempt():
+        if clock.monotonic() >= deadline:
+            return False
+        clock.sleep(pause)
+        pause = min(2 * pause, LAST_POLL)
+    return True
 
 
 def is_stopped(pid: int) -> bool:

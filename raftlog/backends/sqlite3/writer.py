@@ -2,7 +2,7 @@
 
 The row changes of INSERT, UPDATE and DELETE are captured. Schema statements are recorded as SQL, which every host runs.
 
-Rules: order of changes, schema entries, cluster's write lock.
+Rules: order of changes, schema entries.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from django.db.utils import OperationalError
 
@@ -25,8 +25,6 @@ from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.sqlite.schema import FILL_OTHERWISE
 from raftlog.state_machine.transactions.table_schema import UnsupportedTable
 from raftlog.state_machine.transactions.write_set import SequenceSet, Statement
-
-MAX_REDONE: Final = 64  # the most changes that a transaction redoes to get the cluster's write lock
 
 
 class Writer:
@@ -44,33 +42,9 @@ class Writer:
         if transaction.in_autocommit:
             transaction.alone(run, sql)
             return
-        can_conflict = not info.adds_rows_only or self._draws_keys(info)
         if transaction.state is not State.WRITING:
-            transaction.start_writing(can_conflict=can_conflict)
-        elif can_conflict and self._needs_cluster_write_lock():
-            transaction.pause(transaction.cluster.take)
+            transaction.start_writing()
         run()
-
-    def _needs_cluster_write_lock(self) -> bool:
-        """Return whether to pause for the lock, now that the transaction can conflict and would not be retried."""
-        transaction = self._transaction
-        if transaction.applies or transaction.cluster.is_settled or len(transaction.capture.sink.changes) > MAX_REDONE:
-            return False
-        return transaction.can_pause() and transaction.cluster.is_wanted(can_conflict=True)
-
-    def _draws_keys(self, info: StatementInfo) -> bool:
-        """Return whether an INSERT may take keys from the table's own counter, which another host could take too."""
-        transaction = self._transaction
-        if transaction.applies or transaction.cluster.is_settled:
-            return False
-        if info.inserts_into is None:
-            return True
-        table, columns = info.inserts_into
-        with transaction.internal():
-            if transaction.capture.schema.has_triggers() or transaction.capture.schema.virtual_tables.named(table):
-                return True
-        key = transaction.database.counted_column(table)
-        return bool(key) and key.lower() not in columns
 
     def _captured(self, cursor: GuardedCursor, sql: str, runs: list[Any], info: StatementInfo, is_many: bool) -> None:
         """Run a writing statement, and discard any captured changes that SQLite undoes.
@@ -182,7 +156,7 @@ class Writer:
     def fail(self, error: sqlite3.Error, info: StatementInfo) -> None:
         """Raise the appropriate error for a failed statement."""
         transaction = self._transaction
-        transaction.raise_if_expired(error)
+        transaction.pausing.raise_if_interrupted(error)
         if transaction.state is State.WRITING and not transaction.connection.in_transaction:
             # SQLite rolls back automatically after an interrupt, a full disk or an I/O error.
             transaction.die(OperationalError(f"the transaction was rolled back by SQLite: {error}. Retry it"))
@@ -194,5 +168,4 @@ class Writer:
             raise NotReplicable(transaction.authorizer.refusal) from None
         if isinstance(error, sqlite3.IntegrityError) and transaction.state is not State.IDLE:
             transaction.read_set.failed(info)
-            transaction.keys.collided()
         raise error

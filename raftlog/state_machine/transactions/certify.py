@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import enum
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -23,9 +23,10 @@ import msgspec
 from raftlog.state_machine.transactions.table_schema import BaseSchema, ForeignKey, TableSchema
 from raftlog.state_machine.transactions.version_buckets import buckets_of
 from raftlog.state_machine.transactions.versions import BaseVersions
+from raftlog.state_machine.transactions.write_set import DrawnFrom
 
 _encode = msgspec.msgpack.Encoder().encode
-_apply_result_decoder = msgspec.msgpack.Decoder(tuple[int, str, int, int])
+_apply_result_decoder = msgspec.msgpack.Decoder(tuple[int, str, int])
 
 
 class ApplyStatus(enum.IntEnum):
@@ -40,12 +41,11 @@ class ApplyStatus(enum.IntEnum):
 
 
 class ApplyResult(NamedTuple):
-    """`reason` is a message that names the table and key. `first_key` and `key_epoch` describe a reserved range."""
+    """`reason` is a message that names the table and key. `first_key` is the first key that the entry assigned."""
 
     kind: ApplyStatus
     reason: str = ""
     first_key: int = 0
-    key_epoch: int = 0
 
 
 APPLIED: Final = ApplyResult(ApplyStatus.APPLIED)
@@ -57,8 +57,8 @@ def encode_apply_result(apply_result: ApplyResult) -> bytes:
 
 
 def decode_apply_result(result: bytes) -> ApplyResult:
-    kind, reason, first_key, key_epoch = _apply_result_decoder.decode(result)
-    return ApplyResult(ApplyStatus(kind), reason, first_key, key_epoch)
+    kind, reason, first_key = _apply_result_decoder.decode(result)
+    return ApplyResult(ApplyStatus(kind), reason, first_key)
 
 
 class Unexplained(NamedTuple):
@@ -106,6 +106,14 @@ def check_unchanged_since(
         buckets |= buckets_of(name, keys)
     if buckets and versions.newest_bucket(sorted(buckets)) > base:
         raise Refused(ApplyStatus.CONFLICT, f"a row that it read or wrote changed after entry {base}")
+
+
+def check_keys_in_order(versions: BaseVersions, drawn: DrawnFrom, counter: Callable[[str], int]) -> None:
+    """Raise Refused if the table has a higher key that the leader's sequence did not know of (rule: keys in order)."""
+    found = versions.table(drawn.table)
+    is_only_source = drawn.term and found.key_term == drawn.term and found.other_keys <= drawn.base
+    if not is_only_source and drawn.lowest <= counter(drawn.table):
+        raise Refused(ApplyStatus.CONFLICT, f"table {drawn.table} has passed key {drawn.lowest} in the meantime")
 
 
 def _by_table(rows: Iterable[tuple[str, tuple[Any, ...]]]) -> dict[str, list[tuple[Any, ...]]]:

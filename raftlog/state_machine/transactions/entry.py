@@ -23,6 +23,7 @@ from raftlog.state_machine.transactions.certify import (
     ForeignKeyCheck,
     Refused,
     Unexplained,
+    check_keys_in_order,
     check_unchanged_since,
     related_tables,
 )
@@ -37,6 +38,7 @@ from raftlog.state_machine.transactions.versions import (
     WrittenValues,
 )
 from raftlog.state_machine.transactions.write_set import (
+    FAST_INSERT,
     INSERT,
     UPDATE,
     Altered,
@@ -77,10 +79,12 @@ class TransactionEntry(ABC):
         self.differences: dict[str, int] = {}
         self.written: dict[str, set[tuple[Any, ...]]] = {}
         self.values = WrittenValues()
-        # The result, unless a step raises Refused. reserve() adds the reserved keys to it.
+        # The result, unless a step raises Refused. assign_keys() adds the first key to it.
         self.apply_result = APPLIED
         # Tables whose auto-increment counter sequence() has lowered.
         self.set_back: set[str] = set()
+        # Tables whose counter the entry may have raised.
+        self.raised: set[str] = set()
         # Altered table -> its fingerprint, which record_schema() computes from all rows.
         self.counted: dict[str, bytes] = {}
         # Altered tables whose rows still differ from the origin's after record_schema().
@@ -120,6 +124,8 @@ class TransactionEntry(ABC):
         write_set, base = self.write_set, self.write_set.base
         if base >= self.index:
             raise InvalidEntry(f"entry {self.index} claims to be based on entry {base}. Report this as a bug")
+        for drawn in write_set.drawn:
+            check_keys_in_order(self.versions, drawn, self.counter)
         recent = self.versions.positions()
         if max(recent.last_data, recent.last_schema) <= base:
             return  # nothing has changed since its base
@@ -152,7 +158,12 @@ class TransactionEntry(ABC):
     def insert(self, step: Inserts) -> None:
         name, table_schema = self.table_schema(step.table)
         rows = step.rows
+        if self.write_set.flags & FAST_INSERT:
+            position = table_schema.positions[table_schema.autoincrement]
+            for key, image in enumerate(rows, self.assign_keys(table_schema, len(rows))):
+                image[position] = key
         self.insert_rows(table_schema, rows)
+        self.raised.add(name)
         written = list(map(table_schema.key_of, rows))
         self.written.setdefault(name, set()).update(written)
         self.changes.add(INSERT, table_schema, written)
@@ -195,13 +206,18 @@ class TransactionEntry(ABC):
         """Set a table's auto-increment counter, and add the table to `set_back` if that lowers it."""
 
     def reserve(self, step: Reserve) -> None:
-        first = self.first_free_key(self.table(step.table))
+        self.set_counter(step.table, self.assign_keys(self.table(step.table), step.count, step.above) + step.count - 1)
+
+    def assign_keys(self, table_schema: Any, count: int, above: int = 0) -> int:
+        """Return the first of the table's next `count` keys, which becomes part of the result."""
+        first = self.first_free_key(table_schema)
         if first is None:
-            raise Refused(ApplyStatus.CONFLICT, f"table {step.table} has no auto-increment counter")
-        if first + step.count >= _LAST_KEY:
-            raise Refused(ApplyStatus.INTEGRITY, f"table {step.table} has fewer than {step.count} keys left")
-        self.set_counter(step.table, first + step.count - 1)
-        self.apply_result = ApplyResult(ApplyStatus.APPLIED, "", first, self.versions.table(step.table).key_epoch)
+            raise Refused(ApplyStatus.CONFLICT, f"table {table_schema.name} has no auto-increment counter")
+        first = max(first, above + 1)
+        if first + count > _LAST_KEY + 1:
+            raise Refused(ApplyStatus.INTEGRITY, f"table {table_schema.name} has fewer than {count} keys left")
+        self.apply_result = ApplyResult(ApplyStatus.APPLIED, "", first)
+        return first
 
     @abstractmethod
     def first_free_key(self, table_schema: Any) -> int | None:
@@ -242,6 +258,8 @@ class TransactionEntry(ABC):
             self._fold(table_schema.name, row_number(new) - row_number(old))
             return
         keys.add(table_schema.key_of(values))
+        if operation == INSERT:
+            self.raised.add(table_schema.name)
         self.values.add(table_schema, (values,))
         self._fold(table_schema.name, row_number(values) * (1 if operation == INSERT else -1))
 
@@ -252,8 +270,15 @@ class TransactionEntry(ABC):
 
     def record(self) -> None:
         """Update the versions of the rows that the entry has written or locked."""
-        for name in self.set_back:
-            self.versions.set_table(name, self.versions.table(name)._replace(key_epoch=self.index))
+        for name in self.set_back:  # this restarts the leader's sequence
+            self.versions.set_table(name, self.versions.table(name)._replace(schema_changed=self.index))
+        terms = {drawn.table: drawn.term for drawn in self.write_set.drawn}
+        for name in sorted(self.raised):
+            found, term = self.versions.table(name), terms.get(name, 0)
+            if found.key_term != term:
+                self.versions.set_table(
+                    name, found._replace(key_term=term, other_keys=max(found.changed, found.schema_changed))
+                )
         for name, difference in self.differences.items():
             many = len(self.written[name]) > MAX_VERSIONED_ROWS
             self.versions.fold(name, self.index, difference, all_rows=many)
@@ -296,7 +321,7 @@ class TransactionEntry(ABC):
             if given is not None and given.sum != fingerprint:
                 self.unlike_origin.append(name)
             self.counted[name] = fingerprint
-            self.versions.set_table(name, TableVersions(self.index, self.index, self.index, self.index, fingerprint))
+            self.versions.set_table(name, TableVersions(self.index, self.index, self.index, fingerprint))
         self.versions.open().last_schema = self.index
 
     def finish(self) -> tuple[bytes, list[Group]]:

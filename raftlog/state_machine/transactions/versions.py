@@ -30,7 +30,8 @@ MAX_RECENT: Final = 120
 
 _CHECKPOINT: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog_tables (name text PRIMARY KEY, changed bigint NOT NULL, schema_changed bigint "
-    "NOT NULL, all_rows bigint NOT NULL, key_epoch bigint NOT NULL, fingerprint {bytes} NOT NULL){options}",
+    "NOT NULL, all_rows bigint NOT NULL, fingerprint {bytes} NOT NULL, key_term bigint NOT NULL, other_keys bigint "
+    "NOT NULL){options}",
     "CREATE TABLE IF NOT EXISTS raftlog_buckets (bucket integer PRIMARY KEY, changed bigint NOT NULL)",
 )
 
@@ -41,11 +42,14 @@ class TableVersions(NamedTuple):
     changed: int
     schema_changed: int
     all_rows: int  # the last entry that changed or locked too many rows to version individually
-    key_epoch: int  # the last entry that invalidated reserved keys
     fingerprint: bytes
+    # The term of the leader whose sequence gave the newest keys, or 0 if the table's own counter did. No entry after
+    # `other_keys` has inserted keys from elsewhere.
+    key_term: int = 0
+    other_keys: int = 0
 
 
-NO_VERSIONS: Final = TableVersions(0, 0, 0, 0, EMPTY)
+NO_VERSIONS: Final = TableVersions(0, 0, 0, EMPTY)
 
 
 class Recent(msgspec.Struct, array_like=True):
@@ -54,7 +58,6 @@ class Recent(msgspec.Struct, array_like=True):
     applied: int = 0  # the last entry applied, by a node or inline
     last_data: int = 0  # the last entry that changed rows
     last_schema: int = 0  # the last entry that changed the schema
-    last_key_epoch: int = 0  # the highest key_epoch of all tables
     # The versions set since the last checkpoint.
     tables: dict[str, TableVersions] = {}
     buckets: dict[int, int] = {}
@@ -96,7 +99,7 @@ class BaseVersions(ABC):
         sql = f"UPDATE {self.own}raftlog_appliedindex SET versions = {self.placeholder} WHERE versions IS NULL"
         if self._cursor.execute(sql, [_encode(Recent())]).rowcount:
             self._store(
-                "raftlog_tables", [(name, 0, 0, 0, 0, of) for name, of in fingerprints().items() if of != EMPTY]
+                "raftlog_tables", [(name, 0, 0, 0, of, 0, 0) for name, of in fingerprints().items() if of != EMPTY]
             )
 
     # Queries
@@ -132,15 +135,13 @@ class BaseVersions(ABC):
         return self._open
 
     def set_table(self, name: str, versions: TableVersions) -> None:
-        recent = self.open()
-        recent.tables[name] = versions
-        recent.last_key_epoch = max(recent.last_key_epoch, versions.key_epoch)
+        self.open().tables[name] = versions
 
     def fold(self, name: str, index: int, difference: int, *, all_rows: bool) -> None:
         """Record that entry `index` changed rows of table `name`, and changed its fingerprint by `difference`."""
-        _, schema_changed, earlier, key_epoch, fingerprint = self.table(name)
+        _, schema_changed, earlier, fingerprint, *keys = self.table(name)
         versions = TableVersions(
-            index, schema_changed, index if all_rows else earlier, key_epoch, add(fingerprint, difference)
+            index, schema_changed, index if all_rows else earlier, add(fingerprint, difference), *keys
         )
         self.open().tables[name] = versions
 

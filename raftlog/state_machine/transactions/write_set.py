@@ -27,7 +27,7 @@ HASH_BYTES: Final = 16
 # Flags of a write set
 FOREIGN_KEYS_OFF: Final = 1  # ran under PRAGMA foreign_keys = OFF: no foreign key is checked
 SNAPSHOT: Final = 2  # ran under snapshot isolation; informational only
-FAST_INSERT: Final = 4  # did not run before it was proposed, so a database may refuse it (rule: insert fast path)
+FAST_INSERT: Final = 4  # did not run before, so its rows have no keys yet and may be refused (rule: insert fast path)
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -77,10 +77,11 @@ class SequenceSet(msgspec.Struct, array_like=True, frozen=True, tag=4):
 
 
 class Reserve(msgspec.Struct, array_like=True, frozen=True, tag=5):
-    """Reserves a range of `count` auto-increment keys for a process (client/key_blocks.py)."""
+    """PostgreSQL: reserves the next `count` auto-increment keys that are greater than `above`."""
 
     table: str
     count: int
+    above: int = 0
 
 
 class VirtualWrite(msgspec.Struct, array_like=True, tag=6):
@@ -144,6 +145,18 @@ class Altered(msgspec.Struct, array_like=True, frozen=True):
     is_whole: bool = False
 
 
+class DrawnFrom(msgspec.Struct, array_like=True, frozen=True):
+    """SQLite: new rows have keys from `lowest` upwards, from the sequence of the leader in `term` (0: not only).
+
+    The request for them reported the table's counter as of entry `base`.
+    """
+
+    table: str
+    lowest: int
+    base: int
+    term: int
+
+
 class WriteSet(msgspec.Struct, array_like=True):
     """One transaction. `base` is the applied index of the state that it saw."""
 
@@ -163,6 +176,7 @@ class WriteSet(msgspec.Struct, array_like=True):
     # written, so only one of two transactions that lock the same row is applied.
     locked_tables: list[str] = []
     locked_rows: list[list[Any]] = []
+    drawn: list[DrawnFrom] = []
 
     @property
     def is_schema(self) -> bool:
@@ -202,9 +216,9 @@ def decode_write_set(body: bytes) -> WriteSet:
     return write_set
 
 
-def reservation(table: str, count: int) -> bytes:
+def reservation(reserve: Reserve) -> bytes:
     """Return the body of an entry that reserves keys. It has no base, so it never conflicts."""
-    return encode_write_set(WriteSet(FORMAT, 0, 0, [], [Reserve(table, count)], [], []))
+    return encode_write_set(WriteSet(FORMAT, 0, 0, [], [reserve], [], []))
 
 
 def is_same(left: Value, right: Value) -> bool:

@@ -10,7 +10,6 @@ import psycopg
 from django.db import connections
 
 from raftlog.backends.postgresql.apply import TransactionApplier
-from raftlog.client.key_blocks import KeyBlocks
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
@@ -166,30 +165,26 @@ class Host(Running):
     connection."""
 
     holds_write_lock = False
+    timeout = 10.0
 
     def __init__(self, cluster: Cluster, number: int, tables: str, **options) -> None:
         self.cluster = cluster
-        self.key_blocks = KeyBlocks()
         self.name = f"pghost{number}"
         database = settings(number, tables, **options)
         super().__init__(self.name, database, self)  # the host is its own log: see commit()
         self.replica = Replica(database)  # the node: it applies to the same database on a connection of its own
         self.apply_results: list[ApplyResult] = []  # of the entries that this host has applied; catch_up() adds to them
 
-    def commit(self, write_set, body, applier) -> ApplyResult:
+    def commit(self, write_set, body, applier, lock) -> ApplyResult:
         """Append the entry to the log. Returns its verdict, once this host's node has applied the log up to it."""
         self.cluster.entries.append(body)
         return self.catch_up()
 
-    def cluster_write_lock(self, timeout, *, is_schema_lock=False):
-        """Never grants the write lock, because these tests are about conflicts."""
-        return nullcontext(False)
+    def take_write_lock(self, user, timeout, *, is_schema_lock, yields):
+        """Locks nothing, because these tests are about conflicts."""
 
-    def connected(self, cluster_id):
-        """Does nothing, because these hosts belong to no cluster."""
-
-    def reserve(self, table, count) -> ApplyResult:
-        self.cluster.entries.append(reservation(table, count))
+    def reserve(self, reserve) -> ApplyResult:
+        self.cluster.entries.append(reservation(reserve))
         return self.catch_up()
 
     def catch_up(self, upto: int | None = None) -> ApplyResult:

@@ -1,0 +1,128 @@
+"""Decides when a connection's transaction takes the cluster's write lock (rules: retries, cluster's write lock).
+
+A transaction runs *optimistically*, without the lock, only if raftlog would retry it after a conflict: a single
+statement, or the first attempt at a request or function that has not committed anything yet. Every other transaction
+takes the lock.
+
+On SQLite the lock stands for the database's own, and is taken at the same moments. On PostgreSQL it only makes
+conflicts rare, so it *yields*: it ends if it keeps others waiting for long, and a transaction can continue without it.
+
+A schema change holds the lock across any number of transactions. This is called the schema lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from raftlog.client import effects
+from raftlog.client.exceptions import DatabaseLocked
+from raftlog.client.transaction_log import TransactionLog
+from raftlog.client.write_lock import HeldWriteLock, lost
+from raftlog.runtime import forks
+
+SCHEMA_LOCK_TIMEOUT: Final = 60.0  # seconds that a schema change waits at least, since another host may be migrating
+
+
+class TransactionWriteLock:
+    """The cluster's write lock as used by one connection. Not thread-safe.
+
+    The methods that take the lock raise DatabaseLocked or TransactionNotProposed. The host's write lock must not be
+    held.
+
+    Args:
+        timeout: Returns the seconds to wait for other holders.
+    """
+
+    def __init__(self, log: TransactionLog, timeout: Callable[[], float], *, yields: bool) -> None:
+        self._log = log
+        self._timeout = timeout
+        self._yields = yields
+        # The lock of the open transaction, and that of an open schema editor.
+        self._own: HeldWriteLock | None = None
+        self._schema_lock: HeldWriteLock | None = None
+        # Whether the transaction has asked for the lock, and whether a schema change has. The log may have needed none.
+        self._was_asked = self.has_schema_lock = False
+
+    @property
+    def held(self) -> HeldWriteLock | None:
+        return self._own or self._schema_lock
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether take() would do nothing, because the lock was already requested or this log has none."""
+        return self._was_asked or self.has_schema_lock or self._log.holds_write_lock
+
+    def at_begin(self) -> None:
+        """Called when an explicit transaction begins. A retry takes the lock before it reads anything."""
+        if self.is_wanted(can_conflict=False):
+            self.take()
+
+    def before_write(self, *, attempt: int, can_conflict: bool) -> None:
+        """Called before the first write.
+
+        Args:
+            attempt: The attempt number of an autocommit statement, which the backend retries; otherwise 0.
+            can_conflict: Whether another entry could invalidate what the transaction reads or writes.
+        """
+        if attempt > 1 or self.is_wanted(can_conflict=can_conflict and not attempt):
+            self.take()
+
+    def is_wanted(self, *, can_conflict: bool) -> bool:
+        """Return whether a transaction should hold the lock for its next statement."""
+        work = effects.current()
+        return work.attempt > 1 if work is not None and work.can_retry else can_conflict
+
+    def take(self, *, is_schema_lock: bool = False) -> None:
+        """Take the lock until the transaction ends."""
+        if self.is_settled:
+            return
+        with suppress(*[DatabaseLocked] if self._yields and not is_schema_lock else []):
+            self._own = self._take(is_schema_lock=is_schema_lock)
+        self._was_asked = True
+
+    def take_to_commit(self, holder: str) -> None:
+        """Queue for the lock, because the leader has refused the transaction's entry in favour of `holder`."""
+        if (self._was_asked and not self._yields) or self.has_schema_lock:
+            raise lost(holder)
+        self.release()
+        self._own, self._was_asked = self._take(is_schema_lock=False), True
+
+    def _take(self, *, is_schema_lock: bool) -> HeldWriteLock | None:
+        timeout = max(self._timeout(), SCHEMA_LOCK_TIMEOUT if is_schema_lock else 0.0)
+        with forks.using_node:
+            held = self._log.take_write_lock(
+                self, timeout, is_schema_lock=is_schema_lock, yields=self._yields and not is_schema_lock
+            )
+            if held is not None:
+                forks.using_node.__enter__()  # until _release()
+        return held
+
+    def check(self) -> None:
+        """Raise WriteLockLost if the lock has been lost."""
+        if (held := self.held) is not None:
+            held.check()
+
+    def release(self) -> None:
+        """Release the lock at the end of the transaction."""
+        held, self._own, self._was_asked = self._own, None, False
+        _release(held)
+
+    def lock_schema(self) -> None:
+        """Take the schema lock until unlock_schema()."""
+        if not self.is_settled:
+            self._schema_lock = self._take(is_schema_lock=True)
+            self.has_schema_lock = True
+
+    def unlock_schema(self) -> None:
+        held, self._schema_lock, self.has_schema_lock = self._schema_lock, None, False
+        _release(held)
+
+
+def _release(held: HeldWriteLock | None) -> None:
+    if held is not None:
+        try:
+            held.release()
+        finally:
+            forks.using_node.__exit__()

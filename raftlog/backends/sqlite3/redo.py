@@ -1,0 +1,68 @@
+"""Redoes the captured changes of a transaction that was paused (pause.py)."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from raftlog.backends.sqlite3.capture import changed_rows
+from raftlog.client.exceptions import UniqueConflict
+from raftlog.state_machine.sqlite.config import switch_triggers
+from raftlog.state_machine.sqlite.schema import Schema, Table
+from raftlog.state_machine.sqlite.virtual_tables import Copies
+from raftlog.state_machine.transactions.table_schema import quoted
+from raftlog.state_machine.transactions.write_set import Captured, SequenceSet, VirtualWrite, columns_to_set
+
+
+def redo(
+    cursor: sqlite3.Cursor,
+    changes: Sequence[Captured],
+    table_schemas: Mapping[int, Table],
+    savepoints: Sequence[tuple[str, int]],
+    schema: Schema,
+) -> None:
+    """Redo the changes, and recreate each savepoint at its position among them. Raises UniqueConflict.
+
+    The changes include the effects of the project's triggers, so only the trigger copies for virtual tables fire.
+    """
+    has_triggers, copies = schema.has_triggers(), Copies(cursor)
+    if has_triggers:
+        switch_triggers(cursor.connection, on=False)
+    try:
+        start = 0
+        for name, stop in [*savepoints, (None, len(changes))]:
+            copies.make(schema.virtual_tables)
+            for change in changes[start:stop]:
+                for sql, parameters in _statements(change, table_schemas):
+                    cursor.execute(sql, parameters)
+            copies.drop()  # before the savepoint, or rolling back to it would restore them
+            if name is not None:
+                cursor.execute(f"SAVEPOINT {quoted(name)}")
+            start = stop
+    except sqlite3.IntegrityError as error:
+        taken = "another transaction took the value while the write lock was released"
+        raise UniqueConflict(f"{error}: {taken}. Retry the transaction") from error
+    finally:
+        if has_triggers:
+            copies.drop()
+            switch_triggers(cursor.connection, on=True)
+
+
+def _statements(change: Captured, table_schemas: Mapping[int, Table]) -> Iterator[tuple[str, Sequence[Any]]]:
+    if isinstance(change, SequenceSet):
+        yield "DELETE FROM main.sqlite_sequence WHERE name = ?", (change.table,)
+        if change.value is not None:
+            yield "INSERT INTO main.sqlite_sequence (name, seq) VALUES (?, ?)", (change.table, change.value)
+        return
+    if isinstance(change, VirtualWrite):
+        yield from ((change.sql, parameters) for parameters in change.runs)
+        return
+    assert isinstance(change, tuple), "a schema change was paused: this is a bug in raftlog"
+    for table_schema, old, new in changed_rows([change], table_schemas):
+        if new is None:
+            yield table_schema.delete_by_key(), table_schema.key_of(old)
+        elif old is None:
+            yield table_schema.insert(), new
+        elif changed := columns_to_set(table_schema, change[2]):
+            yield table_schema.update_by_key(changed), [*(new[column] for column in changed), *table_schema.key_of(old)]
