@@ -39,15 +39,12 @@ __all__ = [
     "TransactionOutcomeUnknown",
     "UniqueConflict",
     "WriteLockLost",
-    "acatch_up",
     "aoutcome",
-    "catch_up",
     "changes",
     "command",
     "follow_changes",
     "idempotent",
     "is_applying",
-    "last_index",
     "linearizable",
     "lock",
     "max_staleness",
@@ -60,10 +57,11 @@ __all__ = [
 if TYPE_CHECKING:
     from raftlog.client.changes import Change, ChangedRow, FeedProgress, FeedReset, changes
     from raftlog.client.command import command
-    from raftlog.client.effects import last_index
     from raftlog.client.exceptions import (
         DatabaseLocked,
         NotReplicable,
+        ReadNotConfirmed,
+        TooStale,
         TransactionConflict,
         TransactionNotProposed,
         TransactionOutcomeUnknown,
@@ -73,7 +71,7 @@ if TYPE_CHECKING:
     from raftlog.client.follow import follow_changes
     from raftlog.client.idempotent import idempotent
     from raftlog.client.outcome import aoutcome, outcome
-    from raftlog.client.reads import acatch_up, catch_up, linearizable, max_staleness
+    from raftlog.client.reads import linearizable, max_staleness
     from raftlog.client.retry import retry_on_conflict
     from raftlog.contrib.leader import only_on_leader
     from raftlog.contrib.locks import lock, semaphore
@@ -92,9 +90,7 @@ if TYPE_CHECKING:
         PayloadTooLarge,
         ProposalError,
         RaftlogError,
-        ReadNotConfirmed,
         SessionExpired,
-        TooStale,
     )
     from raftlog.state_machine.commands.context import CommandContext, is_applying
 else:
@@ -110,9 +106,10 @@ else:
 _EXPORTS = {
     "client.changes": ("Change", "ChangedRow", "FeedProgress", "FeedReset", "changes"),
     "client.command": ("command",),
-    "client.effects": ("last_index",),
     "client.exceptions": (
         "NotReplicable",
+        "ReadNotConfirmed",
+        "TooStale",
         "TransactionConflict",
         "TransactionNotProposed",
         "TransactionOutcomeUnknown",
@@ -123,7 +120,7 @@ _EXPORTS = {
     "client.follow": ("follow_changes",),
     "client.idempotent": ("idempotent",),
     "client.outcome": ("aoutcome", "outcome"),
-    "client.reads": ("acatch_up", "catch_up", "linearizable", "max_staleness"),
+    "client.reads": ("linearizable", "max_staleness"),
     "client.retry": ("retry_on_conflict",),
     "contrib.leader": ("only_on_leader",),
     "contrib.locks": ("lock", "semaphore"),

@@ -20,6 +20,7 @@ class RaftlogConfig(AppConfig):
     def ready(self) -> None:
         from raftlog import checks  # noqa: F401  (the import registers them)
         from raftlog.backends.migration_records import record_with_migrations
+        from raftlog.backends.offline import let_checks_read_locally
         from raftlog.client import propose
         from raftlog.runtime import forks
         from raftlog.state_machine.commands import registry
@@ -27,6 +28,7 @@ class RaftlogConfig(AppConfig):
         propose.set_proposer_factory(_local_proposer)
         forks.pauses[forks.LOADING] = forks.Pause(_load_node, lambda: None)
         registry.autodiscover()
+        let_checks_read_locally()
         pre_migrate.connect(record_with_migrations, sender=self)
 
 

@@ -30,6 +30,7 @@ from raftlog.cluster.ask import made_certificates
 from raftlog.cluster.conditions import HOW_TO_ENCRYPT, HOW_TO_SILENCE, READABLE, readable_on_the_wire
 from raftlog.conf import Settings
 from raftlog.exceptions import DatabaseNotAdopted, SnapshotError
+from raftlog.runtime.staleness import local_reads
 from raftlog.snapshots.hooks import load_hooks
 from raftlog.snapshots.unreplicated import refuse_unreplicated
 from raftlog.state_machine.commands.registry import registry
@@ -53,9 +54,6 @@ IN_PROCESS_CACHES: Final = (
     "django.core.cache.backends.filebased.FileBasedCache",
 )
 RETRY_CONFLICTS: Final = "raftlog.middleware.RetryConflictsMiddleware"
-OWN_WRITES: Final = "raftlog.middleware.ReadYourWrites"
-# Middleware that writes while it handles a response.
-WRITERS: Final = ("django.contrib.sessions.middleware.SessionMiddleware", "raftlog.middleware.IdempotencyMiddleware")
 # The backend needs RETURNING, DROP COLUMN, and generated columns in table_xinfo.
 OLDEST_SQLITE: Final = (3, 35, 0)
 PRAGMA_SETTING: Final = re.compile(r"""\bPRAGMA\s+(?:\w+\.)?(\w+)\s*[=(]\s*['"]?([\w-]+)""", re.IGNORECASE)
@@ -98,7 +96,8 @@ def check(
                 return []
             if multi_node and len(settings.members) < 2:
                 return []
-            return [message for message in find(settings) if message.is_serious() or _shows_warnings(shown_by)]
+            with local_reads():
+                return [message for message in find(settings) if message.is_serious() or _shows_warnings(shown_by)]
 
         run.__name__, run.__doc__ = find.__name__, find.__doc__
         checks.register(run, tag, deploy=deploy)
@@ -353,19 +352,6 @@ def check_middleware(settings: Settings) -> Iterator[CheckMessage]:
     else:
         message = f"MIDDLEWARE lacks {RETRY_CONFLICTS}, so conflicting requests fail instead of being retried."
     yield warning("W006", message, f"Put {RETRY_CONFLICTS!r} first in MIDDLEWARE.")
-
-
-@check()
-def check_own_writes(settings: Settings) -> Iterator[CheckMessage]:
-    """W009: writes that happen after ReadYourWrites has set its cookie."""
-    middleware = list(django_settings.MIDDLEWARE)
-    before = middleware[: middleware.index(OWN_WRITES)] if OWN_WRITES in middleware else []
-    if writers := [name for name in before if name in WRITERS]:
-        message = (
-            f"{OWN_WRITES} comes after {' and '.join(writers)} in MIDDLEWARE. Its cookie does not cover what they "
-            "write while processing the response, so the user's next request may not see those writes."
-        )
-        yield warning("W009", message, f"Put {OWN_WRITES!r} before them, right after {RETRY_CONFLICTS!r}.")
 
 
 @check(multi_node=True)

@@ -96,13 +96,12 @@ class Settings:
     scrub_bytes_per_second: int = _option(MIB // 2, 0, 10_000 * MIB, "bytes")
     # Uncommitted bytes that a leader accepts before it answers Overloaded.
     max_uncommitted_bytes: int = _option(128 * MIB, MIB, 4096 * MIB, "bytes")
-    # How long propose() waits for an outcome by default.
+    # How long a read, a commit or a command waits for the node, a leader and its outcome.
     proposal_timeout: float = _option(10.0, 0.01, 86_400, "seconds")
     # Lease-based linearizable reads. A node then grants no vote within election_timeout of hearing from the leader.
     read_lease: bool = _option(False)
-    # ReadYourWrites: how long a request waits for its user's last write, and what happens then ("refuse" or "serve").
-    read_your_writes_timeout: float = _option(2.0, 0, 3600, "seconds")
-    read_your_writes_late: str = _option("refuse", choices=("refuse", "serve"))
+    # How old reads may be. 0: fresh reads. inf: this host's database as it is, even without a node or a leader.
+    max_staleness: float = _option(0.0, 0, float("inf"), "seconds")
     # Alias in STORAGES for backups and archived entries; "": none.
     backup_storage: str = _option("")
     # Bearer token for reading the metrics from other hosts. If empty, only this host and staff can read them.

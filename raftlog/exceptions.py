@@ -72,7 +72,7 @@ class NodeUnavailable(NotProposed):
 
 
 class NodeDiverged(NotProposed):
-    """This host's database differs from the majority's, so its node rejects proposals and linearizable reads.
+    """This host's database differs from the majority's, so its node rejects proposals and confirms no reads.
 
     Run `manage.py raft status` for repair instructions."""
 
@@ -123,22 +123,6 @@ class InvalidArguments(RaftlogError, TypeError):
 
 
 # Reading
-
-
-class ReadNotConfirmed(RaftlogError):
-    """No leader confirmed in time that this host's database is up to date.
-
-    Retry, or read the local database without the guarantee."""
-
-
-class TooStale(ReadNotConfirmed):
-    """This host's database may be further behind the cluster than the caller allows.
-
-    `behind` is the number of seconds since a leader last confirmed it to this process, or `math.inf` if none has."""
-
-    def __init__(self, message: str, behind: float) -> None:
-        self.behind = behind
-        super().__init__(message)
 
 
 class ChangeFeedOff(RaftlogError):

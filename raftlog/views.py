@@ -23,6 +23,7 @@ from raftlog.cluster.diagnosis import name_of
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.node.metrics import CONTENT_TYPE
+from raftlog.runtime.staleness import local_reads
 
 TIMEOUT: Final = 1.0  # seconds for the node's answer
 NO_ANSWER: Final = "the node does not answer"
@@ -95,7 +96,8 @@ def _may_see_details(request: HttpRequest, settings: Settings) -> bool:
     elif request.META.get("REMOTE_ADDR") in LOOPBACK and not any(name in request.headers for name in FORWARDED):
         return True
     user = getattr(request, "user", None)
-    return user is not None and user.is_active and user.is_staff and user.has_perm("raftlog.view_cluster")
+    with local_reads():  # a probe must not wait for the leader
+        return user is not None and user.is_active and user.is_staff and user.has_perm("raftlog.view_cluster")
 
 
 def _status() -> tuple[dict[str, Any] | None, str]:

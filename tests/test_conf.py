@@ -135,11 +135,11 @@ def test_backups_and_archives_need_a_storage():
 
 
 def test_invalid_options_for_reads_are_refused(monkeypatch):
-    raw = {"READ_LEASE": True, "READ_YOUR_WRITES_TIMEOUT": 0, "READ_YOUR_WRITES_LATE": "serve"}
+    raw = {"READ_LEASE": True, "MAX_STALENESS": float("inf")}
     settings = conf.load_settings(raw)
-    assert (settings.read_lease, settings.read_your_writes_timeout) == (True, 0)
+    assert (settings.read_lease, settings.max_staleness) == (True, float("inf"))
     assert conf.load_settings({}).read_lease is False
-    for raw in ({"READ_LEASE": 1}, {"READ_YOUR_WRITES_TIMEOUT": -1}, {"READ_YOUR_WRITES_LATE": "wait"}):
+    for raw in ({"READ_LEASE": 1}, {"MAX_STALENESS": -1}, {"MAX_STALENESS": None}):
         (problem,) = conf.find_problems(raw)
         assert problem.key in raw
     monkeypatch.setattr("sys.platform", "darwin")

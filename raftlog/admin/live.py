@@ -24,11 +24,13 @@ from django.utils.translation import gettext as _
 
 from raftlog.admin.pages import node_not_responding, path_of
 from raftlog.admin.tabs import LIVE, module_of
+from raftlog.client.reads import catch_up_if_possible
 from raftlog.cluster.ask import ask
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.log_fields import log_fields
 from raftlog.node.live import LIVE_PATH, group, layer
+from raftlog.runtime.staleness import local_reads
 
 logger = logging.getLogger("raftlog.live")
 
@@ -166,6 +168,11 @@ def with_live(application: Any) -> Any:
 
     async def serve(scope: dict[str, Any], receive: Any, send: Any) -> None:
         is_live = scope["type"] == "websocket" and path_of(scope) == LIVE_PATH
-        await (live if is_live else application)(scope, receive, send)
+        if not is_live:
+            await application(scope, receive, send)
+            return
+        await asyncio.to_thread(catch_up_if_possible)
+        with local_reads():  # the pages must keep working without a leader
+            await live(scope, receive, send)
 
     return serve

@@ -2,15 +2,33 @@
 
 from __future__ import annotations
 
-from functools import partial
+from collections.abc import Callable
+from functools import partial, wraps
 from typing import Any
 
 from django.contrib import admin
 from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponseBase
+from django.template.response import SimpleTemplateResponse
 from django.urls import URLPattern, get_script_prefix, path
 
 from raftlog.admin.tabs import PAGES, Page, module_of
+from raftlog.runtime.staleness import local_reads
+
+
+def despite_outage(view: Callable[..., HttpResponseBase]) -> Callable[..., HttpResponseBase]:
+    """Let a view find its user's session and permissions even without a leader, when these pages are needed most."""
+
+    @wraps(view)
+    def wrapper(request: HttpRequest) -> HttpResponseBase:
+        from raftlog.client.reads import catch_up_if_possible
+
+        catch_up_if_possible()
+        with local_reads():
+            response = view(request)
+            return response.render() if isinstance(response, SimpleTemplateResponse) else response
+
+    return wrapper
 
 
 class ClusterAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
@@ -19,7 +37,7 @@ class ClusterAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
     def get_urls(self) -> list[URLPattern]:
         patterns = []
         for page in PAGES:
-            view = self.admin_site.admin_view(partial(self.show, page))
+            view = despite_outage(self.admin_site.admin_view(partial(self.show, page)))
             # With ATOMIC_REQUESTS, the history row would commit after the change, or be rolled back on failure.
             for alias in connections:
                 view = transaction.non_atomic_requests(using=alias)(view)

@@ -10,8 +10,9 @@ from typing import Any, Final
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from raftlog.backends.transaction import State
 from raftlog.conf import MIB, load_settings
-from raftlog.runtime import forks
+from raftlog.runtime import forks, staleness
 from raftlog.state_machine.port import BackendPort
 
 ISOLATION_LEVELS: Final = ("serializable", "snapshot")
@@ -41,7 +42,33 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
 
     def connect(self) -> None:
         forks.notice()
-        super().connect()
+        with staleness.local_reads():  # only the application's first statement waits
+            super().connect()
+        self._begin_work()
+
+    def close_if_unusable_or_obsolete(self) -> None:
+        """Django calls this around each request, and task runners around each task (rule: fresh reads)."""
+        with staleness.local_reads():  # it may probe the connection
+            super().close_if_unusable_or_obsolete()
+        self._begin_work()
+
+    def close_if_health_check_failed(self) -> None:
+        if self.health_check_enabled and not self.health_check_done:  # this runs before every query
+            with staleness.local_reads():
+                super().close_if_health_check_failed()
+
+    def _begin_work(self) -> None:
+        # Connections that are not replicated have no interceptor.
+        if hasattr(self.connection, "interceptor"):
+            self.local_transaction.freshness.begin_work()
+
+    def reads_confirmed(self, as_of: float) -> None:
+        self.ensure_connection()
+        self.fetch_open_results()
+        self.local_transaction.freshness.confirmed(as_of)
+
+    def may_have_snapshot(self) -> bool:
+        return self.connection is not None and self.local_transaction.state not in (State.IDLE, State.BEGUN)
 
     def ensure_connection(self) -> None:
         forks.notice()

@@ -13,11 +13,21 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from raftlog.backends.altering import BaseAltering
+from raftlog.backends.freshness import Freshness
 from raftlog.backends.locking import TransactionWriteLock
 from raftlog.client import effects, retry
-from raftlog.client.exceptions import NotReplicable, TransactionConflict, TransactionTooLarge, conflict, too_large
+from raftlog.client.exceptions import (
+    NotReplicable,
+    ReadNotConfirmed,
+    TransactionConflict,
+    TransactionNotProposed,
+    TransactionTooLarge,
+    conflict,
+    too_large,
+)
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.exceptions import NotProposed, WriteLockHeld
+from raftlog.runtime import clock
 from raftlog.state_machine.commands.context import is_applying, runs_command
 from raftlog.state_machine.transactions.altered import KeptTable
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
@@ -66,6 +76,7 @@ class BaseTransaction(ABC):
     def __init__(self, log: TransactionLog, *, max_bytes: int, snapshot_isolation: bool) -> None:
         self.log = log
         self.cluster = TransactionWriteLock(log, self.lock_timeout, yields=self.lock_yields)
+        self.freshness = Freshness()
         self.max_bytes = max_bytes
         self.snapshot_isolation = snapshot_isolation
         # set_autocommit(False): the next statement begins a transaction. On SQLite, a read does not.
@@ -95,6 +106,34 @@ class BaseTransaction(ABC):
     def in_autocommit(self) -> bool:
         """Whether the next statement runs outside a transaction."""
         return self.state is State.IDLE and not self.manual
+
+    # Fresh reads
+
+    def wait_until_fresh(self, *, writes: bool = False) -> None:
+        """Call this before a statement chooses its snapshot, without the host's write lock (rule: fresh reads).
+
+        Raises ReadNotConfirmed or, if the statement `writes`, TransactionNotProposed.
+        """
+        if self.applies or self.log.holds_write_lock or self.freshness.is_recent():
+            return
+        starts_work = self.freshness.starts_work
+        if (held := self.cluster.held) and not held.loss:  # it was granted once this host had applied everything
+            self.freshness.confirmed(clock.monotonic())
+        else:
+            try:
+                self._wait_for_confirmation()
+            except ReadNotConfirmed as error:
+                if writes:
+                    raise TransactionNotProposed(f"nothing was done: {error}") from error
+                raise
+        if starts_work:
+            self.read_ahead()
+
+    def _wait_for_confirmation(self) -> None:
+        self.freshness.wait(self.log)
+
+    def read_ahead(self) -> None:  # noqa: B027
+        """Fetch the rest of every open result that would keep the next statement on an old snapshot."""
 
     # Aborted transactions
 

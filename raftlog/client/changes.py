@@ -25,7 +25,7 @@ from raftlog.client.this_process import current_node
 from raftlog.conf import load_settings
 from raftlog.exceptions import ChangeFeedOff, InsideTransaction
 from raftlog.log_fields import log_fields
-from raftlog.runtime import clock
+from raftlog.runtime import clock, staleness
 from raftlog.state_machine.metadata.changes import NAMES, Group, Stretch, read_feed
 
 logger = logging.getLogger("raftlog.feed")
@@ -208,7 +208,8 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
             )
         self._has_read = True
         try:
-            stretch = read_feed(connection, _NEWEST if self.index is None else self.index, CHUNK)
+            with staleness.local_reads():  # the feed follows this host's database
+                stretch = read_feed(connection, _NEWEST if self.index is None else self.index, CHUNK)
         except DjangoDatabaseError as error:
             connection.close()
             self._note_read_error(f"{type(error).__name__}: {error}")

@@ -1,12 +1,30 @@
-"""The exceptions that raftlog adds to transactions. All subclass OperationalError, so existing handlers catch them."""
+"""The exceptions that raftlog adds to queries. All subclass OperationalError, so existing handlers catch them."""
 
 from __future__ import annotations
+
+import math
 
 from django.db import utils
 from django.db.utils import IntegrityError, OperationalError
 
 from raftlog import exceptions
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
+
+
+class ReadNotConfirmed(exceptions.RaftlogError, OperationalError):
+    """The query did not run, because no leader confirmed in time that this host's database is up to date.
+
+    Retry, or allow stale reads with `max_staleness()`."""
+
+
+class TooStale(ReadNotConfirmed):
+    """This host's database may be further behind than `max_staleness()` or `RAFTLOG["MAX_STALENESS"]` allows.
+
+    `behind` is the number of seconds since a leader last confirmed it to this process, or `math.inf` if none has."""
+
+    def __init__(self, message: str, behind: float = math.inf) -> None:
+        self.behind = behind
+        super().__init__(message)
 
 
 class TransactionConflict(exceptions.RaftlogError, OperationalError):

@@ -229,8 +229,6 @@ def once(name: IdempotencyName, fingerprint: Any, alias: str) -> Iterator[Reques
         if not is_outermost or not request._find():
             raise
     request._settle()
-    if request.is_repeat:
-        effects.note_written(position(alias)[0])  # the caller should see the first run's writes
     if is_outermost and not request.is_repeat and request._keyed.digest[0] < 256 // idempotency.FORGET_EVERY:
         _forget_expired(alias)
 

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 from raftlog.client import effects, propose
 from raftlog.client.exceptions import DatabaseMissing, TransactionNotProposed, TransactionOutcomeUnknown
+from raftlog.client.read_rounds import confirm
 from raftlog.client.session import ClientSession
 from raftlog.client.transaction_log import Applier, InlineLog, TransactionLog
 from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock, despite_restart
@@ -94,13 +95,14 @@ class NodeLog:
                 f"nothing can be read yet: this host's node has not created the database file {path}: {why}"
             ) from error
 
+    def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
+        return confirm(max_age, self.timeout, is_chosen=is_chosen)
+
     def _propose(self, kind: int, body: bytes, write_lock: HeldWriteLock | None = None) -> ApplyResult:
         """Propose an entry and wait for it. Raises TransactionNotProposed, TransactionOutcomeUnknown."""
         reserved = write_lock.use if write_lock is not None else None
         try:
             outcome = propose.EntryProposal(body, self.timeout, kind, reserved, is_patient=True).propose()
-            if outcome.status == APPLIED and kind != RESERVE:
-                effects.note_written(outcome.index)
             return apply_result_of(outcome)
         except (TransactionNotProposed, TransactionOutcomeUnknown) as failure:
             effects.note_failure(failure)

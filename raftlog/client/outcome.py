@@ -12,12 +12,13 @@ from asgiref.sync import sync_to_async
 from django.db import connections
 
 from raftlog.client import propose
-from raftlog.client.exceptions import TransactionOutcomeUnknown, conflict
+from raftlog.client.exceptions import ReadNotConfirmed, TransactionOutcomeUnknown, conflict
 from raftlog.client.node_log import TRANSACTION_SUFFIX, apply_result_of
-from raftlog.client.reads import Barrier
+from raftlog.client.read_rounds import current_rounds
+from raftlog.client.reads import refuse_inside_transaction, see
 from raftlog.consensus.entries import proposal_key
-from raftlog.exceptions import InsideTransaction, NodeUnavailable, OutcomeUnknown, ReadNotConfirmed, SessionExpired
-from raftlog.runtime import clock
+from raftlog.exceptions import InsideTransaction, OutcomeUnknown, SessionExpired
+from raftlog.runtime import clock, forks, staleness
 from raftlog.runtime.ports import FAILED, NOT_PROPOSED, Outcome
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.failures import decode_failure
@@ -55,7 +56,8 @@ def outcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = "", scope
     deadline = clock.monotonic() + timeout
     while True:
         try:
-            return _recorded(key, scope) if key else _outcome(proposal_id)
+            with staleness.local_reads():  # it is needed most when there is no leader
+                return _recorded(key, scope) if key else _outcome(proposal_id)
         except OutcomeUnknown:
             if clock.monotonic() >= deadline:
                 raise
@@ -108,10 +110,10 @@ def _stored(session_id: bytes, sequence: int, *, has_caught_up: bool = False) ->
         session = sessions.find(session_id)
     if session is None and not has_caught_up:  # a lagging host may lack the entry that opened the session
         try:
-            with Barrier("outcome()", CATCH_UP_TIMEOUT):
-                return _stored(session_id, sequence, has_caught_up=True)
-        except (ReadNotConfirmed, NodeUnavailable, InsideTransaction):
+            _catch_up(connection.alias)
+        except (ReadNotConfirmed, InsideTransaction):
             return None
+        return _stored(session_id, sequence, has_caught_up=True)
     if session is None or session.acknowledged_below > sequence:
         why = "its session has ended" if session is None else "it was acknowledged"
         raise SessionExpired(
@@ -119,6 +121,14 @@ def _stored(session_id: bytes, sequence: int, *, has_caught_up: bool = False) ->
             "see whether it was applied"
         )
     return None
+
+
+@forks.using_node
+def _catch_up(alias: str) -> None:
+    """Wait until every committed entry is applied here. A fresh read would not wait for one that opens a session."""
+    deadline = clock.monotonic() + CATCH_UP_TIMEOUT
+    refuse_inside_transaction(alias, "outcome()")
+    see(alias, current_rounds().wait(CATCH_UP_TIMEOUT).up_to, deadline, "outcome()")
 
 
 def _recorded(key: str, scope: str) -> Any:

@@ -46,17 +46,18 @@ class InlineProposer(Proposer, Protocol):
 
 
 class Limits(NamedTuple):
-    """The settings that a proposal needs."""
+    """The settings that a proposal or a read needs."""
 
     alias: str
     timeout: float
     max_command_bytes: int
+    max_staleness: float
 
 
 @functools.cache
 def limits() -> Limits:
     settings = load_settings()
-    return Limits(settings.database, settings.proposal_timeout, settings.max_command_bytes)
+    return Limits(settings.database, settings.proposal_timeout, settings.max_command_bytes, settings.max_staleness)
 
 
 @receiver(setting_changed)
@@ -300,7 +301,7 @@ def _entry(
     command: CommandFunction, given: dict[str, Any], timeout: float | None = None, key: IdempotencyName | None = None
 ) -> EntryProposal:
     """Validate and encode the call. If this raises, nothing was proposed."""
-    alias, default_timeout, max_bytes = limits()
+    alias, default_timeout, max_bytes, _ = limits()
     refuse_inside_transaction(alias, command.name)
     body = command.encode(given, max_bytes, key or (next_key() if command.auto_idempotency_key else None))
     seconds = default_timeout if timeout is None else timeout
@@ -328,7 +329,6 @@ def refuse_inside_transaction(alias: str, name: str) -> None:
 def value_of(outcome: Outcome) -> Any:
     """Return the command's result, or raise its failure or the reason why there is no result."""
     if outcome.status == APPLIED:
-        effects.note_written(outcome.index)
         return codec.decode(outcome.result)
     if outcome.status == FAILED:
         raise decode_failure(outcome.result)

@@ -1,4 +1,4 @@
-"""Batches linearizable reads, so that many of them share one request to the node.
+"""Batches the confirmation of reads, so that many of them share one request to the node (rule: fresh reads).
 
 A ReadIndex request (ports.Proposer.read, dissertation §6.4) proves that this host's database contains everything that
 was committed when the request was sent, but nothing about later commits. A caller therefore never joins a request that
@@ -8,21 +8,24 @@ is already in flight. It waits for the next one, together with everyone else who
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple
 
-from raftlog.client import propose
+from raftlog.client import effects, propose
 from raftlog.client.answer import Answer
-from raftlog.exceptions import NodeUnavailable, ReadNotConfirmed
+from raftlog.client.exceptions import ReadNotConfirmed, TooStale
+from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime import clock, forks
 from raftlog.runtime.ports import Proposer
 
 ANSWER_GRACE: Final = 1.0  # seconds that a request may exceed its timeout before another one is sent
+REASON_GRACE: Final = 0.3  # seconds that a caller waits beyond its timeout, so that the node can report what happened
 
 
 class Confirmed(NamedTuple):
-    """This host has applied the log up to `up_to`, which includes everything committed by `as_of` (monotonic time)."""
+    """This host has the rows of the log up to `up_to`, which includes everything committed by `as_of` (monotonic)."""
 
     up_to: int
     as_of: float
@@ -44,7 +47,9 @@ class ReadRounds:
 
     def __init__(self, proposer: Proposer) -> None:
         self.proposer = proposer
-        # The newest answer, if any, for max_staleness(). _end() changes it with the lock held.
+        # Whether no other host can have committed anything. Only a HostProposer can tell.
+        self._is_alone = getattr(proposer, "is_alone", bool)
+        # The newest answer, if any, for recent(). _end() changes it with the lock held.
         self.newest: Confirmed | None = None
         # Protects the fields below. The proposer is called without it.
         self._lock = threading.Lock()
@@ -61,15 +66,41 @@ class ReadRounds:
         return request
 
     def wait(self, timeout: float) -> Confirmed:
-        """Like ask(), but wait for the answer. Raises ReadNotConfirmed, NodeUnavailable."""
-        return _result(self.ask(timeout).wait(timeout), timeout)
+        """Like ask(), but wait for the answer. Raises ReadNotConfirmed."""
+        return _result(self.ask(timeout).wait(timeout + REASON_GRACE), timeout)
 
     async def wait_async(self, timeout: float) -> Confirmed:
         """Asynchronous version of wait()."""
         request, is_to_send = self._join(timeout)
         if is_to_send:  # in a thread: sending may have to connect, which takes seconds if the node hangs
             asyncio.get_running_loop().run_in_executor(None, self._send, request)
-        return _result(await request.wait_async(timeout), timeout)
+        return _result(await request.wait_async(timeout + REASON_GRACE), timeout)
+
+    def confirm(self, max_age: float, timeout: float) -> Confirmed:
+        """Return a recent() answer, or wait() for a new one."""
+        return self.recent(max_age, timeout) or self.wait(timeout)
+
+    def recent(self, max_age: float, timeout: float) -> Confirmed | None:
+        """Return an earlier answer that is less than `max_age` seconds old, if any. Does not block.
+
+        Past half that age, it is refreshed in the background, so that a steady stream of reads never waits.
+        """
+        if self._is_alone():
+            return Confirmed(0, clock.monotonic())
+        newest = self.newest
+        if newest is None or (age := clock.monotonic() - newest.as_of) >= max_age:
+            return None
+        if age > max_age / 2:
+            self.refresh(timeout)
+        return newest
+
+    def too_stale(self, max_age: float, why: ReadNotConfirmed) -> TooStale:
+        """Return the error for a read that found no recent answer and got no new one."""
+        newest = self.newest
+        behind = math.inf if newest is None else clock.monotonic() - newest.as_of
+        since = "never to this process" if newest is None else f"{behind:.3g} s ago"
+        text = f"this host's database may be more than {max_age:g} s behind: a leader last confirmed it {since}"
+        return TooStale(f"{text} ({why})", behind)
 
     def refresh(self, timeout: float) -> None:
         """Refresh `newest` unless a request is in flight. Does not block, so an event loop may call it."""
@@ -108,7 +139,7 @@ class ReadRounds:
                 self.proposer.read(max(request.deadline - request.as_of, 0.001), partial(self._answered, request))
                 return
             except NodeUnavailable as error:
-                request = self._end(request, error)
+                request = self._end(request, not_confirmed(str(error)))
 
     def _answered(self, request: _Request, index: int, reason: str) -> None:
         """The proposer's callback. If `index` is 0, nothing was confirmed and `reason` says why."""
@@ -130,7 +161,9 @@ class ReadRounds:
 
 
 def not_confirmed(reason: str) -> ReadNotConfirmed:
-    return ReadNotConfirmed(f"{reason}; nothing was read. Retry, or read the local database without the guarantee")
+    return ReadNotConfirmed(
+        f"{reason}; nothing was read. Retry, or allow stale reads with max_staleness() or RAFTLOG['MAX_STALENESS']"
+    )
 
 
 def _result(answer: Confirmed | Exception | None, timeout: float) -> Confirmed:
@@ -149,7 +182,24 @@ forks.in_child(_rounds_of.cache_clear)
 
 
 def current_rounds() -> ReadRounds:
-    """Return this process's ReadRounds. Raises NodeUnavailable if 'raftlog' is not in INSTALLED_APPS."""
-    proposer: Any = propose.current_session().proposer
-    # Tests may have several hosts in one process (raftlog.testing.cluster). Each confirms its own reads.
-    return _rounds_of(getattr(proposer, "of_this_thread", proposer))
+    """Return this process's ReadRounds. Raises ReadNotConfirmed if the process cannot have a node."""
+    try:
+        proposer: Any = propose.current_session().proposer
+        # Tests may have several hosts in one process (raftlog.testing.cluster). Each confirms its own reads.
+        return _rounds_of(getattr(proposer, "of_this_thread", proposer))
+    except NodeUnavailable as error:
+        raise not_confirmed(str(error)) from error
+
+
+@forks.using_node
+def confirm(max_age: float, timeout: float, *, is_chosen: bool) -> float:
+    """See TransactionLog.confirm_reads(). Waits for at most `timeout` seconds."""
+    rounds = None
+    try:
+        rounds = current_rounds()
+        return rounds.confirm(max_age, timeout).as_of
+    except ReadNotConfirmed as error:
+        effects.note_failure(error)
+        if is_chosen and rounds is not None:
+            raise rounds.too_stale(max_age, error) from error
+        raise

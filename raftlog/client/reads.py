@@ -1,7 +1,7 @@
-"""linearizable(), max_staleness() and catch_up() wait until this host's database is recent enough for the next query.
+"""linearizable() and max_staleness() choose how recent the reads of one block must be (rule: fresh reads).
 
-The guarantee refers to the moment they are entered: later queries on this thread's connection to the replicated
-database see that state or a newer one.
+On entry they wait until this host's database is recent enough. With a raftlog ENGINE, their limit also replaces
+RAFTLOG["MAX_STALENESS"] for the statements in the block (backends/freshness.py).
 
 Test databases apply entries inline, so there is nothing to wait for. A Barrier is immutable and therefore thread-safe.
 """
@@ -9,6 +9,7 @@ Test databases apply entries inline, so there is nothing to wait for. A Barrier 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import math
 from collections.abc import Callable, Generator
@@ -19,10 +20,11 @@ from django.db import connections
 from django.db.utils import DatabaseError
 
 from raftlog.client import propose
+from raftlog.client.exceptions import ReadNotConfirmed
 from raftlog.client.node_log import log_for
-from raftlog.client.read_rounds import Confirmed, ReadRounds, current_rounds, not_confirmed
-from raftlog.exceptions import InsideTransaction, NodeUnavailable, ReadNotConfirmed, TooStale
-from raftlog.runtime import clock, forks
+from raftlog.client.read_rounds import Confirmed, current_rounds, not_confirmed
+from raftlog.exceptions import InsideTransaction
+from raftlog.runtime import clock, forks, staleness
 from raftlog.state_machine.commands.context import is_applying
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.questions import is_inside_transaction
@@ -30,7 +32,6 @@ from raftlog.state_machine.questions import is_inside_transaction
 FIRST_PAUSE: Final = 0.001  # seconds between polls of the applied index, doubling up to LAST_PAUSE
 LAST_PAUSE: Final = 0.02
 STALENESS_TIMEOUT: Final = 1.0  # seconds that max_staleness() waits for a newer answer
-CATCH_UP_TIMEOUT: Final = 2.0
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -39,7 +40,7 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 def refuse_inside_transaction(alias: str, what: str) -> None:
-    """Raise InsideTransaction in an open transaction, which keeps reading its old snapshot (rule: contrib apps)."""
+    """Raise InsideTransaction in a transaction that keeps reading its old snapshot (rule: contrib apps)."""
     if is_applying():
         raise InsideTransaction(
             f"{what}: a command or hook that is being applied reads the state at its own position in the log and "
@@ -49,7 +50,7 @@ def refuse_inside_transaction(alias: str, what: str) -> None:
     inside = is_inside_transaction(connection) if applies_inline(alias) else connection.in_atomic_block
     # Without autocommit, the driver begins a transaction before any query.
     begins_by_itself = connection.connection is not None and not (connection.in_atomic_block or connection.autocommit)
-    if inside or begins_by_itself:
+    if (inside or begins_by_itself) and port_of(connection).may_have_snapshot():
         raise InsideTransaction(
             f"{what}: this thread has an open transaction on DATABASES[{alias!r}], which keeps reading its old "
             "snapshot. Call it before the atomic block. If ATOMIC_REQUESTS is on, mark the view with "
@@ -62,32 +63,21 @@ def applies_inline(alias: str) -> bool:
     return log_for(alias).holds_write_lock
 
 
+@staleness.local_reads()
 def applied_here(alias: str) -> int:
     """Return the applied index that this thread's next query sees, or 0 if there is no database yet."""
     port_of(connections[alias]).fetch_open_results()
-    return int(_applied_row(alias, "applied_index") or 0)
-
-
-def cluster_here() -> str:
-    """Return the cluster ID in this host's database, or "" if it is unknown or entries are applied inline."""
-    alias = propose.limits().alias
-    return "" if applies_inline(alias) else str(_applied_row(alias, "cluster_id") or "")
-
-
-def _applied_row(alias: str, column: str) -> Any:
-    """Return the column's value, or None if there is no database yet."""
     try:
         with connections[alias].cursor() as cursor:
-            cursor.execute(f"SELECT {column} FROM raftlog_appliedindex WHERE id = 1")
+            cursor.execute("SELECT applied_index FROM raftlog_appliedindex WHERE id = 1")
             row = cursor.fetchone()
     except DatabaseError:
-        return None
-    return row[0] if row else None
+        return 0
+    return int(row[0]) if row else 0
 
 
 def see(alias: str, index: int, deadline: float, what: str) -> None:
-    """Wait until this thread's connection sees the entry at `index`. Raises ReadNotConfirmed, InsideTransaction."""
-    refuse_inside_transaction(alias, what)
+    """Wait until this thread's connection sees the entry at `index`. Raises ReadNotConfirmed."""
     pause = FIRST_PAUSE
     while (applied := applied_here(alias)) < index:
         if clock.monotonic() >= deadline:
@@ -100,8 +90,12 @@ def see(alias: str, index: int, deadline: float, what: str) -> None:
         pause = min(2 * pause, LAST_PAUSE)
 
 
-_see_async = sync_to_async(see, thread_sensitive=True)
-_refuse_async = sync_to_async(refuse_inside_transaction, thread_sensitive=True)
+@forks.using_node
+def catch_up_if_possible() -> None:
+    """Wait briefly for this host to be up to date, before local reads that must also work during an outage."""
+    if not applies_inline(propose.limits().alias):
+        with contextlib.suppress(ReadNotConfirmed):
+            current_rounds().confirm(0.0, STALENESS_TIMEOUT)
 
 
 class Barrier:
@@ -120,85 +114,73 @@ class Barrier:
         self._timeout = timeout
         self._seconds = seconds
 
-    @forks.using_node
-    def __enter__(self) -> int:
-        """Return the index that is now visible."""
-        alias = propose.limits().alias
-        refuse_inside_transaction(alias, self._name)
-        if applies_inline(alias):
-            return 0
-        deadline = clock.monotonic() + self._timeout
-        rounds = current_rounds()
-        try:
-            confirmed = self._recent(rounds) or rounds.wait(self._timeout)
-            see(alias, confirmed.up_to, deadline, self._name)
-        except (ReadNotConfirmed, NodeUnavailable) as error:
-            if not self._seconds:
-                raise
-            raise self._too_stale(rounds, error) from error
-        return self._checked(rounds, confirmed)
+    def __enter__(self) -> None:
+        if self._seconds < math.inf:
+            self._wait()
+        staleness.enter(self._seconds)
 
-    async def __aenter__(self) -> int:
-        """Asynchronous version of __enter__()."""
-        alias = propose.limits().alias
-        if applies_inline(alias):
-            await _refuse_async(alias, self._name)
-            return 0
-        deadline = clock.monotonic() + self._timeout
-        rounds = await asyncio.to_thread(current_rounds)
-        try:
-            confirmed = self._recent(rounds) or await rounds.wait_async(self._timeout)
-            await _see_async(alias, confirmed.up_to, deadline, self._name)
-        except (ReadNotConfirmed, NodeUnavailable) as error:
-            if not self._seconds:
-                raise
-            raise self._too_stale(rounds, error) from error
-        return self._checked(rounds, confirmed)
-
-    def _recent(self, rounds: ReadRounds) -> Confirmed | None:
-        """Return an earlier answer if it is recent enough. Past half its lifetime, refresh it in the background."""
-        age = _age(rounds.newest)
-        if not self._seconds or age > self._seconds:
-            return None
-        if age > self._seconds / 2:
-            rounds.refresh(self._timeout)
-        return rounds.newest
-
-    def _checked(self, rounds: ReadRounds, confirmed: Confirmed) -> int:
-        if self._seconds and _age(confirmed) > self._seconds:
-            raise self._too_stale(
-                rounds,
-                "getting the leader's answer and applying the entries up to it took too long. Retry, or allow more "
-                "seconds",
-            )
-        return confirmed.up_to
-
-    def _too_stale(self, rounds: ReadRounds, why: object) -> TooStale:
-        behind = _age(rounds.newest)
-        since = "never to this process" if rounds.newest is None else f"{behind:.3g} s ago"
-        return TooStale(
-            f"this host's database may be more than {self._seconds:g} s behind: a leader last confirmed it {since} "
-            f"({why})",
-            behind,
-        )
+    async def __aenter__(self) -> None:
+        await self
+        staleness.enter(self._seconds)
 
     def __exit__(self, *_: object) -> None:
-        """Nothing is held."""
+        staleness.leave()
 
     async def __aexit__(self, *_: object) -> None:
-        """Nothing is held."""
+        staleness.leave()
 
-    def __await__(self) -> Generator[Any, None, int]:
-        return self.__aenter__().__await__()
+    def __await__(self) -> Generator[Any, None, None]:
+        return self._wait_async().__await__()
+
+    @forks.using_node
+    def _wait(self) -> None:
+        alias, deadline = propose.limits().alias, clock.monotonic() + self._timeout
+        refuse_inside_transaction(alias, self._name)
+        if applies_inline(alias):
+            return
+        rounds = current_rounds()
+        try:
+            self._see(alias, rounds.confirm(self._seconds, self._timeout), deadline)
+        except ReadNotConfirmed as error:
+            if not self._seconds:
+                raise
+            raise rounds.too_stale(self._seconds, error) from error
+
+    async def _wait_async(self) -> None:
+        """Like _wait(), but without blocking the thread that all synchronous code shares while the leader answers."""
+        if self._seconds == math.inf:
+            return
+        alias, deadline = propose.limits().alias, clock.monotonic() + self._timeout
+        await sync_to_async(refuse_inside_transaction)(alias, self._name)
+        if applies_inline(alias):
+            return
+        rounds = await asyncio.to_thread(current_rounds)
+        try:
+            confirmed = rounds.recent(self._seconds, self._timeout) or await rounds.wait_async(self._timeout)
+            await sync_to_async(self._see)(alias, confirmed, deadline)
+        except ReadNotConfirmed as error:
+            if not self._seconds:
+                raise
+            raise rounds.too_stale(self._seconds, error) from error
+
+    def _see(self, alias: str, confirmed: Confirmed, deadline: float) -> None:
+        """Make this thread's connection see the confirmed state."""
+        port = port_of(connections[alias])
+        if not port.captures:  # an unfinished query may pin an older snapshot
+            see(alias, confirmed.up_to, deadline, self._name)
+        elif self._seconds:
+            port.fetch_open_results()
+        else:
+            port.reads_confirmed(confirmed.as_of)
 
     def __call__(self, function: Function) -> Function:
-        """Decorate a function or coroutine function so that each call waits first."""
+        """Decorate a function or coroutine function so that each call runs in such a block."""
         if iscoroutinefunction(function):  # asgiref's version also recognizes asynchronous class-based views
 
             @functools.wraps(function)
             async def async_wrapper(*args: Any, **kwargs: Any) -> Any:
-                await self
-                return await function(*args, **kwargs)
+                async with self:
+                    return await function(*args, **kwargs)
 
             return async_wrapper  # type: ignore[return-value]
 
@@ -208,10 +190,6 @@ class Barrier:
                 return function(*args, **kwargs)
 
         return wrapper  # type: ignore[return-value]
-
-
-def _age(confirmed: Confirmed | None) -> float:
-    return math.inf if confirmed is None else clock.monotonic() - confirmed.as_of
 
 
 @overload
@@ -233,81 +211,47 @@ def linearizable(function: Function | None = None, *, timeout: float | None = No
     def report(): ...
     ```
 
-    It asks the leader for its commit index and waits until this host has applied the log up to there. Concurrent
-    threads in a process share one request.
+    Requests, tasks and transactions start this way by default. Use it in the middle of such work, in an endless loop,
+    on a site that sets `RAFTLOG["MAX_STALENESS"]`, or with one of Django's own engines.
 
     Args:
         function: The function or coroutine function to decorate.
         timeout: Seconds to wait, by default `RAFTLOG["PROPOSAL_TIMEOUT"]`.
 
     Returns:
-        The decorated function or, without one, an object for `with`, `async with` or `await` that gives the log index.
+        The decorated function or, without one, an object for `with`, `async with` or `await`.
 
     Raises:
-        ReadNotConfirmed: No leader confirmed the read in time, or this host's database has diverged.
-        NodeUnavailable: No node is running on this host.
-        InsideTransaction: Used inside `atomic()` or inside a command.
+        ReadNotConfirmed: No node or leader confirmed the read in time, or this host's database has diverged.
+        InsideTransaction: Used in a transaction that has already run a query, or inside a command.
     """
     barrier = Barrier("linearizable()", propose.limits().timeout if timeout is None else timeout)
     return barrier if function is None else barrier(function)
 
 
 def max_staleness(seconds: float, *, timeout: float = STALENESS_TIMEOUT) -> Barrier:
-    """Make the reads that follow see everything that any host committed more than `seconds` ago.
+    """Let the reads in a block be up to `seconds` old, so that they need not wait for the leader.
 
     ```python
     with raftlog.max_staleness(5):
         offers = list(Offer.objects.all())
     ```
 
-    Staleness is measured on this host's clock from the moment it *asked* the leader, so clock skew does not matter. All
-    threads in a process share the answer, which is refreshed in the background after half that time. A read therefore
-    usually costs just one small local query.
+    The limit also applies to transactions and connections that begin in the block. Staleness is measured on this host's
+    clock from the moment it *asked* the leader, so clock skew does not matter. All threads in a process share the
+    answer, which is refreshed in the background after half that time.
 
     Args:
-        seconds: The maximum age of the data.
-        timeout: Seconds to wait for the leader if there is no recent answer.
+        seconds: The maximum age of the data. With `math.inf`, reads need neither a leader nor this host's node.
+        timeout: Seconds to wait for the leader at the start of the block, if there is no recent answer.
 
     Returns:
-        An object to use as a decorator or with `with`, `async with` or `await`, as for `linearizable()`.
+        An object to use as a decorator or with `with` or `async with`.
 
     Raises:
         TooStale: No leader answered in time. Its `behind` attribute says how many seconds ago one last did.
-        InsideTransaction: Used inside `atomic()` or inside a command.
+        InsideTransaction: A finite limit was used in a transaction that has already run a query, or inside a command.
     """
-    if not 0 < seconds <= propose.MAX_TIMEOUT:
-        raise ValueError(f"seconds is {seconds!r}; it must be above 0 and at most {propose.MAX_TIMEOUT}")
+    if not seconds > 0:
+        raise ValueError(f"seconds is {seconds!r}; it must be above 0. For fresh reads, use linearizable()")
     return Barrier("max_staleness()", timeout, seconds)
-
-
-def catch_up(index: int, timeout: float = CATCH_UP_TIMEOUT) -> None:
-    """Wait until this host's database has applied the log up to `index`, without contacting the leader.
-
-    Args:
-        index: A value of `raftlog.last_index()`, from any process or host.
-        timeout: Seconds to wait. Pass 0 to check only once.
-
-    Raises:
-        ReadNotConfirmed: The entry was not applied in time.
-        InsideTransaction: Called inside `atomic()` or inside a command.
-    """
-    alias = propose.limits().alias
-    deadline = clock.monotonic() + timeout
-    if applies_inline(alias):
-        refuse_inside_transaction(alias, "catch_up()")
-    else:
-        see(alias, index, deadline, "catch_up()")
-
-
-async def acatch_up(index: int, timeout: float = CATCH_UP_TIMEOUT) -> None:
-    """Asynchronous version of `catch_up()`."""
-    deadline = clock.monotonic() + timeout
-    while True:
-        try:
-            # Wait only briefly here, because all asynchronous code shares this thread.
-            await sync_to_async(catch_up)(index, min(FIRST_PAUSE, timeout))
-            return
-        except ReadNotConfirmed:
-            if clock.monotonic() >= deadline:
-                raise
-        await asyncio.sleep(LAST_PAUSE)

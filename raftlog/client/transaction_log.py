@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Protocol
 
-from raftlog.client import effects
 from raftlog.client.write_lock import HeldWriteLock
 from raftlog.runtime.ports import Draw, DrawnKeys
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.state_machine.transactions.certify import ApplyResult
 from raftlog.state_machine.transactions.write_set import Reserve, WriteSet
 
 
@@ -60,6 +60,14 @@ class TransactionLog(Protocol):
     def make_database(self, path: str) -> None:
         """Have the node create the missing database file. Raises DatabaseMissing."""
 
+    def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
+        """Wait until this host has every row that was committed `max_age` seconds before this call.
+
+        Returns the monotonic time as of which it has them all. Do not call this while holding the host's write lock.
+
+        Raises ReadNotConfirmed, or TooStale if the application chose `max_age` (rule: fresh reads).
+        """
+
 
 class InlineLog:
     """For test databases: applies each entry immediately, on the connection that created it and under its write lock.
@@ -79,8 +87,6 @@ class InlineLog:
         apply_result = applier.apply_alone(index, body)
         for observer in self.observers:
             observer(index, body, apply_result)
-        if apply_result.kind is ApplyStatus.APPLIED:
-            effects.note_written(index)
         return apply_result
 
     def take_write_lock(self, user: object, timeout: float, *, is_schema_lock: bool, yields: bool) -> None:
@@ -94,3 +100,6 @@ class InlineLog:
 
     def make_database(self, path: str) -> None:
         raise NotImplementedError("an inline log creates no database file: this call is a bug in raftlog")
+
+    def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
+        return math.inf  # there is no other host

@@ -135,6 +135,8 @@ class ReadIndexRequest(Message, frozen=True, tag="ri"):
     """A follower asks the leader for an index that is safe to read at (dissertation §6.4)."""
 
     request_id: int
+    # The sender's, or "" if it is recovering and must not count towards a majority (rule: lost promises).
+    incarnation: str = ""
 
 
 class ReadIndexResponse(Message, frozen=True, tag="rir"):

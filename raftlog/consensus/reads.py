@@ -5,7 +5,9 @@
 3. It begins a heartbeat round after the read was asked for. A majority's answers prove that it led then.
 4. The caller reads once its own server has applied that index.
 
-A leader with a lease (leases.py) skips step 3.
+A leader with a lease (leases.py) skips step 3. So does a leader that forms a majority with the follower that asks, as
+with three voters: the request shows that the follower was still in this term after its read began, which is all that
+its answer to a heartbeat would prove.
 
 Reads are batched: while one round with reads is under way, later reads wait for the next. A follower asks its leader
 (ReadIndexRequest) with one request for all its reads.
@@ -15,6 +17,7 @@ from __future__ import annotations
 
 from raftlog.consensus.leases import has_lease
 from raftlog.consensus.messages import ReadIndexRequest, ReadIndexResponse
+from raftlog.consensus.quorum import majority_value
 from raftlog.consensus.rounds import begin_round, quorum_round
 from raftlog.consensus.server_state import LeaderRead, ServerState
 from raftlog.consensus.state import Role
@@ -35,10 +38,25 @@ def request_read(state: ServerState, request_id: int, now: float) -> None:
 
 def receive_read_index_request(state: ServerState, message: ReadIndexRequest, now: float) -> None:
     """A follower asks for its reads."""
-    if state.role is Role.LEADER:
-        _lead_read(state, LeaderRead(message.sender, message.request_id), now)
+    read = LeaderRead(message.sender, message.request_id)
+    if state.role is not Role.LEADER:
+        _answer(state, read, 0)
+    elif _proves_leadership(state, message):
+        _answer(state, read, state.commit_index)
     else:
-        _answer(state, LeaderRead(message.sender, message.request_id), 0)
+        _lead_read(state, read, now)
+
+
+def _proves_leadership(state: ServerState, message: ReadIndexRequest) -> bool:
+    """Whether no newer leader can have been elected before the request was sent, and step 1 is done."""
+    progress, server = state.progress.get(message.sender), state.configuration.servers.get(message.sender)
+    if progress is None or progress.recovery_id or not progress.acked_round:  # rule: lost promises
+        return False
+    if server is None or not message.incarnation or message.incarnation != server.incarnation:
+        return False
+    if message.term != state.current_term or state.commit_index < state.as_leader.first_own_index:
+        return False
+    return bool(majority_value(state.configuration, {state.node_id: 1, message.sender: 1}, 0))
 
 
 def _lead_read(state: ServerState, read: LeaderRead, now: float) -> None:
@@ -111,10 +129,11 @@ def refuse_all(state: ServerState) -> None:
 def _answer(state: ServerState, read: LeaderRead, read_index: int) -> None:
     if read.origin == state.node_id:
         state.finished_reads.append((read.request_id, read_index))
-    else:
-        state.replies.append(
-            ReadIndexResponse(state.current_term, state.node_id, read.origin, read.request_id, read_index)
-        )
+        return
+    state.replies.append(ReadIndexResponse(state.current_term, state.node_id, read.origin, read.request_id, read_index))
+    progress = state.progress.get(read.origin)
+    if progress is not None and progress.match_index < read_index:  # otherwise the answer itself commits it there
+        progress.awaited_index = max(progress.awaited_index, read_index)
 
 
 # On a follower
@@ -128,11 +147,17 @@ def build_read_index_request(state: ServerState) -> ReadIndexRequest | None:
     state.next_read_request += 1
     state.forwarded_reads[request_id] = state.reads_to_forward
     state.reads_to_forward = []
-    return ReadIndexRequest(state.current_term, state.node_id, state.leader_id, request_id)
+    incarnation = "" if state.recovery_id else state.incarnation
+    return ReadIndexRequest(state.current_term, state.node_id, state.leader_id, request_id, incarnation)
 
 
 def receive_read_index_response(state: ServerState, message: ReadIndexResponse, now: float) -> None:
     """End the reads that the leader has answered, unless refuse_forwarded() has ended them already."""
+    index, log = message.read_index, state.log
+    # Only this leader creates entries of its term, so the logs match up to there (§5.3), and it has committed them.
+    is_news = message.term == state.current_term and state.commit_index < index <= log.last_index
+    if is_news and log.term_at(index) == message.term:
+        state.commit_index = index
     for request_id in state.forwarded_reads.pop(message.request_id, ()):
         state.finished_reads.append((request_id, message.read_index))
 

@@ -13,6 +13,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, router
 
 from raftlog.exceptions import NotMigrated
+from raftlog.runtime.staleness import local_reads
 
 
 def require_app(package: str) -> None:
@@ -37,5 +38,8 @@ def require_tables(label: str) -> None:
 def _find_tables(label: str, alias: str, database: str) -> None:
     """Raises NotMigrated. Only successful calls are cached, so a failed check is repeated next time."""
     wanted = {model._meta.db_table for model in apps.get_app_config(label).get_models()}
+    with local_reads():  # tables that exist need no leader
+        if wanted <= set(connections[alias].introspection.table_names()):
+            return
     if missing := sorted(wanted - set(connections[alias].introspection.table_names())):
         raise NotMigrated(f"this host's database has no table {missing[0]}: run `manage.py migrate {label}`")

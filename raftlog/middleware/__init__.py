@@ -2,6 +2,5 @@
 
 from raftlog.middleware.conflicts import RetryConflictsMiddleware
 from raftlog.middleware.idempotency import IdempotencyMiddleware
-from raftlog.middleware.own_writes import ReadYourWrites
 
-__all__ = ["IdempotencyMiddleware", "ReadYourWrites", "RetryConflictsMiddleware"]
+__all__ = ["IdempotencyMiddleware", "RetryConflictsMiddleware"]

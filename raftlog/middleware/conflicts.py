@@ -1,4 +1,4 @@
-"""RetryConflictsMiddleware retries a request whose transaction conflicted, and answers 503 if this host cannot write.
+"""RetryConflictsMiddleware retries a request whose transaction conflicted, and answers 503 during an outage.
 
 All state is stored on the request, so the middleware is thread-safe.
 """
@@ -16,7 +16,7 @@ from django.http import HttpRequest, HttpResponse
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.retry import ATTEMPTS, conflicted_lately, note_conflict, other_databases_watched, pause
-from raftlog.exceptions import ProposalError
+from raftlog.exceptions import RaftlogError
 from raftlog.middleware.unavailable import is_unavailable, unavailable
 
 # The request attributes that hold its body. A retry needs them, because the body can be read only once.
@@ -41,9 +41,9 @@ class RetryConflictsMiddleware:
     Put it first in `MIDDLEWARE`, so that the other middleware is retried too. With `ATOMIC_REQUESTS`, and in the admin,
     users then hardly ever see a conflict, because a retry takes the cluster's write lock (rule: retries).
 
-    If the local node is down or there is no leader, reads keep working. A request that tries to write gets a 503
-    response with `Retry-After`, so that a load balancer can send it to another host. The response uses your `503.html`
-    template if there is one.
+    If the local node stays down or no leader is elected in time, a request that uses the database gets a 503 response
+    with `Retry-After`, so that a load balancer can send it to another host. The response uses your `503.html` template
+    if there is one.
 
     The middleware is synchronous, because it uses the same database connections as the views.
     """
@@ -95,8 +95,8 @@ def hides_conflict(request: HttpRequest, response: HttpResponse, effects: Effect
     return is_error and effects.has_conflicted and not effects.count and can_rewind(request)
 
 
-def hidden_failure(request: HttpRequest, response: HttpResponse, effects: Effects) -> ProposalError | None:
-    """Return the failure of a write outside the view, such as saving the session, if it caused an error response."""
+def hidden_failure(request: HttpRequest, response: HttpResponse, effects: Effects) -> RaftlogError | None:
+    """Return the failure of a query outside the view, such as saving the session, if it caused an error response."""
     if response.status_code == 400:
         # Django mistakes a session that cannot be saved for a deleted one.
         session = getattr(request, "session", None)

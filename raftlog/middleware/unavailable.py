@@ -1,4 +1,4 @@
-"""Builds the response to a request that could not write on this host: 503 if another host may take it, otherwise 500.
+"""Builds the response to a request that this host could not serve: 503 if another host may take it, otherwise 500.
 
 A load balancer may resend a request after a 503, so that status is used only if nothing was changed or the method is
 idempotent (RFC 9110, 9.2.2). The logged warning quotes the error, which tells the operator what to do.
@@ -18,14 +18,13 @@ from django.utils.translation import get_language
 from django.utils.translation import gettext as _
 
 from raftlog.client.effects import Effects
-from raftlog.client.exceptions import DatabaseMissing
+from raftlog.client.exceptions import DatabaseMissing, ReadNotConfirmed
 from raftlog.exceptions import (
     CommandNotSupported,
     ConfigurationChangeRefused,
     NotProposed,
     OutcomeUnknown,
     PayloadTooLarge,
-    ReadNotConfirmed,
 )
 from raftlog.log_fields import log_fields
 

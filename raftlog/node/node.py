@@ -38,7 +38,7 @@ from raftlog.node.history import History
 from raftlog.node.lost_writes import LostWrites
 from raftlog.node.snapshots import Snapshots
 from raftlog.node.status import node_status
-from raftlog.runtime import clock
+from raftlog.runtime import clock, staleness
 from raftlog.runtime.component import Component, Request, requests_of
 from raftlog.runtime.known_commands import IDEMPOTENCY_KEYS, KnownCommands
 from raftlog.runtime.log_only import LogOnlyStateMachine
@@ -51,6 +51,7 @@ from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.commands.registry import autodiscover, registry
 from raftlog.state_machine.metadata.position import check_position
 from raftlog.storage import Storage, open_storage
+from raftlog.storage.alone import mark_alone, unmark_alone
 from raftlog.storage.data_directory import METADATA, MemberCommands, load_members, save_members
 from raftlog.storage.interest import Interest
 from raftlog.storage.raft_log import load_raft_log
@@ -123,6 +124,7 @@ class Node:
             target=self._handle_events, name=f"raftlog-{settings.node_id}-events", daemon=True
         )
 
+    @staleness.local_reads()
     def start(self, refuse: Callable[[Raft], None] = lambda raft: None) -> None:
         """Open the data directory, check that it matches the database, and start the threads.
 
@@ -148,6 +150,7 @@ class Node:
             self.components.clear()
             self._storage.close()
             raise
+        self._mark_if_alone()
         self._event_thread.start()
         self.service.start()
         for component in self.components:
@@ -193,7 +196,19 @@ class Node:
             )
         self._events.put(None)
         self._event_thread.join(timeout)
+        self._mark_if_alone()
         self._storage.close()
+
+    def _mark_if_alone(self) -> None:
+        """Call this only while no thread runs. The database must have all that former members have committed."""
+        raft = self.service.state.raft
+        index, configuration = raft.log.configuration
+        if configuration.servers.keys() == {raft.node_id} and index <= raft.last_applied:
+            mark_alone(self.settings.data_dir)
+
+    def _channel_to(self, peer: str) -> PeerChannel:
+        unmark_alone(self._storage.filesystem, self._storage.directory)
+        return (self._channel_factory or self._websockets)(peer)
 
     @property
     def failed(self) -> threading.Event:
@@ -288,7 +303,7 @@ class Node:
             storage.log,
             storage.hard_state,
             machine,
-            self._channel_factory or self._websockets,
+            self._channel_to,
             max_waiting_proposals=MAX_WAITING_PROPOSALS,
             max_payload_bytes=settings.max_transaction_bytes,
             peers=first_peers(settings, log),
@@ -374,6 +389,7 @@ class Node:
         if self._known_commands is not None:
             self._known_commands.hear(remote.node_id, remote.commands)
 
+    @staleness.local_reads()
     def _handle_events(self) -> None:
         """Run the event thread, which keeps this work and its disk writes out of the monitor."""
         while (event := self._events.get()) is not None:

@@ -29,6 +29,7 @@ from raftlog.node.run import is_listening
 from raftlog.runtime import clock, forks
 from raftlog.runtime.ports import NOT_PROPOSED, Claim, ClaimAnswer, ClaimStatus, Draw, DrawnKeys, Outcome, Proposer
 from raftlog.runtime.reads import ReadDone
+from raftlog.storage.alone import is_marked_alone
 from raftlog.storage.data_directory import METADATA
 from raftlog.storage.interest import Interest
 from raftlog.transport.client import NodeClient
@@ -117,6 +118,13 @@ class HostProposer:
     def may_block(self) -> bool:
         """See ports.Proposer."""
         return self._supervisor is None and self._client.may_block()
+
+    def is_alone(self) -> bool:
+        """Return whether there is no other member, or no cluster yet. A read then need not start the node."""
+        settings = self.settings
+        return is_marked_alone(settings.data_dir) or (
+            settings.members.keys() == {settings.node_id} and not (settings.data_dir / METADATA).exists()
+        )
 
     def is_being_applied(self, key: bytes, timeout: float) -> bool:
         """See ports.Proposer."""

@@ -286,6 +286,8 @@ class ConsensusState(LogWriter):
             answers += self.sequences.ask_itself()
         answers += proposals.refused
         proposals.refused.clear()
+        if self.reads.waiting_for_apply:
+            answers += self.reads.applied()
         if ready.reads:
             answers += self.reads.confirmed(ready.reads, now)
         if raft.role is Role.FOLLOWER:  # a follower sends requests only to its leader

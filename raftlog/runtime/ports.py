@@ -289,7 +289,7 @@ class Proposer(Protocol):
     def read(self, timeout: float, done: Callable[[int, str], None]) -> None:
         """Ask for an index that is safe to read at. Does not wait.
 
-        This host's database has applied that index, and it covers everything that was committed before this call.
+        This host's database has the rows of that index, which covers everything that was committed before this call.
         `done(index, "")` or `done(0, reason)` is called once, from any thread, perhaps during this call. Raises
         NodeUnavailable.
         """

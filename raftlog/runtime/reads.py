@@ -1,7 +1,7 @@
 """Track linearizable reads that are waiting for a safe index (ReadIndex; dissertation §6.4).
 
-A read completes when this node has applied the index that the leader confirmed, or fails at its deadline. Until then,
-it is retried if the leader was lost or could not confirm its leadership.
+A read completes when this host's database has the rows of the index that the leader confirmed, or fails at its
+deadline. Until then, it is retried if the leader was lost or could not confirm its leadership.
 
 Monitor: held, in every method. Methods return the calls to run outside the monitor instead of making them.
 """
@@ -17,8 +17,9 @@ from typing import NamedTuple
 from raftlog.consensus.raft import Raft
 from raftlog.runtime.deferred import DeferredCalls
 from raftlog.runtime.measures import Histogram
+from raftlog.runtime.visibility import changes_no_rows
 
-# Called with the applied index to read at and "", or with 0 and the reason why there is none.
+# Called with the confirmed index and "", or with 0 and the reason why there is none.
 # The client adds the remedy to the reason (client/read_rounds.py).
 ReadDone = Callable[[int, str], None]
 
@@ -67,18 +68,26 @@ class Reads:
                 self.retry_at = min(self.retry_at, now + RETRY_INTERVAL)
                 continue
             self._histogram.observe(now - read.came_at)
-            if read_index <= self._raft.last_applied:
-                ready.append((read.done, self._raft.last_applied, ""))
+            if self._has_rows_of(read_index):
+                ready.append((read.done, read_index, ""))
             else:
                 heapq.heappush(self.waiting_for_apply, (read_index, request_id, read))
         return ready
 
     def applied(self) -> DeferredCalls:
-        """Complete the reads whose index has now been applied."""
+        """Complete the reads whose rows are now in the database. Call it when the commit index advances, too."""
         ready: DeferredCalls = []
-        while self.waiting_for_apply and self.waiting_for_apply[0][0] <= self._raft.last_applied:
-            ready.append((heapq.heappop(self.waiting_for_apply)[2].done, self._raft.last_applied, ""))
+        while self.waiting_for_apply and self._has_rows_of(self.waiting_for_apply[0][0]):
+            read_index, _, read = heapq.heappop(self.waiting_for_apply)
+            ready.append((read.done, read_index, ""))
         return ready
+
+    def _has_rows_of(self, index: int) -> bool:
+        """A long transaction can keep this host from applying anything, but entries without rows still commit."""
+        raft = self._raft
+        if raft.lacks_database or index > raft.commit_index:
+            return False
+        return index <= raft.last_applied or changes_no_rows(raft.log, raft.last_applied, index)
 
     @property
     def next_deadline(self) -> float:

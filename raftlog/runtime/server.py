@@ -372,6 +372,11 @@ class RaftServer:
         deadline = self.state.monitor.monotonic() + timeout
         self._calls.put(lambda: self.state.read(deadline, done))
 
+    def read_here(self, timeout: float, done: ReadDone) -> None:
+        """Like read(), but in the calling thread, which may block and may call `done` itself. Monitor: takes it."""
+        self._refuse_if_stopping()
+        self.state.read(self.state.monitor.monotonic() + timeout, done)
+
     def claim_write_lock(self, claim: ports.Claim) -> ports.ClaimAnswer:
         """See ports.Proposer. Monitor: takes it."""
         answer: Future[ports.ClaimAnswer] = Future()

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftlog.log_fields import log_fields
-from raftlog.runtime import clock
+from raftlog.runtime import clock, staleness
 
 logger = logging.getLogger("raftlog.runtime")
 
@@ -66,6 +66,7 @@ class NodeThread:
         return not self._thread.is_alive()
 
     def _run(self) -> None:
+        staleness.enter()  # a node never waits for itself to confirm a read
         try:
             self._main(self.set_status)
             self.set_status("ended")

@@ -124,6 +124,13 @@ class BackendPort:
     def fetch_open_results(self) -> None:
         """Fetch the rest of every open result, so that the next query reads the newest state."""
 
+    def reads_confirmed(self, as_of: float) -> None:
+        """This host has every row committed by `as_of` (monotonic), so the next query need not ask the leader."""
+
+    def may_have_snapshot(self) -> bool:
+        """Return False if the open transaction has certainly not chosen the state that it reads yet."""
+        return True
+
 
 DJANGOS_OWN: Final = BackendPort()
 

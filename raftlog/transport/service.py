@@ -19,6 +19,7 @@ import msgspec
 from raftlog.consensus.entries import KEY
 from raftlog.exceptions import FrameRefused, HandshakeRefused, Overloaded, RaftlogError
 from raftlog.log_fields import log_fields
+from raftlog.runtime import staleness
 from raftlog.runtime.deferred import at_the_end
 from raftlog.runtime.ports import Outcome, Proposal, not_proposed
 from raftlog.runtime.server import RaftServer
@@ -46,7 +47,7 @@ MAX_TIMEOUT: Final = 86_400.0  # the longest timeout of a proposal, in seconds
 
 # A request handler that may block. It runs in a thread pool.
 BlockingRequest = Callable[[dict[str, Any]], Any]
-# A handler that must not block: (client, arguments, done). It calls `done` once with the result, from any thread.
+# A handler that waits only for the monitor: (client, arguments, done). Any thread may call `done`, once.
 DeferredRequest = Callable[[object, dict[str, Any], Callable[[Any], None]], None]
 Refusal = FrameRefused | HandshakeRefused
 
@@ -77,7 +78,7 @@ class Inbound:
         # Each peer's newest consumer, and the consumers in their handshake (oldest first). Only for the event loop.
         self.peers: dict[str, Any] = {}
         self.unauthenticated: dict[Any, None] = {}
-        self.pool = ThreadPoolExecutor(REQUEST_THREADS, "raftlog-request")
+        self.pool = ThreadPoolExecutor(REQUEST_THREADS, "raftlog-request", staleness.enter)
         # A single thread keeps connects and disconnects in order. Unlike the event loop, it may wait for the monitor.
         self._events = ThreadPoolExecutor(1, "raftlog-peer-events")
         self._closed = False

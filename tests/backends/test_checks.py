@@ -72,27 +72,6 @@ def test_an_old_sqlite_is_an_error(options, monkeypatch):
     assert ids(checks.check_options(None)) == ["E017"]
 
 
-OWN = "raftlog.middleware.ReadYourWrites"
-SESSIONS = "django.contrib.sessions.middleware.SessionMiddleware"
-ONCE = "raftlog.middleware.IdempotencyMiddleware"
-
-
-@pytest.mark.parametrize(
-    ("middleware", "words"),
-    [
-        ([RETRY, OWN, SESSIONS, ONCE], ""),
-        ([RETRY, SESSIONS, ONCE], ""),
-        ([RETRY, SESSIONS, OWN, ONCE], f"{OWN} comes after {SESSIONS} in"),
-        ([RETRY, SESSIONS, "other", ONCE, OWN], f"after {SESSIONS} and {ONCE} in"),
-    ],
-)
-def test_middleware_that_may_write_after_the_cookie_is_made_gets_a_warning(options, middleware, words):
-    with override_settings(MIDDLEWARE=middleware):
-        messages = checks.check_own_writes(None)
-    assert ids(messages) == (["W009"] if words else [])
-    assert all(words in message.msg for message in messages)
-
-
 @pytest.mark.parametrize(
     ("middleware", "words"),
     [([], ""), ([RETRY, "other"], ""), (["other"], "lacks"), (["other", RETRY], "not first")],

@@ -9,7 +9,6 @@ from django.db import OperationalError, connections, transaction
 import raftlog
 from raftlog.client import idempotent as idempotent_module
 from raftlog.client import propose
-from raftlog.client.effects import Written
 from raftlog.client.exceptions import TransactionConflict, TransactionOutcomeUnknown
 from raftlog.exceptions import IdempotencyKeyReused, InsideTransaction, InvalidArguments
 from raftlog.models import IdempotencyKey
@@ -31,7 +30,7 @@ class Hosts:
 
     def on(self, number):
         host = self.all[number]
-        limits = propose.Limits(host.name, 1.0, 1 << 20)
+        limits = propose.Limits(host.name, 1.0, 1 << 20, 0.0)
         self._monkeypatch.setattr(propose, "limits", lambda: limits)
         return host
 
@@ -81,15 +80,6 @@ def test_a_repeat_finds_the_recorded_result_and_changes_nothing(hosts):
     assert hosts.names() == ["one"]
     assert raftlog.outcome(key="k") == ["made", "one"]
     assert not add(hosts, scope="ann", name="two").is_repeat
-
-
-def test_a_repeat_counts_as_a_write_of_its_caller(hosts, monkeypatch):
-    """A client may get only the repeated answer. Its next read, on any host, must show the changes."""
-    add(hosts)
-    monkeypatch.setattr(idempotent_module, "position", lambda alias: (7, 0))
-    with Written() as written:
-        assert add(hosts).is_repeat
-    assert written.index == 7
 
 
 def test_the_writes_of_a_repeat_are_rolled_back(hosts):

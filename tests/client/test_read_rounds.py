@@ -7,8 +7,9 @@ import threading
 import pytest
 
 from raftlog.client import read_rounds
+from raftlog.client.exceptions import ReadNotConfirmed
 from raftlog.client.read_rounds import ReadRounds
-from raftlog.exceptions import NodeUnavailable, ReadNotConfirmed
+from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime import clock
 
 
@@ -83,11 +84,11 @@ def test_a_node_that_never_answers_delays_no_caller_beyond_its_own_time_limit(no
     assert rounds.newest.up_to == 5
 
 
-def test_a_read_without_a_node_raises_node_unavailable(node):
+def test_a_read_without_a_node_is_not_confirmed(node):
     node.unavailable = True
     rounds = ReadRounds(node)
     for _ in range(2):
-        with pytest.raises(NodeUnavailable, match="not there"):
+        with pytest.raises(ReadNotConfirmed, match="not there"):
             rounds.wait(5)
 
 

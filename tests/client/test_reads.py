@@ -1,4 +1,4 @@
-"""Reads after linearizable(), max_staleness() or catch_up() see the state that these promise.
+"""Reads after linearizable() or max_staleness() see the state that these promise.
 
 The tests use one real state machine, without Raft.
 """
@@ -14,11 +14,12 @@ from django.test import RequestFactory, TestCase
 from django.views import View
 
 import raftlog
-from raftlog.client import effects
 from raftlog.client.command import command
 from raftlog.client.node_log import NodeLog, use_log
+from raftlog.client.read_rounds import current_rounds
 from raftlog.client.reads import applied_here
 from raftlog.client.transaction_log import InlineLog
+from raftlog.runtime import clock
 from tests.backends import postgresql
 from tests.client.one_node import one_node
 from tests.state_machine.conftest import default_database
@@ -64,19 +65,20 @@ def node(tmp_path, django_db_blocker, engine):
     database = {"ENGINE": engine, "NAME": str(tmp_path / "db.sqlite3")}
     database = postgresql.settings(0) if "postgresql" in engine else database
     with django_db_blocker.unblock(), one_node(database, Note) as made:
+        made.reads, current_rounds().newest = 0, None  # creating the table has read, too
         yield made
 
 
 def test_a_linearizable_block_reads_everything_committed_before_it(node):
-    with raftlog.linearizable() as index:
+    with raftlog.linearizable():
         assert Note.objects.count() == 0
     add_note.propose(text="x")
-    with raftlog.linearizable() as later:
+    with raftlog.linearizable():
         assert Note.objects.get().text == "x"
-    assert later > index
     assert node.reads == 2
 
 
+@pytest.mark.parametrize("engine", ["django.db.backends.sqlite3"], indirect=True)
 def test_linearizable_waits_until_this_connection_sees_the_index(node):
     ahead = node.machine.last_applied + 1
     node.confirms = lambda: (ahead, "")
@@ -122,14 +124,11 @@ def test_a_decorated_asynchronous_view_stays_asynchronous(node):
 
 def test_asynchronous_code_can_enter_or_await_linearizable(node):
     async def read():
-        async with raftlog.linearizable() as index:
+        async with raftlog.linearizable():
             assert await Note.objects.acount() == 0
-        assert await raftlog.linearizable() >= index
+        await raftlog.linearizable()
         async with raftlog.max_staleness(60):
             assert await Note.objects.acount() == 0
-        await raftlog.acatch_up(index)
-        with pytest.raises(raftlog.ReadNotConfirmed):
-            await raftlog.acatch_up(index + 10, timeout=0.05)
 
     asyncio.run(read())
     assert node.reads == 2
@@ -139,18 +138,12 @@ def test_linearizable_is_refused_inside_a_transaction_and_allowed_around_it(node
     with raftlog.linearizable(), transaction.atomic():
         assert Note.objects.count() == 0
     for barrier in (raftlog.linearizable(), raftlog.max_staleness(1)):
-        with transaction.atomic(), pytest.raises(raftlog.InsideTransaction, match="before the atomic block"), barrier:
-            pytest.fail("entered")
-
-    with transaction.atomic(), pytest.raises(raftlog.InsideTransaction):
-        raftlog.catch_up(1)
-    if engine == "raftlog.backends.sqlite3":
-        connections["default"].set_autocommit(False)
-        try:
-            with pytest.raises(raftlog.InsideTransaction), raftlog.linearizable():
+        with transaction.atomic():
+            if engine.startswith("raftlog."):  # it has no snapshot yet, as in a view under ATOMIC_REQUESTS
+                with barrier:
+                    Note.objects.count()
+            with pytest.raises(raftlog.InsideTransaction, match="before the atomic block"), barrier:
                 pytest.fail("entered")
-        finally:
-            connections["default"].set_autocommit(True)
 
 
 def test_linearizable_is_refused_inside_a_command(node):
@@ -191,16 +184,16 @@ def test_linearizable_without_a_leader_or_node_raises_an_error_with_advice(node)
     with pytest.raises(raftlog.ReadNotConfirmed, match=r"no leader confirmed .* Retry"), raftlog.linearizable():
         pytest.fail("entered")
     node.unavailable = True
-    with pytest.raises(raftlog.NodeUnavailable), raftlog.linearizable():
+    with pytest.raises(raftlog.ReadNotConfirmed, match="the node is not there"), raftlog.linearizable():
         pytest.fail("entered")
     with pytest.raises(ValueError, match="timeout is 0"):
         raftlog.linearizable(timeout=0)
 
 
 def test_max_staleness_uses_one_answer_until_it_is_too_old(node, monkeypatch):
-    now = [1000.0]
+    now = [clock.monotonic() // 1 + 1000]
     monkeypatch.setattr("raftlog.runtime.clock.monotonic", lambda: now[0])
-    with raftlog.max_staleness(10) as index:
+    with raftlog.max_staleness(10):
         assert node.reads == 1
     now[0] += 4
     with raftlog.max_staleness(10):
@@ -209,10 +202,10 @@ def test_max_staleness_uses_one_answer_until_it_is_too_old(node, monkeypatch):
     with raftlog.max_staleness(10):
         assert node.reads == 2
     node.confirms = lambda: (0, "no leader confirmed its leadership in time")
-    now[0] += 10
-    with raftlog.max_staleness(10) as same:
-        assert same == index
-    now[0] += 0.5
+    now[0] += 9.5
+    with raftlog.max_staleness(10):
+        pass
+    now[0] += 1
     with pytest.raises(raftlog.TooStale, match=r"last confirmed it 10\.5 s ago \(no leader") as caught:
         raftlog.max_staleness(10).__enter__()
     assert caught.value.behind == 10.5
@@ -230,71 +223,11 @@ def test_max_staleness_raises_too_stale_in_a_process_without_an_answer(node):
     assert caught.value.behind == float("inf")
 
 
+@pytest.mark.parametrize("engine", ["django.db.backends.sqlite3"], indirect=True)
 def test_max_staleness_raises_too_stale_if_the_node_lacks_committed_entries(node):
     node.confirms = lambda: (10**6, "")
     with pytest.raises(raftlog.TooStale, match="is at entry"):
         raftlog.max_staleness(10, timeout=0.01).__enter__()
-
-
-def in_new_context(function):
-    """Call it in a new thread, whose last_index() is 0."""
-    results = []
-    thread = threading.Thread(target=lambda: results.append(function()))
-    thread.start()
-    thread.join()
-    return results[0]
-
-
-def test_last_index_counts_only_the_writes_of_its_own_context(node, engine):
-    def write():
-        before = raftlog.last_index()
-        add_note.propose(text="x")
-        first = raftlog.last_index()
-        with pytest.raises(raftlog.CommandFailed):
-            add_note.propose(text="bad")
-        after_failure = raftlog.last_index()
-        with effects.Written() as scope:
-            add_note.propose(text="y")
-        connections.close_all()
-        return before, first, after_failure, scope.index, raftlog.last_index()
-
-    before, first, after_failure, inner, last = in_new_context(write)
-    assert before == 0
-    assert first == after_failure
-    assert first + 2 == inner == last == node.machine.last_applied
-    raftlog.catch_up(last)
-    with pytest.raises(raftlog.ReadNotConfirmed):
-        raftlog.catch_up(last + 1, timeout=0)
-
-
-def test_a_thread_that_notes_a_lower_index_does_not_undo_a_higher_one():
-    class Seven(int):
-        def __gt__(self, other):  # max() asks, and another thread notes 9 meanwhile
-            thread.start()
-            thread.join(0.2)
-            return super().__gt__(other)
-
-    written = effects.Written()
-    thread = threading.Thread(target=written.note, args=(9,))
-    written.note(Seven(7))
-    thread.join()
-    assert written.index == 9
-
-
-@pytest.mark.parametrize("engine", ["raftlog.backends.sqlite3"], indirect=True)
-def test_last_index_counts_only_transactions_that_changed_rows(node):
-    def write():
-        with transaction.atomic():
-            Note.objects.create(text="x")
-            before_commit = raftlog.last_index()
-        index = raftlog.last_index()
-        Note.objects.count()
-        with transaction.atomic():
-            Note.objects.filter(text="nobody").delete()
-        connections.close_all()
-        return before_commit, index, raftlog.last_index()
-
-    assert in_new_context(write) == (0, node.machine.last_applied, node.machine.last_applied)
 
 
 def test_reads_inside_a_test_case_wait_for_nothing(tmp_path, django_db_blocker):
@@ -311,10 +244,11 @@ def test_reads_inside_a_test_case_wait_for_nothing(tmp_path, django_db_blocker):
                 Note.objects.create(text="x")
                 with raftlog.linearizable(), raftlog.max_staleness(1):
                     assert Note.objects.count() == 1
-                raftlog.catch_up(10**6)
-                with transaction.atomic(), pytest.raises(raftlog.InsideTransaction), raftlog.linearizable():
-                    pytest.fail("entered")
+                with transaction.atomic():
+                    Note.objects.count()
+                    with pytest.raises(raftlog.InsideTransaction), raftlog.linearizable():
+                        pytest.fail("entered")
 
         result = Inside().run()
-        assert result.wasSuccessful(), result
+        assert result.wasSuccessful(), result.errors + result.failures
         use_log("default", NodeLog())

@@ -30,6 +30,9 @@ class ConflictingLog:
         self.log = log
         self.left = left
 
+    def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
+        return float("inf")  # the test decides how far this host lags
+
     def connected(self, cluster_id):
         self.log.connected(cluster_id)
 
@@ -307,6 +310,9 @@ class WriteLockLog:
         self.events.append("exclusive lock" if is_schema_lock else "write lock")
         yield True
         self.events.append("end")
+
+    def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
+        return float("inf")  # the test decides how far this host lags
 
     def connected(self, cluster_id):
         self.log.connected(cluster_id)

@@ -188,3 +188,51 @@ def test_reads_survive_lost_rounds(three):
     three.propose("a", "two")
     three.run(0.15)
     assert [request_id for request_id, _ in three.reads["a"]] == [1]
+
+
+def test_a_follower_that_forms_a_majority_with_the_leader_needs_no_round(three):
+    read(three, "b", 1)
+    three.settle()
+    assert three.reads["b"] == [(1, 3)]
+    assert [type(each) for each in three.sent] == [ReadIndexRequest, ReadIndexResponse]
+
+
+@pytest.mark.parametrize("flaw", ["older term", "another incarnation", "recovering"])
+def test_a_request_that_proves_nothing_waits_for_a_round(three, flaw):
+    incarnation = {"another incarnation": "other", "recovering": ""}.get(flaw, three.rafts["b"].incarnation)
+    term = three.rafts["a"].current_term - (flaw == "older term")
+    three.partition(["a"], ["b", "c"])
+    three.deliver_anyway(ReadIndexRequest(term=term, sender="b", recipient="a", request_id=7, incarnation=incarnation))
+    assert not [each for each in three.sent if isinstance(each, ReadIndexResponse)]
+
+
+def test_a_deposed_leader_and_one_follower_of_five_confirm_no_read():
+    five = Cluster(*"abcde", formed=True)
+    five.elect("a")
+    five.settle()
+    five.partition(["a", "b"], ["c", "d", "e"])
+    read(five, "b", 1)
+    five.run(0.6)
+    assert five.reads["b"] == [(1, 0)]
+
+
+def test_the_answer_tells_a_follower_that_its_entries_are_committed(three):
+    follower = three.rafts["b"]
+    follower.commit_index = 2
+    follower.step(
+        ReadIndexResponse(term=follower.current_term - 1, sender="a", recipient="b", request_id=9, read_index=3),
+        three.now,
+    )
+    assert follower.commit_index == 2
+    follower.step(
+        ReadIndexResponse(term=follower.current_term, sender="a", recipient="b", request_id=9, read_index=3), three.now
+    )
+    assert follower.commit_index == 3
+
+
+def test_a_follower_that_lacks_the_entries_of_its_read_gets_them_without_delay(three):
+    three.cut("a", "b")
+    three.propose("a", "two")
+    three.settle()
+    three.deliver_anyway(ReadIndexRequest(three.rafts["b"].current_term, "b", "a", 7, three.rafts["b"].incarnation))
+    assert three.rafts["a"].progress["b"].awaited_index == 4

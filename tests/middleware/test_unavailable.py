@@ -196,9 +196,12 @@ def test_a_session_that_cannot_be_saved_gets_503_instead_of_400(node, client):
     assert Client(raise_request_exception=False).get("/remember/").status_code == 503  # a new one
 
 
-def test_reads_work_without_a_node(node, client):
+def test_only_stale_reads_work_without_a_node(node, client):
     node.unavailable = True
-    assert b" notes" in client.get("/read/").content
+    connections["default"].close()
+    assert client.get("/read/").status_code == 503
+    with override_settings(RAFTLOG={"MAX_STALENESS": float("inf")}):
+        assert b" notes" in client.get("/read/").content
     assert client.get("/go_on_without/").content == b"without"
     response = client.get("/go_on_without/?status=400")  # the view's own status, because it has no session to save
     assert (response.status_code, response.content) == (400, b"without")

@@ -1,13 +1,17 @@
 """raft_cluster: nodes in the test's process, with databases of their own and faults on call."""
 
+import math
 import sqlite3
 import threading
 import time
+from itertools import permutations
 
 import pytest
 from django.db import connections
 
 import raftlog
+from raftlog.client.propose import current_session
+from raftlog.client.session import ClientSession
 from tests.state_machine.warehouse.commands import OutOfStock, add_item, take
 from tests.state_machine.warehouse.models import Item
 
@@ -61,10 +65,11 @@ def test_a_minority_commits_nothing_and_catches_up_after_the_partition(raft_clus
     with cluster.on(leader):
         with pytest.raises((raftlog.OutcomeUnknown, raftlog.NotProposed)):
             add_item.with_options(timeout=0.5).propose(name="salt")
-        assert names() == ["tea"]
+        with raftlog.max_staleness(math.inf):
+            assert names() == ["tea"]
         with pytest.raises(raftlog.ReadNotConfirmed), raftlog.linearizable(timeout=0.3):
             pass
-    with cluster.on(others[1]), raftlog.linearizable():
+    with cluster.on(others[1]):
         assert names() == ["milk", "tea"]
     cluster.assert_equal(*others)
     with pytest.raises(AssertionError, match=r"warehouse_item, key .*: the row exists on"):
@@ -79,13 +84,39 @@ def test_a_paused_node_applies_nothing_until_it_is_resumed(raft_cluster):
     cluster.pause(follower)
     with cluster.on(cluster.leader()):
         add_item.propose(name="tea")
-    with cluster.on(follower):
+    with cluster.on(follower), raftlog.max_staleness(math.inf):
         assert names() == []
     cluster.assert_equal()  # of the others
     cluster.resume(follower)
     cluster.assert_equal()
     with cluster.on(follower):
         assert names() == ["tea"]
+
+
+def test_a_new_unit_of_work_on_any_host_sees_the_last_commit(raft_cluster):
+    cluster = raft_cluster(nodes=3, engine=REPLICATED)
+    for count, (writer, reader) in enumerate(3 * list(permutations(cluster.names, 2)), 1):
+        with cluster.on(writer):
+            Item.objects.create(name=str(count))
+        with cluster.on(reader):
+            connections["default"].close_if_unusable_or_obsolete()
+            assert len(names()) == count
+
+
+def test_entries_without_rows_do_not_block_reads_on_a_host_that_cannot_apply(raft_cluster):
+    cluster = raft_cluster(nodes=3, engine=REPLICATED)
+    leader, follower = cluster.leader(), cluster.followers()[0]
+    add_item.propose(name="tea")
+    cluster.wait_applied()
+    cluster._nodes[follower].gate.clear()
+    with cluster.on(leader):
+        ClientSession(current_session().proposer).open(5)
+    with cluster.on(follower), raftlog.linearizable():
+        assert names() == ["tea"]
+    with cluster.on(leader):
+        add_item.propose(name="milk")
+    with cluster.on(follower), pytest.raises(raftlog.ReadNotConfirmed), raftlog.linearizable(timeout=0.1):
+        pass
 
 
 def test_assert_equal_names_a_row_that_was_edited_by_hand(raft_cluster):

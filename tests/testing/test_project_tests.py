@@ -18,7 +18,7 @@ FILES = {
     "settings.py": """
 SECRET_KEY = "tests of a project"
 INSTALLED_APPS = ["raftlog", "raftlog.contrib.locks", "shop"]
-MIDDLEWARE = ["raftlog.middleware.RetryConflictsMiddleware", "raftlog.middleware.ReadYourWrites"]
+MIDDLEWARE = ["raftlog.middleware.RetryConflictsMiddleware"]
 ROOT_URLCONF, STATIC_URL = "shop.urls", "/static/"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 """,

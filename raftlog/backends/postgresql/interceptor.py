@@ -111,6 +111,8 @@ class StatementInterceptor(Transaction):
         return query.decode() if isinstance(query, bytes) else query.as_string(self.connection)
 
     def _read_alone(self, call: Call) -> None:
+        if call.info.kind is Kind.READ:
+            self.wait_until_fresh()
         try:
             call.send(call.sql, call.parameters)
             if call.info.word in ("RESET", "DISCARD"):
@@ -123,7 +125,7 @@ class StatementInterceptor(Transaction):
         self.raise_if_dead()
         if not self.applies and (info.kind in (Kind.WRITE, Kind.CODE) or info.has_targets):
             self._before_write(info)
-        self.ensure_open()
+        self.ensure_open(writes=info.kind is Kind.WRITE)
         if info.kind is Kind.SEVERAL:
             self._run_several(call)
         elif not self.applies and (info.kind is Kind.CODE or self._runs_own_code(info)):
@@ -263,8 +265,10 @@ class StatementInterceptor(Transaction):
                 self._leave_entries()
                 if info.kind is Kind.WRITE and not self.applies:
                     self._before_write(info)
-                self.ensure_open()
+                self.ensure_open(writes=info.kind is Kind.WRITE)
                 self.read_set.add(info, None)
+            else:
+                self.wait_until_fresh()
             try:
                 yield
             except BaseException as error:

@@ -107,11 +107,11 @@ class Transaction(BaseTransaction):
 
     # Begin
 
-    def ensure_open(self) -> None:
+    def ensure_open(self, *, writes: bool = False) -> None:
         if self.state is not State.OPEN:
-            self.begin()
+            self.begin(writes=writes)
 
-    def begin(self) -> None:
+    def begin(self, *, writes: bool = False) -> None:
         if self.applies:
             if self.unblocker is not None:
                 self.unblocker.begun()
@@ -119,6 +119,8 @@ class Transaction(BaseTransaction):
         else:
             if self.manual or self.state is State.BEGUN:
                 self.cluster.at_begin()
+            self.freshness.begin_work()
+            self.wait_until_fresh(writes=writes)
             self.base = self._see(*self._begin_in_snapshot())
         self.applier.begun()
         self.state = State.OPEN

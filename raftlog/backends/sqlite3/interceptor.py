@@ -114,6 +114,8 @@ class StatementInterceptor:
             transaction.raise_if_dead()
             # Even for a PRAGMA, because Django expects `foreign_keys = OFF` to have no effect in a transaction.
             transaction.open_snapshot()
+        else:
+            transaction.wait_until_fresh()
         authorizer = transaction.authorizer
         authorizer.preparing = info
         failure = self._failure_of(cursor, sql, parameters)

@@ -106,6 +106,7 @@ class Transaction(BaseTransaction):
     def begin(self, *, locks_at_once: bool) -> None:
         """Begin an application's transaction. Raises like start_writing(), in which case there is none."""
         self.state, self._locked_at_once = State.BEGUN, locks_at_once
+        self.freshness.begin_work()
         try:
             if locks_at_once:
                 self._wait(self.cluster.take)
@@ -122,10 +123,14 @@ class Transaction(BaseTransaction):
             with suppress(DatabaseLocked):
                 self._wait(self.cluster.take)
 
+    def _wait_for_confirmation(self) -> None:
+        self.lock.outside(self.freshness.wait, self.log)
+
     def open_snapshot(self) -> None:
         """Begin a read transaction in SQLite, unless one is already open."""
         if self.state is not State.BEGUN:
             return
+        self.wait_until_fresh()
         self.file.check()
         self.execute_internally("BEGIN")
         self.state = State.OPEN
@@ -176,12 +181,15 @@ class Transaction(BaseTransaction):
         `attempt` is as for TransactionWriteLock.before_write(). Raises TransactionConflict, which aborts the
         transaction, or DatabaseLocked or TransactionNotProposed, which do not.
         """
-        if self.state is State.IDLE:
+        if self.state is State.IDLE:  # without autocommit, a write begins a transaction
             self.state = State.BEGUN
+            self.freshness.begin_work()
         self.read_ahead()
         self.file.check()
         if not self.applies:
             self._wait(self.cluster.before_write, attempt=attempt, can_conflict=True)
+        if self.state is State.BEGUN and (self.cluster.held or not attempt):  # see _run_alone() for single statements
+            self.wait_until_fresh(writes=True)
         self._take_hosts_write_lock()
         try:
             self._begin_with_write_lock()

@@ -7,10 +7,12 @@ from typing import Any
 from raftlog.contrib import require_tables
 from raftlog.contrib.locks import commands
 from raftlog.contrib.locks.models import Claim, LockClock
+from raftlog.runtime.staleness import local_reads
 
 LABEL = "raftlog_locks"
 
 
+@local_reads()  # a waiter keeps polling through an outage, and only a command grants the lock
 def claims_of(name: str) -> list[Claim]:
     """Return the holders and waiters of a lock in order of arrival, with one short local query."""
     return list(Claim.objects.filter(name=name).order_by("ticket"))

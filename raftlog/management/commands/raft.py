@@ -3,6 +3,9 @@
 Each module in raftlog.management.raft is a subcommand, and its docstring is the help text. `add_arguments(parser)` adds
 its options. `run(options, output)` does the work on the main thread and returns the exit code, or None for 0. A
 subcommand that depends on a contrib app names it in REQUIRED_APP.
+
+Subcommands read this host's database as it is, because they must work during an outage. One that runs the project's
+code sets FRESH_READS.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from __future__ import annotations
 import argparse
 import pkgutil
 import sys
+from contextlib import nullcontext
 from importlib import import_module
 from typing import Any
 
@@ -21,6 +25,7 @@ from raftlog.contrib import require_app
 from raftlog.exceptions import DirectoryInUse, RaftlogError
 from raftlog.management import raft
 from raftlog.management.output import Output, table
+from raftlog.runtime.staleness import local_reads
 
 # Appended to the help of subcommands that do not document their own exit codes.
 EXIT_CODES = """
@@ -72,7 +77,8 @@ class Command(BaseCommand):
         try:
             if hasattr(subcommand, "REQUIRED_APP"):
                 require_app(subcommand.REQUIRED_APP)
-            code = subcommand.run(options, output)
+            with nullcontext() if getattr(subcommand, "FRESH_READS", False) else local_reads():
+                code = subcommand.run(options, output)
         except DirectoryInUse as error:
             raise CommandError(f"{error}. Stop it first, or set another DATA_DIR") from error
         except (RaftlogError, ImproperlyConfigured, DatabaseError, OSError) as error:

@@ -68,6 +68,7 @@ CONDITIONS: Final[dict[type, str]] = {
 
 
 JSON_HELP = ""  # no --json option
+FRESH_READS = True  # it serves the project's ASGI application
 
 
 def add_arguments(parser: CommandParser) -> None:

@@ -187,6 +187,9 @@ class Host(Running):
         self.cluster.entries.append(reservation(reserve))
         return self.catch_up()
 
+    def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
+        return float("inf")  # the test decides how far this host lags
+
     def catch_up(self, upto: int | None = None) -> ApplyResult:
         for index in range(len(self.apply_results) + 1, (len(self.cluster.entries) if upto is None else upto) + 1):
             self.apply_results.append(self.replica.applier.apply_alone(index, self.cluster.entries[index - 1]))

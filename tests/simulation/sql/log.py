@@ -64,6 +64,9 @@ class HostLog:
     def make_database(self, path: str) -> None:
         raise DatabaseMissing(f"the database file {path} does not exist, which a simulated host always has")
 
+    def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
+        return float("inf")  # the test decides how far this host lags
+
     def connected(self, cluster_id: str) -> None:
         """A simulated host is of one cluster for all its life."""
 

@@ -1,0 +1,47 @@
+"""How stale the reads of the current thread or task may be, where that differs from RAFTLOG["MAX_STALENESS"].
+
+Rule: fresh reads.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import NamedTuple
+
+
+class _Block(NamedTuple):
+    seconds: float
+    outer: _Block | None
+
+
+_innermost: ContextVar[_Block | None] = ContextVar("raftlog_staleness", default=None)
+
+
+def allowed(default: float) -> float:
+    """Return the limit of the innermost block in seconds, or `default` outside any block. 0 means fresh reads."""
+    block = _innermost.get()
+    return default if block is None else block.seconds
+
+
+def enter(seconds: float = math.inf) -> None:
+    """Begin a block. A thread that never calls leave() keeps the limit until it ends."""
+    _innermost.set(_Block(seconds, _innermost.get()))
+
+
+def leave() -> None:
+    """End the innermost block."""
+    block = _innermost.get()
+    _innermost.set(block and block.outer)
+
+
+@contextmanager
+def local_reads() -> Iterator[None]:
+    """Read this host's database as it is, for code that must work without a node or a leader. Also a decorator."""
+    enter()
+    try:
+        yield
+    finally:
+        leave()

@@ -1,0 +1,196 @@
+"""Which statements wait for the leader to confirm that this host is up to date (rule: fresh reads).
+
+The tests use one real state machine without Raft, which counts the confirmations.
+"""
+
+import math
+
+import pytest
+from django.core.management.base import BaseCommand
+from django.db import OperationalError, close_old_connections, connection, transaction
+from django.db.migrations.loader import MigrationLoader
+from django.http import HttpResponse
+from django.test import Client, override_settings
+from django.urls import path
+
+import raftlog
+from raftlog.runtime import clock
+from tests.backends import postgresql
+from tests.client.one_node import one_node, sqlite_settings
+from tests.client.test_reads import Note, add_note
+
+NO_LEADER = (0, "no leader confirmed its leadership in time")
+
+
+def counts_notes(get_response):
+    def middleware(request):
+        if "early" in request.GET:
+            Note.objects.count()
+        return get_response(request)
+
+    return middleware
+
+
+urlpatterns = [path("", lambda request: HttpResponse(str(Note.objects.count())))]
+
+
+@pytest.fixture
+def now(monkeypatch):
+    """A clock that stands still until a test moves it."""
+    now = [clock.monotonic()]
+    monkeypatch.setattr("raftlog.runtime.clock.monotonic", lambda: now[0])
+    return now
+
+
+@pytest.fixture(params=["sqlite", "postgresql"])
+def node(request, tmp_path, django_db_blocker, now):
+    database = postgresql.settings(0) if request.param == "postgresql" else sqlite_settings(tmp_path)
+    database |= {"CONN_MAX_AGE": None, "CONN_HEALTH_CHECKS": True}
+    with django_db_blocker.unblock(), one_node(database, Note) as made:
+        Note.objects.count()
+        made.reads = 0
+        yield made
+
+
+def read_twice():
+    return Note.objects.count(), Note.objects.count()
+
+
+def test_only_the_first_statement_of_a_unit_of_work_waits(node):
+    read_twice()
+    close_old_connections()
+    assert node.reads == 0
+    read_twice()
+    assert node.reads == 1
+    connection.close()
+    connection.ensure_connection()
+    assert node.reads == 1
+    read_twice()
+    assert node.reads == 2
+    with transaction.atomic():
+        read_twice()
+    read_twice()
+    assert node.reads == 3
+
+
+def test_a_request_and_its_transaction_share_a_confirmation(node):
+    close_old_connections()
+    with transaction.atomic():
+        read_twice()
+    assert node.reads == 1
+
+
+def test_a_granted_write_lock_counts_as_a_confirmation(node):
+    close_old_connections()
+    with transaction.atomic():
+        Note.objects.update(text="x")
+        read_twice()
+    assert (bool(node.write_locks), node.reads) == (True, 0)
+
+
+def test_a_task_that_starts_with_a_write_sees_earlier_commits(node):
+    def commit_elsewhere():
+        add_note.propose(text="late")
+        return node.machine.last_applied, ""
+
+    close_old_connections()
+    node.confirms = commit_elsewhere
+    assert Note.objects.filter(text="late").update(text="seen") == 1
+
+
+def test_any_other_read_is_at_most_a_second_old(node, now):
+    now[0] += 0.6
+    read_twice()
+    assert node.reads == 1  # in the background
+    node.confirms = lambda: NO_LEADER
+    now[0] += 0.9
+    read_twice()
+    now[0] += 0.2
+    with pytest.raises(OperationalError, match=r"no leader confirmed .* max_staleness"):
+        Note.objects.count()
+
+
+def test_a_transaction_keeps_its_snapshot_without_a_leader(node, now):
+    with transaction.atomic():
+        Note.objects.count()
+        node.confirms = lambda: NO_LEADER
+        now[0] += 5
+        read_twice()
+
+
+def test_a_failed_confirmation_is_asked_for_again(node):
+    node.unavailable = True
+    close_old_connections()
+    for _ in range(2):
+        with pytest.raises(raftlog.ReadNotConfirmed, match="the node is not there"):
+            Note.objects.count()
+    with pytest.raises(raftlog.TransactionNotProposed, match="the node is not there"):
+        Note.objects.filter(text="none").update(text="x")
+    node.unavailable = False
+    assert read_twice() == (0, 0)
+
+
+def test_an_unfinished_query_does_not_make_a_transaction_stale(node):
+    for number in range(5):
+        add_note.propose(text=str(number))
+    notes = Note.objects.order_by("pk").iterator(chunk_size=2)
+    next(notes)
+    add_note.propose(text="new")
+    with transaction.atomic():
+        assert Note.objects.filter(text="new").exists()
+    assert [note.text for note in notes] == list("1234")
+
+
+def test_max_staleness_relaxes_transactions_and_connections_in_its_block_only(node, now):
+    node.confirms = lambda: NO_LEADER
+    now[0] += 5
+    with raftlog.max_staleness(30):
+        connection.close()
+        with transaction.atomic():
+            read_twice()
+        now[0] += 30
+        with pytest.raises(raftlog.TooStale, match="more than 30 s behind"):
+            Note.objects.count()
+    node.unavailable = True
+    with raftlog.max_staleness(math.inf):
+        read_twice()
+    with pytest.raises(raftlog.ReadNotConfirmed):
+        Note.objects.count()
+
+
+@override_settings(RAFTLOG={"MAX_STALENESS": math.inf})
+def test_a_site_can_prefer_local_reads(node):
+    node.unavailable = True
+    close_old_connections()
+    with transaction.atomic():
+        read_twice()
+    node.unavailable = False
+    with raftlog.linearizable():
+        read_twice()
+        assert node.reads == 1
+        with transaction.atomic():
+            read_twice()
+        assert node.reads == 2
+
+
+@pytest.mark.parametrize("query", ["", "?early"])
+@override_settings(
+    ROOT_URLCONF=__name__,
+    ALLOWED_HOSTS=["*"],
+    MIDDLEWARE=["raftlog.middleware.RetryConflictsMiddleware", f"{__name__}.counts_notes"],
+)
+def test_the_middleware_answers_503_instead_of_stale_rows(node, query):
+    node.confirms = lambda: NO_LEADER
+    close_old_connections()
+    response = Client(raise_request_exception=False).get(f"/{query}")
+    assert (response.status_code, response["Retry-After"]) == (503, "1")
+
+
+def test_the_checks_before_a_management_command_need_no_node(node):
+    node.unavailable = True
+    connection.close()
+    MigrationLoader(None).check_consistent_history(connection)
+    BaseCommand().check_migrations()
+    BaseCommand().check(databases=["default"], tags=["database"], fail_level=100)
+    with pytest.raises(raftlog.ReadNotConfirmed):
+        MigrationLoader(connection)  # as `migrate` does
