@@ -25,6 +25,7 @@ from raftlog.consensus.entries import EntryBatch, Run
 from raftlog.consensus.state import HardState
 from raftlog.runtime import clock
 from raftlog.storage import Storage, open_storage
+from raftlog.storage.markers import SEVERAL_VOTERS, unmark
 
 
 def open_directory(settings: Settings, **if_new: Any) -> closing[Storage]:
@@ -48,6 +49,7 @@ def begin_new_cluster(
     """
     metadata = storage.metadata
     cluster_id = uuid.uuid4().hex if metadata.cluster_id in ("", former_id) else metadata.cluster_id
+    unmark(storage.filesystem, storage.directory, SEVERAL_VOTERS)
     storage.replace_cluster_id(cluster_id)
     term = max(storage.hard_state.load().current_term, last_term) + 1
     storage.hard_state.save(HardState(term, metadata.node_id))

@@ -11,7 +11,7 @@ from raftlog.client.exceptions import DatabaseMissing, TransactionNotProposed, T
 from raftlog.client.read_rounds import confirm
 from raftlog.client.session import ClientSession
 from raftlog.client.transaction_log import Applier, InlineLog, TransactionLog
-from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock, despite_restart
+from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock
 from raftlog.conf import load_settings
 from raftlog.consensus.entries import RESERVE, SCHEMA, TRANSACTION
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError, WriteLockHeld
@@ -63,9 +63,7 @@ class NodeLog:
         reason = f"no leader has answered after {self.timeout:g} s"
         try:
             with self._drawing:
-                keys = despite_restart(
-                    lambda: propose.current_session().proposer.draw_keys(draw, self.timeout), self.timeout
-                )
+                keys = propose.current_session().proposer.draw_keys(draw, self.timeout)
         except RaftlogError as error:
             keys, reason = None, str(error)
         if keys is None:

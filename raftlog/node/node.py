@@ -23,7 +23,7 @@ from raftlog.cluster.ask import Connections, client_tls
 from raftlog.cluster.peer_addresses import PeerAddresses, name_of_run
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration, Server
-from raftlog.consensus.events import Event, RemovedFromCluster
+from raftlog.consensus.events import ConfigurationChanged, Event, RemovedFromCluster
 from raftlog.consensus.log import RaftLog
 from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.raft import Raft
@@ -34,6 +34,7 @@ from raftlog.fingerprints.compare import Comparison
 from raftlog.fingerprints.differences import Divergence
 from raftlog.fingerprints.digest import Digests
 from raftlog.log_fields import log_fields
+from raftlog.node import markers
 from raftlog.node.history import History
 from raftlog.node.lost_writes import LostWrites
 from raftlog.node.snapshots import Snapshots
@@ -51,7 +52,6 @@ from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.commands.registry import autodiscover, registry
 from raftlog.state_machine.metadata.position import check_position
 from raftlog.storage import Storage, open_storage
-from raftlog.storage.alone import mark_alone, unmark_alone
 from raftlog.storage.data_directory import METADATA, MemberCommands, load_members, save_members
 from raftlog.storage.interest import Interest
 from raftlog.storage.raft_log import load_raft_log
@@ -145,12 +145,12 @@ class Node:
         try:
             self._refuse_unreplicated()
             self.service = self._assemble(self._storage)
+            markers.note_members(self._storage, self.service.state.raft)
             refuse(self.service.state.raft)
         except BaseException:
             self.components.clear()
             self._storage.close()
             raise
-        self._mark_if_alone()
         self._event_thread.start()
         self.service.start()
         for component in self.components:
@@ -196,18 +196,13 @@ class Node:
             )
         self._events.put(None)
         self._event_thread.join(timeout)
-        self._mark_if_alone()
+        if not unfinished:
+            with contextlib.suppress(OSError):  # the next start tries again
+                markers.note_members(self._storage, self.service.state.raft)
         self._storage.close()
 
-    def _mark_if_alone(self) -> None:
-        """Call this only while no thread runs. The database must have all that former members have committed."""
-        raft = self.service.state.raft
-        index, configuration = raft.log.configuration
-        if configuration.servers.keys() == {raft.node_id} and index <= raft.last_applied:
-            mark_alone(self.settings.data_dir)
-
     def _channel_to(self, peer: str) -> PeerChannel:
-        unmark_alone(self._storage.filesystem, self._storage.directory)
+        markers.note_peer(self._storage)
         return (self._channel_factory or self._websockets)(peer)
 
     @property
@@ -397,6 +392,9 @@ class Node:
                 self._save_members(event)
                 continue
             self.history.note_event(event)
+            if isinstance(event, ConfigurationChanged):
+                with contextlib.suppress(OSError):
+                    markers.note_voters(self._storage, self.service.state.raft)
             if isinstance(event, RemovedFromCluster):
                 self.removed.set()
 

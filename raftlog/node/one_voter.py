@@ -2,7 +2,8 @@
 
 If a node is running on this host, the process is its client. Otherwise the process starts the node, and stops it again
 shortly after its last proposal, on exit, or soon after another process asks for the data directory. This lets
-`runserver` and `shell` take turns, and `raft run` take over at the next pause.
+`runserver` and `shell` take turns, and `raft run` take over at the next pause. With several voters, calls wait for
+`raft run` instead (rule: restarts).
 """
 
 from __future__ import annotations
@@ -29,9 +30,9 @@ from raftlog.node.run import is_listening
 from raftlog.runtime import clock, forks
 from raftlog.runtime.ports import NOT_PROPOSED, Claim, ClaimAnswer, ClaimStatus, Draw, DrawnKeys, Outcome, Proposer
 from raftlog.runtime.reads import ReadDone
-from raftlog.storage.alone import is_marked_alone
 from raftlog.storage.data_directory import METADATA
 from raftlog.storage.interest import Interest
+from raftlog.storage.markers import ALONE, SEVERAL_VOTERS, is_marked
 from raftlog.transport.client import NodeClient
 
 logger = logging.getLogger("raftlog.node")
@@ -40,7 +41,6 @@ IDLE_TIME: Final = 0.3  # seconds after the last proposal until the node stops
 SHORTEST_STAY: Final = 0.1  # seconds that a busy process remains the node while another one is waiting
 POLL_INTERVAL: Final = 0.05  # seconds between checks for a waiting process
 YIELD: Final = 0.05  # seconds that a process yields to others before it tries again
-SEVERAL_FOR: Final = 10.0  # seconds until a log that had several voters is read again
 DRAIN_TIMEOUT: Final = 5.0  # seconds to wait for outstanding answers before the node stops
 FORK_TIMEOUT: Final = 4.0  # seconds that a fork waits for the node to stop
 
@@ -77,7 +77,7 @@ class HostProposer:
 
     def _start_over(self) -> None:
         """Reset the state, at startup and in a forked child, which has neither the parent's node nor its threads."""
-        # Guards updates to the fields below, except the last two. Methods marked "Requires `_changed`" expect it held.
+        # Guards updates to the fields below, except the last one. Methods marked "Requires `_changed`" expect it held.
         self._changed = threading.Condition()
         self._node: Node | None = None  # the in-process node, while it accepts calls; set by the supervisor
         self._supervisor: threading.Thread | None = None  # the thread that runs _supervise(), if any
@@ -91,8 +91,6 @@ class HostProposer:
         self._is_still = True  # no node is starting, running or stopping here, so a fork is safe; see _has_work()
         # The error from a failed log write, after which this process must never become the node again.
         self._failure = ""  # set only by the supervisor
-        # If the cluster has several voters: when to read the log again, and the error to raise until then.
-        self._several_voters: tuple[float, str] = (0.0, "")  # set by the supervisor and cleared by propose()
 
     # ports.Proposer
 
@@ -108,11 +106,9 @@ class HostProposer:
         if node is not None:
             node.service.propose(payloads, timeout, self._counted(done))
             return
-        try:
+        if self._is_for_raft_run():
             self._client.propose(payloads, timeout, done)
-            self._several_voters = (0.0, "")  # a running node may change the voters
-        except NodeUnavailable as error:
-            self._refuse_to_become(error)
+        else:
             self._become_for(Queued(payloads, clock.monotonic() + timeout, done))
 
     def may_block(self) -> bool:
@@ -122,7 +118,7 @@ class HostProposer:
     def is_alone(self) -> bool:
         """Return whether there is no other member, or no cluster yet. A read then need not start the node."""
         settings = self.settings
-        return is_marked_alone(settings.data_dir) or (
+        return is_marked(settings.data_dir, ALONE) or (
             settings.members.keys() == {settings.node_id} and not (settings.data_dir / METADATA).exists()
         )
 
@@ -135,13 +131,10 @@ class HostProposer:
     def read(self, timeout: float, done: ReadDone) -> None:
         """See ports.Proposer. Raises NodeUnavailable."""
         with self._changed:
-            is_moving = self._node is None and self._supervisor is not None
-        if not is_moving:
-            try:
-                self._read_here_or_away(timeout, done)
-                return
-            except NodeUnavailable as error:
-                self._refuse_to_become(error)
+            is_away = self._supervisor is None
+        if is_away and self._is_for_raft_run():
+            self._client.read(timeout, done)
+            return
         deadline = clock.monotonic() + timeout
 
         def arrived(_: list[Outcome]) -> None:
@@ -192,10 +185,8 @@ class HostProposer:
                 self._write_locks.add(use)
                 return self._node.service
             is_away = self._supervisor is None
-        if is_away:
-            if not self._client.may_block() or is_listening(self.settings):
-                return self._client
-            self._refuse_to_become(NodeUnavailable(f"nothing listens on {self.settings.socket_path}"))
+        if is_away and self._is_for_raft_run():
+            return self._client
         arrived: Future[Proposer] = Future()
 
         def here(_: list[Outcome]) -> None:
@@ -262,6 +253,21 @@ class HostProposer:
 
     # Becoming the node
 
+    def _is_for_raft_run(self) -> bool:
+        """Return whether a call goes to `raft run`, which is running or must be waited for. May block to connect.
+
+        Otherwise this process should become the node. Raises NodeUnavailable if it must not.
+        """
+        settings = self.settings
+        if not self._client.may_block() or is_marked(settings.data_dir, SEVERAL_VOTERS):
+            return True
+        try:
+            self._client.connect()
+        except NodeUnavailable as error:
+            self._refuse_to_become(error)
+            return False
+        return True
+
     def _refuse_to_become(self, error: NodeUnavailable) -> None:
         """Raises NodeUnavailable if this process must not become the node."""
         settings = self.settings
@@ -271,9 +277,6 @@ class HostProposer:
             )
         if not (settings.data_dir / METADATA).exists() and set(settings.members) != {settings.node_id}:
             raise NodeUnavailable(f"no node runs on this host: {HOW_TO_START} ({error})") from error
-        until, message = self._several_voters
-        if clock.monotonic() < until:
-            raise NodeUnavailable(message)
 
     def _become_for(self, queued: Queued) -> None:
         with self._changed:
@@ -293,7 +296,8 @@ class HostProposer:
                     if node is not None:
                         self._stay(node)
                 except NodeUnavailable as error:
-                    self._refuse_queue(str(error))
+                    if not self._hand_to_client():
+                        self._refuse_queue(str(error))
                 except (RaftlogError, DjangoDatabaseError, OSError) as error:
                     self._refuse_queue(f"this process cannot be the node: {error}. {WHY}")
         except BaseException:
@@ -323,10 +327,7 @@ class HostProposer:
         voters = raft.configuration.all_voters
         if voters != {raft.node_id}:
             several = f"the cluster's voters are {', '.join(sorted(voters))}"
-            text = f"no node runs on this host, and {several}: {HOW_TO_START}"
-            # Opening the log reads all of it, which is too slow to repeat for every proposal while the node is down.
-            self._several_voters = (clock.monotonic() + SEVERAL_FOR, text)
-            raise NodeUnavailable(text)
+            raise NodeUnavailable(f"no node runs on this host, and {several}: {HOW_TO_START}")
 
     def _keep_waiting(self, in_use: DirectoryInUse, attempt: int) -> bool:
         """Return whether the supervisor still needs the data directory, which another process holds."""
@@ -341,13 +342,13 @@ class HostProposer:
         return not is_leaving and not self._hand_to_client()
 
     def _hand_to_client(self) -> bool:
-        """Send the queue through the socket of `raft run`. Return False if no node is listening there."""
+        """Send the queue through the socket of `raft run`. Return False if none is listening or must be waited for."""
         while True:
             with self._changed:
                 if not self._queue:
                     return True
                 queued = self._queue[0]
-            if not queued.payloads and not is_listening(self.settings):
+            if not (is_marked(self.settings.data_dir, SEVERAL_VOTERS) or is_listening(self.settings)):
                 return False
             try:
                 if queued.payloads:

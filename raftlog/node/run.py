@@ -187,6 +187,6 @@ def _stop_when_asked(node: Node, then: Callable[[], None], stopping: threading.E
         if node.failed.is_set() or node.removed.is_set():
             break
     try:
-        node.stop()  # first, so that callers waiting for a proposal get an answer
+        node.stop()  # first, because it hands leadership over through Daphne
     finally:
         then()

@@ -24,7 +24,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Container, Mapping, Sequence
 from math import inf
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from raftlog.consensus.entries import KEY
 from raftlog.consensus.events import Event
@@ -48,8 +48,6 @@ from raftlog.storage.interface import HardStateStore, LogStore
 logger = logging.getLogger("raftlog.consensus")
 
 T = TypeVar("T")
-
-NO_LEADER_ELECTION_TIMEOUTS: Final = 8  # waiting proposals fail after this many election timeouts without a leader
 
 
 class ConsensusState(LogWriter):
@@ -89,8 +87,7 @@ class ConsensusState(LogWriter):
         self.role_changed = monitor.condition()
         self._wall_clock = wall_clock
         raft.set_wall_clock(wall_clock(), monitor.monotonic())
-        no_leader_timeout = NO_LEADER_ELECTION_TIMEOUTS * raft.settings.election_timeout
-        self.proposals = Proposals(raft, self._log_time, max_waiting_proposals, no_leader_timeout)
+        self.proposals = Proposals(raft, self._log_time, max_waiting_proposals)
         self.reads = Reads(raft, self.measures.reads)
         self.apply_pace = ApplyPace()
         self.write_locks = WriteLocks(raft, self.proposals.write_locks)

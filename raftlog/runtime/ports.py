@@ -276,7 +276,7 @@ class Proposer(Protocol):
 
         The node forwards them to the leader, and again whenever the leader changes. This is safe because each entry
         carries its session and sequence number. `done` is called one or more times, from any thread, until each payload
-        has had exactly one outcome. Raises NodeUnavailable, having sent nothing, if the node cannot be reached.
+        has had exactly one outcome. Raises NodeUnavailable, having sent nothing, if no node can be expected.
         """
 
     def is_being_applied(self, key: bytes, timeout: float) -> bool:

@@ -65,13 +65,10 @@ class Waiter:
 class Proposals:
     """All proposals of this node's callers."""
 
-    def __init__(
-        self, raft: Raft, log_time: Callable[[float], int], max_waiting: int, no_leader_timeout: float
-    ) -> None:
+    def __init__(self, raft: Raft, log_time: Callable[[float], int], max_waiting: int) -> None:
         self._raft = raft
         self._log_time = log_time
         self._max_waiting = max_waiting
-        self._no_leader_timeout = no_leader_timeout
         # Key of a proposal without an outcome -> its caller. Changes: submit() adds, resolve() removes.
         self.waiters: dict[bytes, Waiter] = {}
         # Keys that expire() places again at `retry_at` (inf: there are none, or no leader).
@@ -83,8 +80,6 @@ class Proposals:
         self._next_request_id = 1
         # Deadline -> how many waiters have it. Invariant: no count is 0.
         self._waiting_until: dict[float, int] = {}
-        # When the wait for a leader began (restarted by expire()), or None if there is a leader or no wait has begun.
-        self._leaderless_since: float | None = None
         # The message of the current leader's last LeaderBusy, for callers that time out, or "".
         self._leader_busy = ""
         # The cluster's write lock, if this server leads. It keeps some proposals from being appended.
@@ -272,7 +267,6 @@ class Proposals:
         """Place every proposal again, unless it is already placed with the current leader in the current term."""
         raft = self._raft
         self._leader_busy = ""
-        self._leaderless_since = None if raft.leader_id else (self._leaderless_since or now)
         place = (raft.leader_id, raft.current_term)
         for keys in (self.to_forward, *(keys for _, keys in self._forwarded.values())):
             self._unplace(keys)  # not sent, or not answered: these are not placed, even if the leader is the same
@@ -347,13 +341,10 @@ class Proposals:
     @property
     def next_deadline(self) -> float:
         """When expire() has something to do."""
-        deadline = min([self.retry_at, *self._waiting_until])
-        if self._leaderless_since is not None and self.waiters:
-            deadline = min(deadline, self._leaderless_since + self._no_leader_timeout)
-        return deadline
+        return min([self.retry_at, *self._waiting_until])
 
     def expire(self, now: float) -> DeferredCalls:
-        """Retry rejected proposals. Fail the expired ones, or all of them after a long time without a leader."""
+        """Retry rejected proposals, and fail the expired ones."""
         if now >= self.retry_at:
             self.retry_at = inf
             unplaced, self._unplaced = self._unplaced, []
@@ -362,9 +353,6 @@ class Proposals:
         text = "no answer within the time limit" + (self._leader_busy and f"; {self._leader_busy}")
         if min(self._waiting_until, default=inf) <= now:
             ended = [key for key, waiter in self.waiters.items() if waiter.deadline <= now]
-        if self._leaderless_since is not None and now >= self._leaderless_since + self._no_leader_timeout:
-            ended = list(self.waiters)
-            self._leaderless_since = now
         if self.keeps_committed:
             committed = set(filter(self.is_committed, ended))
             ended = [key for key in ended if key not in committed]
@@ -427,7 +415,6 @@ class Proposals:
         elif raft.leader_id:
             self.to_forward.extend(keys)
         else:
-            self._leaderless_since = self._leaderless_since or now
             self._unplaced.extend(keys)
             return
         for key in keys:

@@ -4,9 +4,9 @@ All threads of a process share one connection. If only one proposal is pending, 
 waking another thread is slow. Otherwise a sender thread batches the queued proposals into one frame. A reader thread
 delivers the outcomes to the callers.
 
-When the connection is lost, the reader reconnects and resends every proposal that has no outcome. This is safe because
-each entry carries its session and sequence number (rule: applied once). A client with nothing outstanding stays
-disconnected until the next call.
+Proposals, reads and requests that ask for it wait for a node that is down, until their timeout: the reader keeps trying
+to connect, and then sends all that have no answer. This is safe because each entry carries its session and sequence
+number (rules: applied once, restarts). A client with nothing outstanding stays disconnected until the next call.
 
 After a fork, the child starts with nothing outstanding, and creates its own connection and threads.
 """
@@ -15,35 +15,23 @@ from __future__ import annotations
 
 import itertools
 import logging
-import math
 import os
 import random
 import ssl
 import threading
 import weakref
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
 
 from raftlog.consensus.entries import KEY
 from raftlog.exceptions import FrameRefused, NodeUnavailable, Overloaded, PayloadTooLarge, TransportError
-from raftlog.log_fields import log_fields
 from raftlog.runtime import clock, forks
 from raftlog.runtime.backoff import Backoff
-from raftlog.runtime.ports import (
-    NOT_PROPOSED,
-    REFUSED,
-    UNKNOWN,
-    Claim,
-    ClaimAnswer,
-    Done,
-    Draw,
-    DrawnKeys,
-    Outcome,
-    not_proposed,
-)
+from raftlog.runtime.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Claim, ClaimAnswer, Done, Draw, DrawnKeys, Outcome
+from raftlog.transport.client_calls import LOST, PendingRequest, Proposal, call, end, may_be_restarting, unreachable
 from raftlog.transport.client_messages import (
     CLIENT_CODEC,
     MAX_WAITING_PROPOSALS,
@@ -63,36 +51,12 @@ logger = logging.getLogger("raftlog.transport")
 
 CONNECT_TIMEOUT: Final = 2.0  # seconds
 FIRST_BACKOFF: Final = 0.02  # seconds between attempts to reconnect
-MAX_BACKOFF: Final = 0.5
+MAX_BACKOFF: Final = 0.2
 EXPIRY_INTERVAL: Final = 0.25  # seconds between checks for expired proposals and requests
 # The node enforces timeouts. If it does not, for example because it hangs, the client gives up this many seconds later.
 GRACE: Final = 1.0
 
-# Substitutes for an answer that the node did not send.
-LOST: Final = Answer(0, b"", "NodeUnavailable", "the connection to the node was lost, or it gave no answer. Try again")
 CLOSED: Final = "this client is closed: create a new one"
-
-
-class Proposal(msgspec.Struct):
-    """A Propose that is still missing outcomes. Protected by the client's lock."""
-
-    payloads: dict[bytes, bytes]  # those without an outcome, by payload[KEY]
-    deadline: float
-    done: Done
-    sent: bool = False  # whether the node may have it
-    # An earlier copy was sent over a lost connection and may be in the log. "Not proposed" and "refused" then only
-    # describe the newer copy, and the proposal's outcome is unknown.
-    in_doubt: bool = False
-
-
-class PendingRequest(NamedTuple):
-    """An unanswered Request. It is not resent after a reconnect.
-
-    `done` is called once, from any thread, with the answer, or with LOST if the connection ends or `deadline` passes.
-    """
-
-    done: Callable[[Answer], None]
-    deadline: float = math.inf
 
 
 class NodeClient:
@@ -164,19 +128,26 @@ class NodeClient:
         """Return whether a call would first wait for a connection, for up to `connect_timeout`."""
         return self._connection is None
 
-    def request(self, name: str, arguments: dict[str, Any] | None = None, timeout: float = 5.0) -> Any:
-        """Send the request `name` and return its result. Raises NodeUnavailable or RequestFailed."""
+    def request(
+        self, name: str, arguments: dict[str, Any] | None = None, timeout: float = 5.0, *, waits: bool = False
+    ) -> Any:
+        """Send the request `name` and return its result. Raises NodeUnavailable or RequestFailed.
+
+        If `waits` is true, the request waits for a node that is down or restarts, so it must be safe to repeat.
+        """
         answered: Future[Answer] = Future()
-        request_id = next(self._ids)
-        self._submit(Request(request_id, name, arguments or {}), PendingRequest(answered.set_result))
+        message = Request(next(self._ids), name, arguments or {})
+        self._submit(
+            message, PendingRequest(answered.set_result, clock.monotonic() + timeout, message if waits else None)
+        )
         try:
             answer = answered.result(timeout)
         except TimeoutError:
             with self._lock:
-                self._requests.pop(request_id, None)
-            raise NodeUnavailable(
-                f"{self.target} gave no answer to {name!r} within {timeout:g} s. See that node's log, and try again"
-            ) from None
+                self._requests.pop(message.request_id, None)
+                self._outgoing = [each for each in self._outgoing if each is not message]
+            text = f"{self.target} gave no answer to {name!r} within {timeout:g} s. See that node's log, and try again"
+            raise NodeUnavailable(unreachable(self.target) if self._connection is None else text) from None
         if answer.error == "NodeUnavailable":
             raise NodeUnavailable(answer.text)
         if answer.error:
@@ -205,8 +176,8 @@ class NodeClient:
             found = msgspec.msgpack.decode(answer.result)
             done(found["index"], found["reason"])
 
-        request = PendingRequest(answered, clock.monotonic() + timeout + GRACE)
-        self._submit(Request(next(self._ids), "read_index", {"timeout": timeout}), request)
+        message = Request(next(self._ids), "read_index", {"timeout": timeout})
+        self._submit(message, PendingRequest(answered, clock.monotonic() + timeout, message))
 
     def tell(self, name: str, arguments: dict[str, Any]) -> None:
         """Send a request without waiting for its answer. Without a connection it is dropped."""
@@ -225,7 +196,7 @@ class NodeClient:
 
     def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys | None:
         """See ports.Proposer. Raises RequestFailed too."""
-        answer = self.request("draw_keys", {"draw": draw, "timeout": timeout}, timeout + GRACE)
+        answer = self.request("draw_keys", {"draw": draw, "timeout": timeout}, timeout + GRACE, waits=True)
         return None if answer is None else msgspec.convert(answer, DrawnKeys)
 
     def release_write_lock(self, key: bytes) -> None:
@@ -254,11 +225,11 @@ class NodeClient:
 
     def _submit(self, message: ClientMessage, caller: Proposal | PendingRequest) -> None:
         """Send `message` now, or once the reader has reconnected. Raises NodeUnavailable or Overloaded."""
+        waits = isinstance(caller, Proposal) or caller.message is not None
         while True:
-            if self._connection is None or self._closed:
-                self._connect()
+            is_down = (self._connection is None or self._closed) and not self._connect(waits=waits)
             with self._lock:
-                if self._reader is None:
+                if self._reader is None and not is_down:
                     continue  # the connection was lost meanwhile, with nothing outstanding
                 if isinstance(caller, PendingRequest):
                     self._requests[message.request_id] = caller
@@ -269,6 +240,8 @@ class NodeClient:
                     self._proposals[message.request_id] = caller
                     self._waiting += len(caller.payloads)
                 sends_itself = self._enqueue(message)
+                if self._reader is None:
+                    self._start_reader()
             if sends_itself:
                 self._send_waiting()
             return
@@ -319,27 +292,47 @@ class NodeClient:
 
     # Connecting
 
-    def _connect(self) -> None:
-        """Connect to the node unless already connected. Raises NodeUnavailable."""
+    def connect(self) -> None:
+        """Connect unless already connected, without waiting for a node that is down. Raises NodeUnavailable."""
+        if self._connection is None:
+            self._connect()
+        if self._connection is None:
+            raise NodeUnavailable(unreachable(self.target))
+
+    def _connect(self, *, waits: bool = False) -> bool:
+        """Connect unless there is a reader. Returns False if the caller `waits` and must start one to keep trying.
+
+        Raises NodeUnavailable.
+        """
         with self._connecting:
             with self._lock:
                 if self._closed:
                     raise NodeUnavailable(CLOSED)
                 # A reader without a connection is reconnecting, and will send what is proposed now.
                 if self._reader is not None:
-                    return
+                    return True
             try:
                 connection = self._open()
             except (OSError, TransportError) as error:
+                if waits and may_be_restarting(error):
+                    return False
                 # cluster/diagnosis.py parses the end of this message, and adds the remedy for `raft status`.
                 raise NodeUnavailable(f"the node at {self.target} cannot be reached: {error}") from error
             with self._lock:
                 if self._closed:
                     connection.release()
                     raise NodeUnavailable(CLOSED)
-                self._reader = threading.Thread(target=self._reader_main, name="raftlog-client-reader", daemon=True)
-                self._use(connection)
-                self._reader.start()
+                if self._reader is None:
+                    self._use(connection)
+                    self._start_reader()
+                else:  # a caller that had failed to connect has started it meanwhile
+                    connection.release()
+            return True
+
+    def _start_reader(self) -> None:
+        """Lock: held."""
+        self._reader = threading.Thread(target=self._reader_main, name="raftlog-client-reader", daemon=True)
+        self._reader.start()
 
     def _open(self) -> Connection[ClientMessage]:
         handshake = ClientHandshake(self._identity, CLIENT, CLIENT_CODEC, max_message_bytes=self._max_message_bytes)
@@ -358,7 +351,7 @@ class NodeClient:
     # Receiving
 
     def _reader_main(self) -> None:
-        """Run the reader thread, until a connection is lost with no proposal outstanding."""
+        """Run the reader thread, until there is no connection and no call waits for one."""
         backoff = Backoff(FIRST_BACKOFF, MAX_BACKOFF, random.Random().random)
         pid = os.getpid()
         while True:
@@ -409,35 +402,37 @@ class NodeClient:
                 not_done = NOT_PROPOSED, REFUSED
                 outcomes = [Outcome(o.key, UNKNOWN, 0, o.result) if o.status in not_done else o for o in outcomes]
             if outcomes:
-                _call(proposal.done, outcomes)
+                call(proposal.done, outcomes)
         elif type(message) is Answer:
             with self._lock:
                 request = self._requests.pop(message.request_id, None)
             if request is not None:
-                _call(request.done, message)
+                call(request.done, message)
         else:
             raise FrameRefused(f"{type(message).__name__} must not be sent by a node", BAD_FRAME)
 
     def _lose_connection(self) -> None:
-        """Fail the pending requests. Proposals are resent over the next connection."""
+        """Fail the requests that do not wait. Everything else is resent over the next connection."""
         with self._lock:
             self._connection = None
             self._something_to_send.notify_all()
-            requests, self._requests = self._requests, {}
-        self._end((), requests.values())
+            lost = [request_id for request_id, request in self._requests.items() if request.message is None]
+            requests = [self._requests.pop(request_id) for request_id in lost]
+        end((), requests)
 
     def _resend(self, connection: Connection[ClientMessage]) -> None:
-        """Send every proposal without an outcome, in the order in which they were made."""
+        """Send every proposal without an outcome, in the order in which they were made, and the waiting requests."""
         now = clock.monotonic()
         with self._lock:
             for proposal in self._proposals.values():
                 proposal.in_doubt |= proposal.sent
-            unsent = [message for message in self._outgoing if type(message) is Request]
+            again = {key: each.again(now) for key, each in self._requests.items() if each.message is not None}
+            unsent = [each for each in self._outgoing if type(each) is Request and each.request_id not in again]
             self._outgoing = [
                 Propose(request_id, max(proposal.deadline - now, 0.0), list(proposal.payloads.values()))
                 for request_id, proposal in self._proposals.items()
             ]
-            self._outgoing += unsent
+            self._outgoing += [*unsent, *again.values()]
             self._sending = False
             self._use(connection)
             self._something_to_send.notify()
@@ -452,45 +447,25 @@ class NodeClient:
             late = {request_id for request_id, proposal in self._proposals.items() if proposal.deadline <= limit}
             proposals = [self._proposals.pop(request_id) for request_id in late]
             self._waiting -= sum(len(proposal.payloads) for proposal in proposals)
-            self._outgoing = [message for message in self._outgoing if message.request_id not in late]
-            overdue = [request_id for request_id, request in self._requests.items() if request.deadline <= now]
+            overdue = {request_id for request_id, request in self._requests.items() if request.deadline <= limit}
             requests = [self._requests.pop(request_id) for request_id in overdue]
-        self._end(proposals, requests)
+            late |= overdue
+            self._outgoing = [message for message in self._outgoing if message.request_id not in late]
+        end(proposals, requests, unreachable(self.target) if self._connection is None else LOST.text)
 
     def _has_ended(self) -> bool:
         """Return whether the reader stops because nothing is outstanding. A later call starts a new reader."""
         with self._lock:
-            if self._proposals and not self._closed:
+            is_awaited = self._proposals or any(each.message is not None for each in self._requests.values())
+            if is_awaited and not self._closed:
                 return False
             self._reader = None
             proposals, self._proposals = self._proposals, {}
             requests, self._requests = self._requests, {}
             self._outgoing = []
             self._waiting = 0
-        self._end(proposals.values(), requests.values())
+        end(proposals.values(), requests.values())
         return True
-
-    def _end(self, proposals: Iterable[Proposal], requests: Iterable[PendingRequest]) -> None:
-        """Answer the callers on the node's behalf. Lock: must not be held."""
-        for request in requests:
-            _call(request.done, LOST)
-        for proposal in proposals:
-            if proposal.sent:
-                outcomes = [Outcome(key, UNKNOWN, 0, b"") for key in proposal.payloads]
-            else:
-                text = f"the node at {self.target} cannot be reached. See `manage.py raft status`"
-                outcomes = [not_proposed(key, NodeUnavailable, text) for key in proposal.payloads]
-            _call(proposal.done, outcomes)
-
-
-def _call(done: Callable[[Any], None], argument: Any) -> None:
-    try:
-        done(argument)
-    except Exception:  # one failing callback must not keep other callers from their answers
-        logger.exception(
-            "a callback failed. This is a bug in raftlog: report it with the traceback",
-            extra=log_fields("callback_failed"),
-        )
 
 
 _clients: weakref.WeakSet[NodeClient] = weakref.WeakSet()  # all of this process; each adds itself

@@ -87,6 +87,9 @@ class LocalConnection:
     def open(self) -> None:
         """Authenticate the client and start its service thread."""
         inbound, timeout = self._inbound, self._inbound.handshake_timeout
+        if inbound.service.state.stopping:  # so that the client knows that it has sent nothing
+            self._socket.release()
+            return
         try:
             remote = self._socket.authenticate(
                 inbound.handshake(CLIENT), clock.monotonic() + timeout, f"the handshake took more than {timeout:g} s"

@@ -17,11 +17,11 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.consensus.entries import KEY
-from raftlog.exceptions import FrameRefused, HandshakeRefused, Overloaded, RaftlogError
+from raftlog.exceptions import FrameRefused, HandshakeRefused, NodeUnavailable, Overloaded, RaftlogError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import staleness
 from raftlog.runtime.deferred import at_the_end
-from raftlog.runtime.ports import Outcome, Proposal, not_proposed
+from raftlog.runtime.ports import APPLIED, FAILED, Outcome, Proposal, not_proposed
 from raftlog.runtime.server import RaftServer
 from raftlog.transport.client_messages import (
     CLIENT_CODEC,
@@ -207,22 +207,30 @@ class ClientService(Outbox):
         return [(message.payloads, message.timeout, partial(self._done, message.request_id))]
 
     def _done(self, request_id: int, outcomes: list[Outcome]) -> None:
-        self.put(Outcomes(request_id, outcomes))
+        if self._is_stopping():
+            outcomes = [each for each in outcomes if each.status in (APPLIED, FAILED)]
+        if outcomes:
+            self.put(Outcomes(request_id, outcomes))
+
+    def _is_stopping(self) -> bool:
+        """A stopping node keeps its refusals to itself and closes the connection, so that the client sends its calls
+        to the next one (rule: restarts)."""
+        return self.inbound.service.state.stopping
 
     def _request(self, message: Request) -> None:
         inbound, request_id = self.inbound, message.request_id
         self._requests += 1
         waiting = self._requests - self._requests_ended
-        done = partial(self._result, request_id)
         if waiting > 2 * MAX_REQUESTS:
             raise FrameRefused(f"{waiting} requests are pending, the limit is {MAX_REQUESTS}", OVERLOADED)
         if waiting > MAX_REQUESTS and message.name not in NEVER_REFUSED:
             text = f"{MAX_REQUESTS} requests from this process are pending, which is the limit: try again later"
             self.put(Answer(request_id, b"", Overloaded.__name__, text))
         elif deferred := inbound.deferred_requests.get(message.name):
+            done = partial(self._deferred_result, request_id)
             self._answer(request_id, partial(deferred, self, message.arguments, done))
         elif request := inbound.requests.get(message.name):
-            inbound.pool.submit(self._answer, request_id, lambda: done(request(message.arguments)))
+            inbound.pool.submit(self._answer, request_id, lambda: self._result(request_id, request(message.arguments)))
         else:
             text = f"unknown request {message.name[:80]!r}: the node may be running an older raftlog; restart it"
             self.put(Answer(request_id, b"", "LookupError", text))
@@ -230,11 +238,17 @@ class ClientService(Outbox):
     def _result(self, request_id: int, result: Any) -> None:
         self.put(Answer(request_id, msgspec.msgpack.encode(result)))
 
+    def _deferred_result(self, request_id: int, result: Any) -> None:
+        if not self._is_stopping():
+            self._result(request_id, result)
+
     def _answer(self, request_id: int, work: Callable[[], None]) -> None:
         """Call `work`. If it raises, send the exception's class name and message to the client."""
         try:
             work()
         except Exception as error:
+            if isinstance(error, NodeUnavailable) and self._is_stopping():
+                return
             text = str(error)
             if not isinstance(error, RaftlogError):
                 text += "; see the node's log"

@@ -3,6 +3,7 @@
 import os
 import threading
 
+import msgspec
 import pytest
 
 from raftlog import conf
@@ -152,39 +153,38 @@ def several_voters(settings):
     storage.close()
 
 
-def test_a_log_with_several_voters_is_left_to_raft_run(several_voters, make):
-    outcome = propose(make())
-    assert outcome.status == NOT_PROPOSED
-    assert b"voters are b, node1: start this host's node with `manage.py raft run`" in outcome.result
-
-
-@pytest.mark.parametrize(("seconds", "times"), [(3600.0, 1), (0.0, 3)])
-def test_a_log_with_several_voters_is_not_opened_for_each_proposal(several_voters, make, monkeypatch, seconds, times):
-    """To open a log is slow. The process tries it again after a while, because `raft recover` may have changed it."""
+def test_with_several_voters_calls_wait_for_raft_run_and_the_log_is_opened_once(several_voters, make, monkeypatch):
+    """To open a log is slow, and would delay a node that restarts."""
     opened = []
     start = Node.start
     monkeypatch.setattr(Node, "start", lambda node, refuse: (opened.append(node), start(node, refuse)))
-    monkeypatch.setattr(host, "SEVERAL_FOR", seconds)
-    proposer = make()
-    refused = []
-    for _ in range(3):
-        try:
-            refused.append(propose(proposer).result)
-        except NodeUnavailable as error:
-            refused.append(str(error).encode())
-        wait_until(lambda: proposer._supervisor is None)
-    assert all(b"voters are b, node1" in words for words in refused)
-    assert len(opened) == times
+    for _ in range(2):
+        outcome = propose(make(), timeout=0.05)
+        assert outcome.status == NOT_PROPOSED
+        assert b"cannot be reached. Start it with `manage.py raft run`" in outcome.result
+    assert "cannot be reached" in read(make(), timeout=0.05)[1]
+    assert len(opened) == 1
 
 
-def test_the_log_is_opened_again_after_a_node_has_answered(several_voters, make, monkeypatch):
+def test_only_a_node_without_peers_lets_reads_skip_it(make, settings):
     proposer = make()
-    propose(proposer)
-    wait_until(lambda: proposer._supervisor is None)
-    monkeypatch.setattr(proposer._client, "propose", lambda payloads, timeout, done: None)
-    proposer.propose([], 1.0, lambda outcomes: None)
-    monkeypatch.undo()
-    assert propose(proposer).status == NOT_PROPOSED  # the log was opened again, and said so
+    assert proposer.is_alone()
+    assert not settings.data_dir.exists()
+    applied = propose(proposer).index
+    proposer.leave()
+    assert proposer.is_alone()
+    node = Node(settings)
+    node.start()
+    try:
+        wait_until(lambda: node.is_leader() and node.service.state.raft.commit_index > applied)
+        index, alone = node.service.state.raft.log.configuration
+        servers = alone.servers | {"b": Server("ws://127.0.0.1:2", "ab" * 16)}
+        grown = msgspec.structs.replace(alone, servers=servers, learners=("b",))
+        node.service.state.call_locked(lambda raft, now: raft.change_configuration(grown, index, now))
+        assert not proposer.is_alone()
+    finally:
+        node.stop()
+    assert not proposer.is_alone()
 
 
 @pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")

@@ -38,7 +38,7 @@ def known_commands(raft, remembered):
 
 @pytest.fixture
 def proposals(raft, known_commands):
-    proposals = Proposals(raft, lambda now: 0, max_waiting=10, no_leader_timeout=4.0)
+    proposals = Proposals(raft, lambda now: 0, max_waiting=10)
     proposals.known_commands = known_commands
     return proposals
 

@@ -11,7 +11,6 @@ from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, UNKNOWN, ForwardProposa
 from raftlog.runtime.proposals import RETRY_INTERVAL, Proposals
 
 SESSION = b"s" * 16
-NO_LEADER_TIMEOUT = 4.0
 
 
 class FakeRaft:
@@ -49,7 +48,7 @@ def raft():
 
 @pytest.fixture
 def proposals(raft):
-    return Proposals(raft, lambda now: 0, max_waiting=3, no_leader_timeout=NO_LEADER_TIMEOUT)
+    return Proposals(raft, lambda now: 0, max_waiting=3)
 
 
 def payload(sequence):
@@ -166,13 +165,14 @@ def test_an_answer_without_a_leader_says_that_there_is_no_majority(proposals, ra
     assert "no majority of ['a', 'b', 'c']" in text
 
 
-def test_callers_get_an_answer_after_some_time_without_a_leader(proposals, raft):
+def test_callers_wait_for_a_leader_until_their_own_deadline(proposals, raft):
     raft.lead(term=1)
     proposals.submit([([payload(1)], 1000.0, done)], 0.0)
     raft.follow("", 2)
     proposals.leadership_changed(now=1.0)
-    assert proposals.next_deadline == 1.0 + NO_LEADER_TIMEOUT
-    assert ended(proposals.expire(now=1.0 + NO_LEADER_TIMEOUT)) == [(payload(1)[KEY], UNKNOWN)]
+    assert proposals.next_deadline == 1000.0
+    assert ended(proposals.expire(now=999.0)) == []
+    assert ended(proposals.expire(now=1000.0)) == [(payload(1)[KEY], UNKNOWN)]
 
 
 def test_more_than_the_limit_is_refused_at_once_and_the_rest_is_taken(proposals, raft):

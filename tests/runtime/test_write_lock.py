@@ -119,7 +119,7 @@ def test_the_leader_serves_its_own_callers_and_its_peers_alike(raft):
 
 @pytest.fixture
 def proposals(raft):
-    return Proposals(raft, lambda now: 0, max_waiting=5, no_leader_timeout=4.0)
+    return Proposals(raft, lambda now: 0, max_waiting=5)
 
 
 def grant(proposals, *, is_schema_lock=False, now=0.0):
@@ -180,7 +180,7 @@ def test_proposals_that_a_schema_lock_holds_back_for_too_long_are_refused(raft, 
     # The node that has forwarded the proposals:
     other = FakeRaft()
     other.node_id = "a"
-    theirs = Proposals(other, lambda now: 0, max_waiting=5, no_leader_timeout=4.0)
+    theirs = Proposals(other, lambda now: 0, max_waiting=5)
     other.follow("b", 2)
     theirs.submit([([payload(OTHERS, 1), payload(OTHERS, 2)], 9.0, print)], 0.0)
     message = theirs.take_forward("b")

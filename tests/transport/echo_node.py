@@ -35,6 +35,7 @@ class EchoService:
         # Whether the node refuses every proposal, like a node without a leader.
         self.refuses = refuses
         self.state = self
+        self.stopping = False
         # The messages that were counted on arrival, possibly before they were handled.
         self.counted: list[PeerMessage] = []
         self.connected: list[str] = []

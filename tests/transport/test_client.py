@@ -6,6 +6,8 @@ import os
 import signal
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from queue import SimpleQueue
 from unittest.mock import patch
 
 import pytest
@@ -15,7 +17,8 @@ from raftlog.exceptions import NodeUnavailable, Overloaded, PayloadTooLarge
 from raftlog.runtime import clock
 from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome
 from raftlog.transport import client_messages
-from raftlog.transport.client import NodeClient, Proposal
+from raftlog.transport.client import NodeClient
+from raftlog.transport.client_calls import Proposal
 from raftlog.transport.client_messages import RequestFailed
 from tests.transport.conftest import SECRET, WAIT, EchoNode, proposal
 
@@ -92,11 +95,13 @@ def test_a_request_by_name_gets_an_answer_or_an_error(echo_node: EchoNode) -> No
     client.close()
 
 
-def test_a_call_without_a_node_raises_at_once(tmp_path: object) -> None:
-    """The client has sent nothing, and raises an error at once."""
-    client = NodeClient(f"{tmp_path}/none.sock", [SECRET], "c")
-    with pytest.raises(NodeUnavailable, match="cannot be reached"):
-        client.propose([proposal(1)], 1.0, Outcomes())
+def test_without_a_node_only_the_calls_that_wait_for_it_do_not_raise_at_once(tmp_path: object) -> None:
+    """The client has sent nothing, and says so when the time is up."""
+    client, outcomes = NodeClient(f"{tmp_path}/none.sock", [SECRET], "c"), Outcomes()
+    client.propose([proposal(1)], 0.05, outcomes)
+    assert outcomes.wait(1)[0].status == NOT_PROPOSED
+    with pytest.raises(NodeUnavailable, match=r"cannot be reached\. Start it"):
+        client.request("status", timeout=0.05, waits=True)
     with pytest.raises(NodeUnavailable):
         client.status()
     client.close()
@@ -110,6 +115,22 @@ def test_the_error_says_that_the_secret_is_wrong(echo_node: EchoNode, scheme: st
     client = NodeClient(echo_node.address(scheme), [b"not the right secret"], "c")
     with pytest.raises(NodeUnavailable, match=r"wrong secret.*\(close code 4401\)$"):
         client.status()
+    with pytest.raises(NodeUnavailable, match="wrong secret"):  # waiting would not help
+        client.propose([proposal(1)], 60.0, Outcomes())
+
+
+def test_waiting_calls_are_answered_by_a_node_that_starts_later(start_echo_node: Callable[..., EchoNode]) -> None:
+    node = start_echo_node()
+    client, outcomes, reads = client_of(node), Outcomes(), SimpleQueue()
+    node.stop()
+    client.propose([proposal(1)], 60.0, outcomes)
+    client.read(60.0, lambda index, reason: reads.put(index))
+    with ThreadPoolExecutor() as pool:
+        echoed = pool.submit(client.request, "deferred", {"timeout": 60.0}, 60.0, waits=True)
+        start_echo_node(port=node.port)
+        assert 0 < echoed.result(WAIT)["timeout"] < 60.0
+    assert (outcomes.wait(1)[0].status, reads.get(timeout=WAIT)) == (APPLIED, 7)
+    client.close()
 
 
 def test_proposals_beyond_the_limit_are_refused(start_echo_node: Callable[..., EchoNode]) -> None:
@@ -303,8 +324,8 @@ def test_a_read_calls_a_function_and_no_thread_waits(echo_node: EchoNode) -> Non
     client.close()
 
 
-def test_a_read_ends_with_its_connection_or_after_its_time(start_echo_node: Callable[..., EchoNode]) -> None:
-    """The client does not repeat a read, because the new answer would be about a later time."""
+def test_a_read_outlasts_its_connection_but_not_its_time(start_echo_node: Callable[..., EchoNode]) -> None:
+    """A read is safe to repeat, because a later answer covers everything that the first would have."""
     node = start_echo_node()
     client = client_of(node)
     late, lost = Reads(), Reads()
@@ -317,7 +338,6 @@ def test_a_read_ends_with_its_connection_or_after_its_time(start_echo_node: Call
     client.read(60.0, lost)
     node.process.kill()
     node.stop()
-    ((index, reason),) = lost.wait(1)
-    assert index == 0
-    assert "connection to the node was lost" in reason
+    start_echo_node(port=node.port)
+    assert lost.wait(1) == [(7, "")]
     client.close()

@@ -1,0 +1,35 @@
+"""Empty files that tell this host's processes about the cluster's members, because opening the log is slow.
+
+Only the process that has locked the data directory changes them. A missing marker is always safe.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from pathlib import Path
+from typing import Final
+
+from raftlog.storage.filesystem import FileSystem
+
+# The node is the only member, so no other host can commit and reads need no confirmation (rule: fresh reads).
+ALONE: Final = "alone"
+# The cluster has other voters, so only `raft run` can be the node.
+SEVERAL_VOTERS: Final = "several_voters"
+
+
+def is_marked(directory: Path, marker: str) -> bool:
+    return os.access(f"{directory}/{marker}", os.F_OK)
+
+
+def mark(directory: Path, marker: str) -> None:
+    """Create a marker if possible, without syncing."""
+    with contextlib.suppress(OSError):
+        (directory / marker).touch()
+
+
+def unmark(filesystem: FileSystem, directory: str, marker: str) -> None:
+    """Remove a marker durably, if it exists. Raises OSError."""
+    if filesystem.exists(path := f"{directory}/{marker}"):
+        filesystem.remove(path)
+        filesystem.sync_directory(directory)
