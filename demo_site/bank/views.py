@@ -1,5 +1,7 @@
 """A single page that shows this node's data, with forms that propose commands."""
 
+import math
+
 from django.conf import settings
 from django.contrib import messages
 from django.db import IntegrityError
@@ -8,9 +10,10 @@ from django.shortcuts import redirect, render
 
 from demo_site.bank.commands import NotEnoughMoney, open_account, transfer
 from demo_site.bank.models import Account, Transfer
-from raftlog import RaftlogError
+from raftlog import RaftlogError, max_staleness
 
 
+@max_staleness(math.inf)  # the page shows this node's own copy, even while it is cut off
 def front(request: HttpRequest) -> HttpResponse:
     """GET shows the bank as this node sees it. POST proposes a command and redirects back."""
     if request.method == "POST":

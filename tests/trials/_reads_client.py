@@ -87,7 +87,7 @@ class Worker:
         try:
             with self._barrier(action):
                 value = int(Pair.objects.values_list("value", flat=True).get(pk=register))
-        except (raftlog.ReadNotConfirmed, raftlog.NodeUnavailable):
+        except raftlog.ReadNotConfirmed:
             self.refused += 1
             self.history.forget(operation)
         else:
