@@ -28,8 +28,8 @@ while not (folder / "stop").exists():
         assert Account.objects.filter(name__in=acknowledged).count() == len(acknowledged), "stale"
         with transaction.atomic():
             Account.objects.create(name=f"{me}-{saves}", balance=0, paid_in=0)
-        (folder / me).write_text(f"{me}-{saves}")
-        os.replace(folder / me, folder / f"{me}.saved")
+        (folder / f"{me}.new").write_text(f"{me}-{saves}")
+        os.replace(folder / f"{me}.new", folder / f"{me}.saved")
     except Exception as error:
         failures.append(repr(error))
     saves += 1

@@ -8,7 +8,8 @@ from raftlog.runtime.reads import RETRY_INTERVAL, Reads
 
 class FakeRaft:
     def __init__(self):
-        self.last_applied = 10
+        self.last_applied = self.commit_index = 10
+        self.lacks_database = False
         self.asked = []
 
     def request_read(self, request_id, now):
@@ -42,7 +43,7 @@ def test_a_read_whose_index_is_not_applied_ends_at_its_deadline(reads):
 def test_a_read_whose_index_is_applied_in_time_is_answered(reads, raft):
     reads.request(5.0, done, 1.0)
     reads.confirmed([(1, 12)], 2.0)
-    raft.last_applied = 12
+    raft.last_applied = raft.commit_index = 12
     assert reads.applied() == [(done, 12, "")]
     assert reads.next_deadline == float("inf")
     assert reads.expire(9.0) == []
