@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Self
+from typing import Any, Self
 
 from raftlog.client.exceptions import ReadNotConfirmed
 from raftlog.exceptions import NotProposed, ProposalError, RaftlogError
@@ -32,6 +32,8 @@ class Effects:
         # Whether a transaction conflicted, even if the exception was caught. The enclosing scope is not told, because
         # this scope does its own retries.
         self.has_conflicted = False
+        # On SQLite, the model instances that got an automatic key (new_instances.py).
+        self.inserted: list[Any] = []
         # The most recent failure of a proposal or a read, if any, even if the exception was caught.
         self.failure: RaftlogError | None = None
 

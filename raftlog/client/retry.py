@@ -17,6 +17,7 @@ from django.db.transaction import TransactionManagementError
 
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict
+from raftlog.client.new_instances import forget_keys
 from raftlog.runtime import clock
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.questions import is_inside_transaction
@@ -72,6 +73,7 @@ def retry_on_conflict(function: Callable[Parameters, Result]) -> Callable[Parame
                     note_conflict(function)
                     if effects.count or attempt == ATTEMPTS:
                         raise
+            forget_keys(effects.inserted)
             pause(attempt)
         raise AssertionError("the last attempt neither returned nor raised: this is a bug in raftlog")
 

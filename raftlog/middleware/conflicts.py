@@ -15,6 +15,7 @@ from django.http import HttpRequest, HttpResponse
 
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict
+from raftlog.client.new_instances import forget_keys
 from raftlog.client.retry import ATTEMPTS, conflicted_lately, note_conflict, other_databases_watched, pause
 from raftlog.exceptions import RaftlogError
 from raftlog.middleware.unavailable import is_unavailable, unavailable
@@ -70,6 +71,7 @@ class RetryConflictsMiddleware:
                 return response if failure is None else unavailable(request, failure, effects)
             note_conflict(work)
             start_over(request, before)
+            forget_keys(effects.inserted)
             pause(attempt)
         return response
 

@@ -128,7 +128,7 @@ def make_database(tmp_path, django_db_blocker):
     made = []
 
     def make(name="db.sqlite3", **options) -> Database:
-        database = Database(name if name.startswith(":") else tmp_path / name, **options)
+        database = Database(name if "memory" in name else tmp_path / name, **options)
         made.append(database)
         database.script(SCHEMA)
         return database

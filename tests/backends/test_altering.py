@@ -114,7 +114,6 @@ def test_a_transaction_that_alters_a_table_may_create_rows_in_it(cluster):
     other.catch_up()
     Thing.objects.using(other.name).create(name="of the other host")
     cluster.assert_equal()
-    one.key_blocks.drop_all()
     if cluster.vendor == "postgresql":  # the transaction and its reservation of keys may wait for each other
         one.replica.connection.execute("SET lock_timeout = '1s'")
     with transaction.atomic(one.name):
@@ -123,7 +122,6 @@ def test_a_transaction_that_alters_a_table_may_create_rows_in_it(cluster):
     if cluster.vendor == "postgresql":
         with transaction.atomic(one.name):
             one.run("TRUNCATE altered_thing")
-            one.key_blocks.drop_all()
             made += [thing.pk for thing in things.bulk_create([Thing(name="refilled"), Thing(name="too")])]
     other.catch_up()
     made.append(Thing.objects.using(other.name).create(name="of the other host").pk)

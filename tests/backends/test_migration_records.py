@@ -32,7 +32,7 @@ def cluster(request, django_db_blocker, tmp_path):
 def test_no_entry_has_the_schema_change_without_its_record(cluster):
     host = cluster.hosts[0]
     executor, migration = MigrationExecutor(host.connection), Migration("0001_crate", "depot")
-    executor.recorder.record_applied("depot", "0000_earlier")  # creates the table, and reserves keys
+    executor.recorder.record_applied("depot", "0000_earlier")  # creates the table
     emit_pre_migrate_signal(0, False, host.name, apps=apps, plan=[(migration, False)])
 
     def state():

@@ -5,8 +5,6 @@ import random
 import pytest
 from django.db import DatabaseError, models, transaction
 
-from raftlog.client.exceptions import TransactionConflict
-from raftlog.client.key_blocks import FIRST_BLOCK
 from raftlog.state_machine.transactions.certify import ApplyStatus
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import SCHEMA
@@ -42,63 +40,14 @@ def things(host):
     return Thing.objects.using(host.name)
 
 
-def test_automatic_keys_of_several_hosts_do_not_collide(cluster):
+def test_automatic_keys_follow_each_other_even_on_hosts_that_are_behind(cluster):
     for number in range(40):
         host = cluster.hosts[number % 3]
-        thing = things(host).create(name=f"t{number}")
-        assert things(host).get(pk=thing.pk).name == f"t{number}"
+        assert things(host).create(name=f"t{number}").pk == number + 1
+        assert things(host).get(pk=number + 1).name == f"t{number}"
     cluster.assert_equal()
     assert {apply_result.kind for apply_result in cluster.hosts[0].apply_results} == {ApplyStatus.APPLIED}
     assert things(cluster.hosts[1]).count() == 40
-
-
-def test_an_object_that_is_saved_again_after_a_rollback_overwrites_no_other_row(cluster):
-    host = cluster.hosts[0]
-    with transaction.atomic(host.name):
-        undone = things(host).create(name="undone")
-        transaction.set_rollback(True, using=host.name)
-    things(host).create(name="acknowledged")
-    undone.save()
-    assert set(things(host).values_list("name", flat=True)) == {"undone", "acknowledged"}
-
-
-def test_a_bulk_create_reserves_for_all_its_batches(cluster):
-    host = cluster.hosts[0]
-    made = things(host).bulk_create([Thing(rank=number) for number in range(2_500)])
-    assert len({thing.pk for thing in made}) == 2_500
-    cluster.assert_equal()
-
-
-def test_keys_are_reserved_in_the_middle_of_a_transaction(cluster):
-    host, other = cluster.hosts[:2]
-    for disturbed in (False, True):
-        host.key_blocks.drop_all()
-        host.run("INSERT INTO worded VALUES (%s, 1)", f"before {disturbed}")
-        other.catch_up()
-        before = things(host).count()
-
-        def work():
-            host.run("UPDATE worded SET n = n + 1")
-            with transaction.atomic(host.name):
-                host.run("INSERT INTO plain VALUES (1, 1)")
-                if disturbed:  # noqa: B023
-                    other.run("UPDATE worded SET n = 70")
-                thing = things(host).create(rank=5)  # reserves the first key while it holds the write lock
-                assert host.run("SELECT count(*) FROM plain") == [(before + 1,)]  # noqa: B023
-                with transaction.atomic(host.name):
-                    things(host).create(rank=6)
-                    transaction.set_rollback(True, using=host.name)
-            things(host).filter(pk=thing.pk).update(rank=7)
-
-        if disturbed:
-            with pytest.raises(TransactionConflict, match="while the write lock"), transaction.atomic(host.name):
-                work()
-        else:
-            with transaction.atomic(host.name):
-                work()
-    cluster.assert_equal()
-    assert [thing.rank for thing in things(host).all()] == [7]
-    assert host.run("SELECT word, n FROM worded ORDER BY word") == [("before False", 70), ("before True", 70)]
 
 
 def test_a_table_without_a_counter_gets_its_keys_from_sqlite(cluster):
@@ -116,29 +65,6 @@ def test_a_table_without_a_counter_gets_its_keys_from_sqlite(cluster):
     host = cluster.hosts[0]
     host.run("CREATE TABLE loose (id integer PRIMARY KEY)")
     assert [Loose.objects.using(host.name).create().pk for _ in range(2)] == [1, 2]
-    cluster.assert_equal()
-
-
-def test_a_key_named_by_hand_inside_a_block_is_gone_past(cluster):
-    host, other = cluster.hosts[:2]
-    first = things(host).create().pk
-    other.catch_up()
-    things(other).create(pk=first + 1)
-    host.catch_up()
-    assert things(host).create().pk not in (first, first + 1)
-    cluster.assert_equal()
-
-
-def test_blocks_of_an_older_epoch_are_void(cluster):
-    host, other = cluster.hosts[:2]
-    for _ in range(3):
-        things(host).create()
-    other.catch_up()
-    other.run("DELETE FROM thing")
-    other.run("DELETE FROM sqlite_sequence WHERE name = 'thing'")
-    assert things(other).create().pk == 1
-    host.catch_up()
-    assert things(host).create().pk > FIRST_BLOCK  # the other host has reserved the first block
     cluster.assert_equal()
 
 

@@ -9,6 +9,7 @@ from django.db import OperationalError, connections, transaction
 import raftlog
 from raftlog.client import idempotent as idempotent_module
 from raftlog.client import propose
+from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict, TransactionOutcomeUnknown
 from raftlog.exceptions import IdempotencyKeyReused, InsideTransaction, InvalidArguments
 from raftlog.models import IdempotencyKey
@@ -115,7 +116,7 @@ def test_a_transaction_stays_committed_if_expired_keys_cannot_be_removed(hosts, 
 
 
 def test_different_keys_do_not_conflict(hosts):
-    with raftlog.idempotent("k") as request:
+    with Effects(), raftlog.idempotent("k") as request:
         request.result = things(hosts.here).create(name="one").name
         hosts.on(1).catch_up()
         add(hosts, key="l", name="two")

@@ -13,15 +13,17 @@ from raftlog import retry_on_conflict
 from raftlog.backends.sqlite3.applier import scan
 from raftlog.backends.sqlite3.versions import Versions
 from raftlog.client.command import command
+from raftlog.client.effects import Effects
 from raftlog.client.exceptions import (
     DatabaseMissing,
     TransactionConflict,
     TransactionNotProposed,
     TransactionOutcomeUnknown,
 )
-from raftlog.client.node_log import NodeLog
+from raftlog.client.node_log import NodeLog, log_for
 from raftlog.consensus.entries import RESERVE
 from raftlog.state_machine.sqlite.schema import Schema
+from raftlog.state_machine.transactions.write_set import Reserve
 from tests.backends.conftest import SCHEMA
 from tests.client.one_node import one_node, sqlite_settings
 
@@ -77,7 +79,7 @@ def assert_fingerprints(node):
 def test_each_orm_write_becomes_an_entry(node):
     before = node.machine.last_applied
     good = Good.objects.create(name="ale", stock=3)
-    assert node.machine.last_applied == before + 2  # a block of keys, the row
+    assert node.machine.last_applied == before + 1
     Good.objects.filter(pk=good.pk).update(stock=models.F("stock") + 1)
     with transaction.atomic():
         order = Order.objects.create(good=good)
@@ -173,17 +175,15 @@ def test_a_commit_that_the_node_refuses_raises_an_error_with_the_reason(node):
     assert_fingerprints(node)
 
 
-def test_an_insert_whose_keys_were_perhaps_not_reserved_was_not_proposed(node):
-    """The outcome of the reservation would be "applied", although the row does not exist."""
+def test_an_insert_that_gets_no_keys_was_not_proposed(node):
+    """The outcome of a reservation would be "applied", although the row does not exist."""
     node.answer_unknown = lambda payloads: any(payload[0] == RESERVE for payload in payloads)
-    with pytest.raises(TransactionNotProposed, match="auto-increment keys for good could not be reserved"):
+    node.draw_keys = lambda draw, timeout: None
+    with pytest.raises(TransactionNotProposed, match="there are no primary keys for good: no answer"):
+        log_for("default").reserve(Reserve("good", 1))
+    with pytest.raises(TransactionNotProposed, match="keys for good: no leader"), Effects(), transaction.atomic():
         Good.objects.create(name="ale")
-    with pytest.raises(TransactionNotProposed), transaction.atomic():
-        Good.objects.get_or_create(name="ale")
-    node.answer_unknown = lambda payloads: False
     assert not Good.objects.exists()
-    Good.objects.create(name="ale")
-    assert_fingerprints(node)
 
 
 def test_the_writes_of_concurrent_threads_are_all_applied(node):

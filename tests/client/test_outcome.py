@@ -30,7 +30,7 @@ def log():
 def give_up(log):
     """Commit without an answer in time. Returns the proposal id."""
     with pytest.raises(raftlog.OutcomeUnknown) as caught:
-        log.commit(EMPTY_WRITE_SET, b"", None)
+        log.commit(EMPTY_WRITE_SET, b"", None, None)
     assert isinstance(caught.value, OperationalError)
     return caught.value.proposal_id
 
@@ -72,4 +72,4 @@ def test_an_answer_that_comes_just_as_its_caller_gives_up_is_not_lost(node, log,
         return given_up(session, proposals)
 
     monkeypatch.setattr(raftlog.client.session.ClientSession, "give_up", give_up_late)
-    assert log.commit(EMPTY_WRITE_SET, b"", None).kind is ApplyStatus.APPLIED
+    assert log.commit(EMPTY_WRITE_SET, b"", None, None).kind is ApplyStatus.APPLIED

@@ -1,20 +1,22 @@
 """A function or request runs again after a conflict, unless that would repeat a final effect (rule: retries)."""
 
-from contextlib import contextmanager
+from contextlib import nullcontext
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from django.core.files.uploadedfile import SimpleUploadedFile
-from django.db import OperationalError, connections, models, transaction
+from django.db import IntegrityError, OperationalError, connections, models, transaction
 from django.db.transaction import TransactionManagementError
 from django.http import HttpResponse, StreamingHttpResponse
 from django.test import Client, override_settings
 from django.urls import path
 
 from raftlog import retry_on_conflict
+from raftlog.backends.locking import TransactionWriteLock
 from raftlog.client import effects, retry
+from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict
-from raftlog.client.write_lock import TransactionWriteLock
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 
 ALIAS = "replicated"
@@ -24,7 +26,7 @@ class ConflictingLog:
     """The next `left` commits end in a conflict. Later ones reach the real log."""
 
     holds_write_lock = True
-    key_blocks = None
+    timeout = 0.0
 
     def __init__(self, log, left):
         self.log = log
@@ -33,14 +35,11 @@ class ConflictingLog:
     def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
         return float("inf")  # the test decides how far this host lags
 
-    def connected(self, cluster_id):
-        self.log.connected(cluster_id)
-
-    def commit(self, write_set, body, applier):
+    def commit(self, write_set, body, applier, lock):
         if self.left:
             self.left -= 1
             return ApplyResult(ApplyStatus.CONFLICT, "a conflict that the test made")
-        return self.log.commit(write_set, body, applier)
+        return self.log.commit(write_set, body, applier, lock)
 
 
 @pytest.fixture
@@ -298,32 +297,27 @@ class WriteLockLog:
     """Notes in `events` what happens: "write lock" or "exclusive lock" is taken, "commit", "end" of the lock."""
 
     holds_write_lock = False
-    key_blocks = None
+    timeout = 0.0
 
     def __init__(self, log, apply_results=()):
         self.log = log
         self.apply_results = list(apply_results)
         self.events = []
 
-    @contextmanager
-    def cluster_write_lock(self, timeout, *, is_schema_lock=False):
+    def take_write_lock(self, user, timeout, *, is_schema_lock, yields):
         self.events.append("exclusive lock" if is_schema_lock else "write lock")
-        yield True
-        self.events.append("end")
+        return Mock(loss="", release=lambda: self.events.append("end"))
 
     def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
         return float("inf")  # the test decides how far this host lags
 
-    def connected(self, cluster_id):
-        self.log.connected(cluster_id)
-
-    def commit(self, write_set, body, applier):
+    def commit(self, write_set, body, applier, lock):
         self.events.append("commit")
         if self.apply_results:
             return ApplyResult(self.apply_results.pop(0), "a conflict that the test made")
         local = applier.connection.transaction
         with local.internal(), local.capture.sink.muting():  # a node would apply on its own connection
-            return self.log.commit(write_set, body, applier)
+            return self.log.commit(write_set, body, applier, lock)
 
 
 @pytest.fixture
@@ -333,7 +327,7 @@ def write_locks(database):
     def make(conflicts=0):
         local = database.local_transaction
         local.log = WriteLockLog(database.log, [ApplyStatus.CONFLICT] * conflicts)
-        local.cluster = TransactionWriteLock(local.log)
+        local.cluster = TransactionWriteLock(local.log, local.lock_timeout, yields=False)
         return local.log.events
 
     return make
@@ -347,7 +341,7 @@ READ = "SELECT n FROM worded"
 @pytest.mark.parametrize(
     ("statements", "expected"),
     [
-        ([INSERT, INSERT], ["commit"]),
+        ([INSERT, INSERT], ["write lock", "commit", "end"]),
         ([UPDATE], ["write lock", "commit", "end"]),
         ([READ, INSERT], ["write lock", "commit", "end"]),
         ([INSERT, UPDATE, UPDATE], ["write lock", "commit", "end"]),
@@ -356,7 +350,7 @@ READ = "SELECT n FROM worded"
         (["CREATE TABLE made (a)", UPDATE], ["exclusive lock", "commit", "end"]),
     ],
 )
-def test_a_transaction_that_is_never_retried_takes_the_write_lock_if_it_can_conflict(
+def test_a_transaction_that_is_never_retried_takes_the_write_lock_at_its_first_write(
     database, write_locks, statements, expected
 ):
     events = write_locks()
@@ -409,6 +403,32 @@ def test_a_statement_that_conflicted_lately_takes_the_write_lock_at_once(databas
     monkeypatch.setattr(retry, "CONTENDED_FOR", 0.0)
     database.run(UPDATE)
     assert events == ["commit"]
+
+
+@pytest.mark.parametrize("sql", ["UPDATE worded SET n = 5 WHERE word = 'none'", "INSERT INTO worded VALUES ('w', 1)"])
+def test_a_single_statement_that_fails_or_changes_nothing_is_run_again_with_the_write_lock(database, write_locks, sql):
+    """It may have missed a commit that this host has not applied, or that the lock's holder is about to make."""
+    events = write_locks()
+    with pytest.raises(IntegrityError) if "INSERT" in sql else nullcontext():
+        database.run(sql)
+    assert events == ["write lock", "end"]
+
+
+@pytest.mark.parametrize("begin", ["BEGIN IMMEDIATE", "begin exclusive transaction"])
+def test_begin_immediate_takes_the_write_lock_even_if_the_work_would_be_retried(database, write_locks, begin):
+    events = write_locks()
+    with Effects():
+        database.run(begin)
+        assert events == ["write lock"]
+        database.run("COMMIT")
+    assert events == ["write lock", "end"]
+
+
+def test_work_whose_input_cannot_be_read_again_is_not_optimistic(database, write_locks):
+    events = write_locks()
+    with Effects(can_restart=lambda: False), transaction.atomic(ALIAS):
+        database.run(UPDATE)
+    assert events == ["write lock", "commit", "end"]
 
 
 def test_a_single_schema_statement_takes_the_exclusive_lock(database, write_locks):

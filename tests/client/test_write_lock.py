@@ -3,6 +3,7 @@
 Rule: cluster's write lock.
 """
 
+import gc
 import os
 import threading
 
@@ -10,10 +11,10 @@ import pytest
 from django.db import connections, transaction
 
 from raftlog.client import write_lock as cluster_write_locks
-from raftlog.client.exceptions import TransactionNotProposed
+from raftlog.client.exceptions import TransactionNotProposed, WriteLockLost
 from raftlog.client.node_log import log_for
 from raftlog.consensus.entries import KEY, TRANSACTION, client_header
-from raftlog.exceptions import NodeUnavailable
+from raftlog.runtime.ports import ClaimAnswer, ClaimStatus
 from tests.client.one_node import one_node, sqlite_settings
 from tests.waiting import wait_until
 
@@ -67,13 +68,10 @@ def test_an_unused_write_lock_is_released(node):
 
 def test_a_write_lock_without_an_answer_leaves_no_sequence_waiting(node, monkeypatch):
     """The session gives the sequence number back. If it kept the number, later proposals would end in Overloaded."""
-
-    def killed(key, *, is_schema_lock, timeout):
-        raise NodeUnavailable("the node was killed")
-
     with monkeypatch.context() as patched:
-        patched.setattr(node, "take_write_lock", killed)
-        update()  # the transaction commits without the write lock
+        patched.setattr(node, "claim_write_lock", lambda claim: ClaimAnswer(ClaimStatus.UNAVAILABLE, 0, "no leader"))
+        with pytest.raises(TransactionNotProposed, match="no leader"):
+            update()
     update()
     last = client_header(node.proposed[-1])
     assert last.acknowledged_below == last.sequence
@@ -90,50 +88,64 @@ def test_a_schema_change_keeps_the_exclusive_lock_until_it_ends(node):
     assert exclusive not in [payload[KEY] for payload in node.proposed]
 
 
-def test_a_transaction_without_a_node_fails_at_its_commit(node):
-    def unavailable(key, *, is_schema_lock, timeout):
-        raise NodeUnavailable("the node is not there")
-
-    node.take_write_lock = unavailable
-    node.unavailable = True
-    with pytest.raises(TransactionNotProposed, match="not there"):
+def test_a_transaction_waits_for_a_node_that_restarts_but_not_for_ever(node, monkeypatch):
+    claim, answers = node.claim_write_lock, [ClaimAnswer(ClaimStatus.STOPPING)] * 2
+    monkeypatch.setattr(node, "claim_write_lock", lambda each: answers.pop() if answers else claim(each))
+    update()
+    monkeypatch.setattr(log_for("default"), "timeout", 0.1)
+    answers += [ClaimAnswer(ClaimStatus.STOPPING)] * 1000
+    with pytest.raises(TransactionNotProposed, match="the node is stopping"):
         update()
 
 
 def test_a_write_lock_is_renewed_while_it_is_held_and_the_renewer_ends(node, monkeypatch):
     monkeypatch.setattr(cluster_write_locks, "RENEWED_EVERY", 0.01)
-    renewed = []
-    node.renew_write_lock = lambda key, *, is_schema_lock: renewed.append((key, is_schema_lock))
+    claim, claims = node.claim_write_lock, []
+    node.claim_write_lock = lambda each: claims.append(each) or claim(each)
     write_locks = log_for("default")._write_locks
     with transaction.atomic():
         run("UPDATE t SET b = b + 1")
-        wait_until(lambda: len(renewed) > 2)
+        wait_until(lambda: len(claims) > 3)
     wait_until(lambda: write_locks._renewer is None)
-    assert set(renewed) == {node.write_locks[0]}
+    assert {(each.key, each.granted_at) for each in claims[1:]} == {(claims[0].key, 1)}
 
 
-def test_another_thread_of_the_process_proposes_under_its_own_sequence(node):
-    with transaction.atomic():
+@pytest.mark.parametrize("is_noticed_by_renewer", [False, True])
+@pytest.mark.parametrize("then", ["SELECT 1", ""], ids=["statement", "commit"])
+def test_a_lost_lock_frees_the_host_and_fails_the_next_statement(node, monkeypatch, is_noticed_by_renewer, then):
+    monkeypatch.setattr(cluster_write_locks, "RENEWED_EVERY" if is_noticed_by_renewer else "TRUSTED_FOR", 0.0)
+    before = len(node.proposed)
+    with pytest.raises(WriteLockLost, match="another has it"), transaction.atomic():  # noqa: PT012 (one block)
         run("UPDATE t SET b = b + 1")
-        write_locks = log_for("default")._write_locks
-        assert write_locks.of_this_thread() is not None
-        found = []
-        thread = threading.Thread(target=lambda: found.append(write_locks.of_this_thread()))
-        thread.start()
-        thread.join()
-        assert found == [None]
+        node.claim_write_lock = lambda claim: ClaimAnswer(ClaimStatus.LOST, 0, "another has it")
+        local = connections["default"].local_transaction
+        wait_until(lambda: not (is_noticed_by_renewer and local.write_lock.held))
+        if then:
+            run(then)
+            pytest.fail("the statement has run")
+    assert len(node.proposed) == before
+
+
+def test_the_write_lock_of_a_connection_that_nobody_closed_is_released(node):
+    def work():
+        with connections["default"].copy().cursor() as cursor:
+            cursor.execute("BEGIN IMMEDIATE")
+
+    thread = threading.Thread(target=work)
+    thread.start()
+    thread.join()
+    wait_until(lambda: gc.collect() is not None and node.released == [node.write_locks[0][0]])
+    update()
 
 
 def test_a_forked_child_does_not_release_its_parents_write_lock(node):
     with transaction.atomic():
         run("UPDATE t SET b = b + 1")
-        held = log_for("default")._write_locks
         pid = os.fork()
         if not pid:
             try:
-                mine = held.of_this_thread()
                 connections["default"].local_transaction.cluster.release()
-                os._exit(0 if mine is None and node.released == [] else 1)
+                os._exit(0 if node.released == [] else 1)
             finally:
                 os._exit(2)
         _, status = os.waitpid(pid, 0)

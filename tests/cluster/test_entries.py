@@ -25,6 +25,7 @@ from raftlog.state_machine.transactions.write_set import (
     FORMAT,
     Deletes,
     Inserts,
+    Reserve,
     Statement,
     Updates,
     WriteSet,
@@ -134,7 +135,7 @@ def test_other_kinds_of_entries_are_described_in_one_line():
         read_rows=[],
     )
     assert line_of(entry_of(client(SCHEMA, encode_write_set(schema)))) == "CREATE TABLE x (a)"
-    assert line_of(entry_of(client(RESERVE, reservation("shop_item", 100)))) == "100 keys of shop_item"
+    assert line_of(entry_of(client(RESERVE, reservation(Reserve("shop_item", 100))))) == "100 keys of shop_item"
     opening = client_payload(
         kind=OPEN_SESSION, session=bytes(16), sequence=0, acknowledged_below=0, body=b"gunicorn (process 7) on web-1"
     )

@@ -148,11 +148,16 @@ FACTS = {
 
 def test_the_terminal_shows_the_same_facts_as_the_cluster_page(config):
     behind = status_of("a", applied=7, commit_index=9, problems=["the disk is full: no room"], **FACTS)
-    leader = status_of("b", role="leader", write_lock={"holder": "c", "schema_lock": True})
+    holder = {"node": "c", "program": "manage.py migrate", "schema_lock": True, "seconds": 12.34}
+    waiting = [{"node": "a", "program": "gunicorn", "schema_lock": False, "seconds": 2.0}]
+    leader = status_of("b", role="leader", write_lock={"holder": holder, "waiting": waiting})
     text = io.StringIO()
     module.show(module.collect(config, asking(behind, b=leader)), Output(text))
     lines = text.getvalue().splitlines()
-    assert lines[0].endswith("c has the write lock for a schema change.")
+    assert lines[0].endswith(
+        "manage.py migrate (node c) has held the write lock for a schema change for 12.3 s. "
+        "Waiting: gunicorn (node a, 2.0 s)."
+    )
     columns, row = lines[1], next(line for line in lines if line.startswith("a "))
     for name in ("behind", "backlog", "trip", "log", "data", "free", "snapshot"):
         assert name in columns.split()

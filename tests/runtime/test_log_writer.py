@@ -22,8 +22,7 @@ from raftlog.runtime import clock, snapshots
 from raftlog.runtime.apply import StateMachineThread
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.log_sync import log_sync_main
-from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, NoMaintenance
-from raftlog.runtime.write_lock_queue import LEASE
+from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, Claim, NoMaintenance
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster
 from tests.runtime.scripted import ScriptedMonitor
 from tests.storage.memory import MemoryHardState, MemoryLog
@@ -273,11 +272,11 @@ def test_a_disk_that_stalls_in_a_compaction_is_noticed_and_forgiven(leader):
 def test_entries_are_sent_when_their_write_lock_expires_during_apply(leader):
     leader.raft.commit_index = 1
     for key in (b"h" * 24, b"w" * 24):
-        leader.call_locked(lambda raft, now, key=key: leader.write_locks.take(key, False, 60.0, print, now))
+        leader.claim_write_lock(Claim(key, "", 60.0, 60.0), print, lambda: False)
     leader.propose([([client_payload(TRANSACTION, b"o" * 16, 1, 0, b"x")], 60.0, print)])
     assert leader.raft.log.last_index == 2
     leader.peers = {"b": Mock(take=Mock(return_value=[]))}
-    leader.monitor.now = LEASE
+    leader.write_locks.claims[b"h" * 24].deadline = 0.0  # its process has stopped renewing it
     leader.applied(1, [])
     assert leader.raft.log.last_index == 3
     assert leader.peers["b"].take.called

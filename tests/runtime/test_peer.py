@@ -38,9 +38,12 @@ def channel():
 @pytest.fixture
 def peer(monitor, channel):
     core = SimpleNamespace(node_id="a", suspect_leader=lambda peer, now: None, peer_reset=lambda peer: None)
-    proposals = SimpleNamespace(peer_lost=lambda peer, now: None)
     state = SimpleNamespace(
-        monitor=monitor, stopping=False, raft=core, proposals=proposals, settle=lambda now, wake=(): []
+        monitor=monitor,
+        stopping=False,
+        raft=core,
+        connection_lost=lambda peer, now: None,
+        settle=lambda now, wake=(): [],
     )
     found = Peer(state, "b", channel, lambda: 1.0, start_thread=None)
     state.peers = {"b": found}

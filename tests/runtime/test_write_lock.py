@@ -1,26 +1,20 @@
 """The cluster's write lock on its way from callers to the leader and back, and the proposals that it holds back."""
 
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from msgspec.structs import replace
 
-from raftlog.consensus.entries import KEY, TRANSACTION, client_payload
-from raftlog.consensus.state import Role
-from raftlog.runtime.ports import APPLIED, ForwardProposals, WriteLockGranted, WriteLockReleased, WriteLockRequest
-from raftlog.runtime.proposals import Proposals
-from raftlog.runtime.write_lock import REPEAT, WriteLocks
-from raftlog.runtime.write_lock_queue import SCHEMA_LOCK_HOLD_LIMIT, WriteLockQueue
+from raftlog.consensus.entries import COMMAND, KEY, TRANSACTION
+from raftlog.runtime.ports import APPLIED, ClaimStatus, ForwardProposals
+from raftlog.runtime.proposals import RETRY_INTERVAL, Proposals
+from raftlog.runtime.write_lock_queue import HOLD_LIMIT
 from tests.runtime.cluster import Cluster
-from tests.runtime.test_proposals import FakeRaft, ended
+from tests.runtime.test_proposals import FakeRaft
+from tests.runtime.test_write_lock_queue import MINE, OTHERS, claim, payload, report
 
-MINE, OTHERS = b"m" * 16, b"o" * 16
-
-
-def payload(session, sequence=1):
-    return client_payload(TRANSACTION, session, sequence, 0, b"x")
-
-
-KEY_OF_MINE = payload(MINE)[KEY]
+HELD, LOCKED, LOST, UNAVAILABLE, STOPPING = ClaimStatus
 
 
 @pytest.fixture
@@ -31,87 +25,8 @@ def raft():
 
 
 @pytest.fixture
-def write_locks(raft):
-    return WriteLocks(raft, WriteLockQueue())
-
-
-def test_a_request_goes_to_the_leader_again_and_again_until_it_is_answered(raft, write_locks):
-    answers = []
-    write_locks.take(KEY_OF_MINE, False, 9.0, answers.append, 0.0)
-    assert not write_locks.to_send
-    raft.follow("a", 2)
-    write_locks.leadership_changed(0.1)
-    request = WriteLockRequest(2, "b", "a", KEY_OF_MINE, False, False)
-    assert write_locks.take_messages("c") == []
-    assert write_locks.take_messages("a") == [request]
-    assert write_locks.take_ready(0.2) == []
-    assert write_locks.take_messages("a") == []
-    assert write_locks.take_ready(0.1 + REPEAT) == []
-    assert write_locks.take_messages("a") == [request]
-    write_locks.granted(KEY_OF_MINE, 5)
-    assert write_locks.take_ready(0.3 + REPEAT) == []  # this node has not applied entry 5 yet
-    raft.last_applied = 5
-    assert write_locks.take_ready(0.4 + REPEAT) == [(answers.append, True)]
-    assert (write_locks.asked, write_locks.to_send) == ({}, [])
-
-
-def test_a_change_of_leader_before_the_answer_asks_the_next_one(raft, write_locks):
-    raft.follow("a", 2)
-    write_locks.take(KEY_OF_MINE, True, 9.0, print, 0.0)
-    write_locks.granted(KEY_OF_MINE, 5)
-    raft.follow("c", 3)
-    write_locks.leadership_changed(0.1)
-    raft.last_applied = 5
-    assert write_locks.take_ready(0.2) == []
-    assert write_locks.take_messages("c") == [WriteLockRequest(3, "b", "c", KEY_OF_MINE, True, False)]
-
-
-def test_a_request_ends_at_its_deadline_and_the_leader_hears_of_it(raft, write_locks):
-    raft.follow("a", 2)
-    write_locks.take(KEY_OF_MINE, False, 0.3, print, 0.0)
-    write_locks.take_messages("a")
-    assert write_locks.next_deadline == 0.3
-    assert write_locks.take_ready(0.3) == [(print, False)]
-    assert write_locks.take_messages("a") == [WriteLockReleased(2, "b", "a", KEY_OF_MINE)]
-    write_locks.granted(KEY_OF_MINE, 5)  # the grant comes after the release was sent
-    assert (write_locks.asked, write_locks.to_send) == ({}, [])
-
-
-def test_a_grant_that_is_repeated_does_not_end_the_write_lock_that_is_in_use(raft, write_locks):
-    raft.follow("a", 2)
-    write_locks.take(KEY_OF_MINE, False, 9.0, print, 0.0)
-    write_locks.take_messages("a")
-    write_locks.take_ready(REPEAT)  # the repeated request is sent before the grant comes
-    write_locks.take_messages("a")
-    raft.last_applied = 5
-    for _ in range(2):
-        write_locks.granted(KEY_OF_MINE, 5)
-        write_locks.take_ready(REPEAT)
-    assert not write_locks.to_send
-
-
-def test_without_a_leader_only_a_schema_change_waits_for_the_write_lock(raft, write_locks):
-    write_locks.take(KEY_OF_MINE, False, 9.0, print, 0.0)
-    write_locks.take(payload(MINE, 2)[KEY], True, 9.0, len, 0.0)
-    assert write_locks.take_ready(REPEAT) == [(print, False)]
-    assert write_locks.take_ready(8.0) == []
-
-
-def test_the_leader_serves_its_own_callers_and_its_peers_alike(raft):
-    queue = WriteLockQueue()
-    write_locks = WriteLocks(raft, queue)
-    raft.lead(4)
-    assert write_locks.receive(WriteLockRequest(4, "c", "b", payload(OTHERS)[KEY], False, False), 0.0) is None
-    write_locks.take(KEY_OF_MINE, False, 9.0, print, 0.0)
-    holder = queue.grant(8, 0.0)
-    granted = WriteLockGranted(4, "b", "c", payload(OTHERS)[KEY], 8)
-    assert write_locks.grant_message(holder) == granted
-    # The answer was lost: the peer asks again.
-    assert write_locks.receive(WriteLockRequest(4, "c", "b", payload(OTHERS)[KEY], False, False), 0.1) == granted
-    write_locks.receive(WriteLockReleased(4, "c", "b", payload(OTHERS)[KEY]), 0.2)
-    assert queue.grant(9, 0.2).key == KEY_OF_MINE
-    raft.role = Role.FOLLOWER
-    assert write_locks.receive(WriteLockRequest(4, "c", "b", payload(OTHERS)[KEY], False, False), 0.3) is None
+def short_lease(monkeypatch):
+    monkeypatch.setattr("raftlog.runtime.write_lock.LEASE", 0.2)
 
 
 # Proposals
@@ -122,9 +37,9 @@ def proposals(raft):
     return Proposals(raft, lambda now: 0, max_waiting=5)
 
 
-def grant(proposals, *, is_schema_lock=False, now=0.0):
-    proposals.write_locks.ask(KEY_OF_MINE, "b", is_schema_lock=is_schema_lock, is_renewal=False, now=now)
-    proposals.write_locks.grant(1, now)
+def grant(proposals):
+    report(proposals.write_locks, "b", claim(MINE))
+    proposals.write_locks.grant(1, 0.0)
 
 
 def forwarded(*payloads, request_id=3):
@@ -166,17 +81,16 @@ def test_forwarded_proposals_are_refused_if_too_many_are_held_back(raft, proposa
     assert proposals.propose_forwarded(forwarded(payload(OTHERS, 1)), 0.1) is None
 
 
-def test_proposals_that_a_schema_lock_holds_back_for_too_long_are_refused(raft, proposals):
+def test_transactions_that_are_held_back_for_too_long_are_refused(raft, proposals):
     raft.lead(2)
-    grant(proposals, is_schema_lock=True)
+    grant(proposals)
     proposals.submit([([payload(OTHERS, 1)], 99.0, print)], 0.0)
     proposals.propose_forwarded(forwarded(payload(OTHERS, 2)), 0.0)
-    proposals.write_locks.ask(KEY_OF_MINE, "b", is_schema_lock=True, is_renewal=True, now=SCHEMA_LOCK_HOLD_LIMIT - 1)
-    [answer], answered = proposals.move_write_locks(SCHEMA_LOCK_HOLD_LIMIT)
-    [(_, [outcome])] = answered
-    assert b"schema change" in outcome.result
+    [answer], [(_, [outcome])] = proposals.move_write_locks(HOLD_LIMIT)
+    assert b"WriteLockHeld" in outcome.result
+    assert b"program m (node b) has held the write lock for 0.5 s" in outcome.result
     assert raft.appended == []
-    assert (answer.first_index, answer.reason, answer.keys) == (0, "schema_lock", [payload(OTHERS, 2)[KEY]])
+    assert (answer.first_index, answer.reason, answer.keys) == (0, "locked", [payload(OTHERS, 2)[KEY]])
     # The node that has forwarded the proposals:
     other = FakeRaft()
     other.node_id = "a"
@@ -184,31 +98,33 @@ def test_proposals_that_a_schema_lock_holds_back_for_too_long_are_refused(raft, 
     other.follow("b", 2)
     theirs.submit([([payload(OTHERS, 1), payload(OTHERS, 2)], 9.0, print)], 0.0)
     message = theirs.take_forward("b")
-    [(_, [outcome])] = theirs.forward_answered(
-        type(answer)(2, "b", "a", message.request_id, 0, "b", "schema_lock", answer.keys), 0.1
-    )
+    [(_, [outcome])] = theirs.forward_answered(replace(answer, request_id=message.request_id), 0.1)
     assert outcome.key == payload(OTHERS, 2)[KEY]
     assert len(theirs) == 1  # the leader has appended the other proposal
 
 
-def test_a_write_lock_ends_with_the_leadership_and_held_proposals_go_to_the_next_leader(raft, proposals):
+def test_a_command_waits_for_the_lock_until_shortly_before_its_deadline_and_is_then_not_proposed(raft, proposals):
     raft.lead(2)
     grant(proposals)
-    proposals.submit([([payload(OTHERS, 1)], 9.0, print)], 0.0)
-    raft.follow("c", 3)
-    proposals.leadership_changed(0.1)
-    assert proposals.write_locks.is_idle
-    assert proposals.take_forward("c").payloads == [payload(OTHERS, 1)]
-    assert ended(proposals.expire(9.0))
+    proposals.submit([([payload(OTHERS, 1, COMMAND)], 2.0, print)], 0.0)
+    assert proposals.move_write_locks(HOLD_LIMIT) == ([], [])
+    assert proposals.expire(HOLD_LIMIT + RETRY_INTERVAL) == []
+    _, [(_, [outcome])] = proposals.move_write_locks(1.5)
+    assert b"WriteLockHeld" in outcome.result
 
 
 # Whole nodes with real threads
 
 
-def take(cluster, node_id, session, sequence=1, timeout=5.0, is_schema_lock=False):
-    return cluster.servers[node_id].take_write_lock(
-        payload(session, sequence)[KEY], is_schema_lock=is_schema_lock, timeout=timeout
-    )
+def ask(cluster, node_id, claimed):
+    return cluster.servers[node_id].claim_write_lock(claimed)
+
+
+def take(cluster, node_id, session, sequence=1):
+    """Return the claim that renews the lock."""
+    answer = ask(cluster, node_id, claim(session, sequence, timeout=20.0))
+    assert answer.status is HELD
+    return claim(session, sequence, granted_at=answer.index)
 
 
 def propose(cluster, node_id, entry):
@@ -222,7 +138,8 @@ def propose(cluster, node_id, entry):
     return answered, outcomes
 
 
-def test_on_any_node_the_holder_goes_first_and_others_follow():
+def test_on_any_node_the_holder_goes_first_and_others_follow(monkeypatch):
+    monkeypatch.setattr("raftlog.runtime.write_lock_queue.HOLD_LIMIT", 60.0)
     with Cluster(3) as cluster:
         for number, node_id in enumerate(cluster.ids, 1):
             cluster.leader()
@@ -251,18 +168,78 @@ def test_the_next_holder_begins_with_the_entry_of_the_last_one_applied():
             propose(cluster, node_id, payload(MINE, number))
 
 
-def test_a_write_lock_ends_if_its_node_or_the_leader_is_gone():
+def test_a_waiter_gives_up_after_its_timeout_and_learns_who_holds_the_lock():
     with Cluster(3) as cluster:
-        leader = cluster.leader()
+        take(cluster, cluster.followers()[0], MINE)
+        for number, node_id in enumerate(cluster.ids):
+            answer = ask(cluster, node_id, claim(OTHERS, number, timeout=0.0))
+            assert answer.status is LOCKED
+            assert answer.reason.startswith("program m (node ")
+        queue = cluster.servers[cluster.leader()].state.proposals.write_locks
+        cluster.wait(lambda: not queue.waiting, "the leader has heard that they gave up")
+
+
+def test_a_holder_keeps_its_lock_through_a_change_of_leader_and_a_waiter_gets_it_afterwards():
+    with Cluster(3) as cluster, ThreadPoolExecutor() as pool:
+        leader, (first, second) = cluster.leader(), cluster.followers()
+        mine = take(cluster, first, MINE)
+        waiting = pool.submit(take, cluster, second, OTHERS)
+        cluster.wait(lambda: cluster.servers[leader].state.proposals.write_locks.waiting, "it waits")
+        cluster.servers[leader].state.call_locked(lambda raft, now: raft.transfer_leadership(second, now))
+        cluster.leader(among=[second])
+        cluster.wait(lambda: cluster.servers[second].state.proposals.write_locks.holder, "a holder")
+        assert ask(cluster, first, mine).status is HELD
+        assert not waiting.done()
+        [outcome] = cluster.propose(first, [payload(MINE)])
+        assert waiting.result().granted_at >= outcome.index
+
+
+def test_a_holder_that_is_cut_off_loses_its_lock_and_is_told(monkeypatch):
+    monkeypatch.setattr("raftlog.runtime.write_lock_queue.LEASE", 0.5)
+    monkeypatch.setattr("raftlog.runtime.write_lock.CONFIRMED_FOR", 0.4)
+    with Cluster(3) as cluster:
         first, second = cluster.followers()
-        assert take(cluster, first, MINE, 1)
-        answered, _ = propose(cluster, second, payload(OTHERS, 1))
-        cluster.network.crash(first)
-        assert answered.wait(20)
-        assert take(cluster, second, OTHERS, 2)
-        cluster.network.register(first, cluster.servers[first])
-        cluster.network.crash(leader)
-        assert cluster.leader(among=[first, second])
-        answered, outcomes = propose(cluster, first, payload(MINE, 3))
-        assert answered.wait(20)
-        assert outcomes[0].status == APPLIED
+        mine = take(cluster, first, MINE)
+        cluster.isolate(first)
+        take(cluster, second, OTHERS)
+        assert ask(cluster, first, replace(mine, patience=0.05)).status is UNAVAILABLE
+        cluster.network.cut([])
+        assert ask(cluster, first, mine).status is LOST
+
+
+@pytest.mark.usefixtures("short_lease")
+def test_a_lock_that_is_not_renewed_lapses_and_resumes_unless_another_has_written():
+    with Cluster(3) as cluster:
+        first, second = cluster.followers()
+        state, answers = cluster.servers[first].state, []
+
+        def renew_and_lapse(claimed):
+            state.claim_write_lock(claimed, answers.append, lambda: False)
+            cluster.wait(lambda: not state.write_locks.claims, "the claim has ended")
+            return answers.pop()
+
+        mine = claim(MINE, granted_at=renew_and_lapse(claim(MINE)).index)
+        assert renew_and_lapse(mine).status is HELD
+        cluster.propose(second, cluster.payloads())
+        assert renew_and_lapse(mine).status is LOST
+
+
+@pytest.mark.usefixtures("short_lease")
+def test_a_busy_holder_keeps_its_lock_without_renewals():
+    with Cluster(3) as cluster:
+        first, second = cluster.followers()
+        take(cluster, first, MINE)  # a caller in the node's own process counts as busy
+        assert ask(cluster, second, claim(OTHERS, timeout=0.6)).status is LOCKED
+
+
+def test_a_stopping_node_lets_its_holder_commit_and_sends_other_callers_away(monkeypatch):
+    monkeypatch.setattr("raftlog.runtime.server.DRAIN_TIMEOUT", 20.0)
+    with Cluster(3) as cluster, ThreadPoolExecutor() as pool:
+        leader = cluster.leader()
+        mine = take(cluster, leader, MINE)
+        waiting = pool.submit(ask, cluster, leader, claim(OTHERS, timeout=20.0))
+        stopped = pool.submit(cluster.servers[leader].stop, 60.0)
+        assert waiting.result().status is STOPPING
+        assert ask(cluster, leader, mine).status is HELD
+        assert cluster.propose(leader, [payload(MINE)])[0].status == APPLIED
+        assert stopped.result() == []

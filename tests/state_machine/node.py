@@ -7,7 +7,7 @@ import msgspec
 
 from raftlog.consensus.entries import KEY
 from raftlog.exceptions import NodeUnavailable
-from raftlog.runtime.ports import NOT_PROPOSED, UNKNOWN, Outcome
+from raftlog.runtime.ports import NOT_PROPOSED, UNKNOWN, ClaimAnswer, ClaimStatus, DrawnKeys, Outcome
 from raftlog.state_machine.apply import DatabaseStateMachine
 from tests.state_machine.log import START, batch, configuration
 
@@ -22,6 +22,8 @@ class OneNode:
         self.proposed: list[bytes] = []
         self.write_locks: list[tuple[bytes, bool]] = []
         self.released: list[bytes] = []
+        self._sequences: dict[tuple[str, int], int] = {}  # (table, epoch) -> the last key that was drawn
+        self._drawing = threading.Lock()
         # Faults. Each takes the payloads of one proposal and says whether it strikes.
         self.unavailable = False
         self.lose_answer = lambda payloads: False  # applied, but the caller hears nothing
@@ -61,13 +63,19 @@ class OneNode:
         if not self.silent:
             done(*self.confirms())
 
-    def take_write_lock(self, key, *, is_schema_lock, timeout):
+    def claim_write_lock(self, claim):
         """Grant the write lock at once. Without a leader, nobody holds other proposals back."""
-        self.write_locks.append((key, is_schema_lock))
-        return True
+        if self.unavailable:
+            raise NodeUnavailable("the node is not there")
+        if not claim.granted_at:
+            self.write_locks.append((claim.key, claim.is_schema_lock))
+        return ClaimAnswer(ClaimStatus.HELD, 1)
 
-    def renew_write_lock(self, key, *, is_schema_lock):
-        pass
+    def draw_keys(self, draw, timeout):
+        with self._drawing:
+            first = max(draw.counter, self._sequences.get((draw.table, draw.epoch), 0)) + 1
+            self._sequences[draw.table, draw.epoch] = first + draw.count - 1
+        return DrawnKeys(first, 1)
 
     def release_write_lock(self, key):
         self.released.append(key)

@@ -201,7 +201,7 @@ class StatementInterceptor(Transaction):
 
     def _draws_keys(self, info: StatementInfo) -> bool:
         """Return whether a statement may take keys from a sequence, which another host could hand out too."""
-        if info.kind is Kind.CODE or self._runs_own_code(info):
+        if info.kind is Kind.CODE or not self.look() or self._runs_own_code(info):
             return True
         if info.inserts_into is None:
             return info.kind is Kind.WRITE and (info.word in ("COPY", "MERGE") or "insert" in info.words)

@@ -36,9 +36,11 @@ def take_keys(transaction: Transaction, table: str, count: int) -> list[int] | N
             return None
         if transaction.applies:
             return transaction.next_keys(table, count)
-        parameters = (table_schema.sequence, transaction.state is State.OPEN, table_schema.sql_name)
+        is_open = transaction.state is State.OPEN
+        parameters = (table_schema.sequence, is_open, table_schema.sql_name)
         [(last_drawn, is_locked)] = transaction.applier.cursor.execute(_STATE, parameters).fetchall()
-        if is_locked or transaction.capture.has_set_keys:  # the node cannot see this table as the transaction does
+        # The node cannot see such a table as the transaction does. During a schema change, nobody else takes keys.
+        if is_locked or transaction.capture.has_set_keys or (is_open and transaction.cluster.has_schema_lock):
             return _from_the_counter(transaction, table, count, last_drawn)
         apply_result = transaction.log.reserve(Reserve(table, count, last_drawn))
     if apply_result.kind is ApplyStatus.CONFLICT:  # the table no longer exists

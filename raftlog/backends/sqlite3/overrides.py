@@ -20,6 +20,7 @@ from django.utils.functional import cached_property
 from raftlog.backends.creation import InlineTestDatabases
 from raftlog.backends.overrides import InsertsWithKeys, LockingSchemaEditor, OwnTablesHidden
 from raftlog.backends.sqlite3.fast_insert import PlainInsert
+from raftlog.client import effects
 
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
 
@@ -122,6 +123,9 @@ class SQLInsertCompiler(InsertsWithKeys):
         returnable = [query.get_meta().auto_field] if self.connection.features.can_return_columns_from_insert else []
         is_plain = query.on_conflict is None and list(returning_fields or ()) in ([], returnable)
         self._is_simple = is_plain and not self.connection.in_atomic_block
+        work, key = effects.current(), query.get_meta().auto_field
+        if work is not None and not work.count and key is not None and key not in query.fields:
+            work.inserted += query.objs
         try:
             return super().execute_sql(returning_fields)
         finally:

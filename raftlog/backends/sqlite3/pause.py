@@ -8,6 +8,7 @@ aborted.
 
 from __future__ import annotations
 
+import weakref
 from typing import Any, NamedTuple
 
 from raftlog.backends.sqlite3.capture import changed_rows
@@ -47,7 +48,8 @@ class Pausing:
         transaction, self._limit = self._transaction, None
         if not transaction.applies and not transaction.log.holds_write_lock:
             self._limit = HoldLimit(transaction.lock, transaction.connection.interrupt, self._is_exempt, self._give_way)
-            watchdog.watch(transaction.write_lock, HOLD_LIMIT, self._limit.passed)
+            limit = weakref.ref(self._limit)  # a connection that is dropped while it is open must still be collected
+            watchdog.watch(transaction.write_lock, HOLD_LIMIT, lambda: (each := limit()) is not None and each.passed())
 
     def end_watch(self) -> None:
         """Called before the transaction is rolled back."""

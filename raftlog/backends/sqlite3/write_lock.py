@@ -259,12 +259,15 @@ class Watchdog:
 
     def _run(self) -> None:
         while True:
-            with self._condition:
-                expired = self._wait()
-            for write_lock, on_expired in expired:
-                if on_expired():
-                    with self._condition:
-                        self._watched.setdefault(write_lock, (clock.monotonic() + REPEAT_INTERVAL, on_expired))
+            self._call_expired()  # in a function, so that no local variable keeps a write lock from being collected
+
+    def _call_expired(self) -> None:
+        with self._condition:
+            expired = self._wait()
+        for write_lock, on_expired in expired:
+            if on_expired():
+                with self._condition:
+                    self._watched.setdefault(write_lock, (clock.monotonic() + REPEAT_INTERVAL, on_expired))
 
     def _wait(self) -> list[tuple[WriteLock, Callable[[], bool]]]:
         now = clock.monotonic()

@@ -80,17 +80,6 @@ def test_commands_are_captured_and_draw_from_the_replicated_counter(host):
     assert host.replica.applier.applied_index == 7
 
 
-def test_reserved_keys_are_void_where_an_entry_begins_another_cluster(host):
-    def work(applier, port):
-        port.void_reserved_keys(9)
-        end_with(port, 9)
-
-    assert host.interceptor.key_epoch("parent") < 9
-    _, thread = applying_in_a_thread(host, work)
-    thread.join(60)
-    assert host.interceptor.key_epoch("parent") == 9
-
-
 def test_an_edit_with_the_triggers_switched_off_is_noticed(host):
     port = ApplyPort(host.interceptor)
     port.was_changed_elsewhere()

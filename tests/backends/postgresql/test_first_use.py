@@ -12,7 +12,7 @@ def test_postgresql_gives_the_keys_while_the_books_have_no_marks(django_db_block
     with django_db_blocker.unblock(), closing(Cluster(1, SCHEMA)) as cluster:
         (host,) = cluster.hosts
         host.replica.connection.execute(AS_AFTER_DJANGOS_ENGINE)
-        assert host.interceptor.keys.take("parent", 1) is None
+        assert host.interceptor.automatic_keys("parent", 1) is None
 
 
 def test_the_sum_of_a_first_schema_entry_does_not_depend_on_the_time_zone(django_db_blocker):

@@ -107,11 +107,9 @@ def test_the_search_path_and_the_role_of_the_session_count(cluster):
 
 
 def test_a_row_that_another_host_was_first_with_raises_an_integrity_error(cluster):
-    herbs(cluster, 1).create(name="mint")
-    herbs(cluster, 0).create(name="dill")
-    herbs(cluster, 1).create(name="sage")
+    herbs(cluster, 1).create(pk=7, name="sage")
     with pytest.raises(IntegrityError, match="already exists"):
-        herbs(cluster, 0).create(name="sage")
+        herbs(cluster, 0).create(pk=8, name="sage")  # reserving a key would make the host catch up
     assert [apply_result.kind for apply_result in cluster.hosts[0].apply_results].count(
         ApplyStatus.UNIQUE_CONFLICT
     ) == 1

@@ -3,7 +3,8 @@
 Rule: observed effects.
 """
 
-from contextlib import closing, nullcontext
+from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 from django.db import DatabaseError, transaction
@@ -25,7 +26,7 @@ def hosts(django_db_blocker):
     with django_db_blocker.unblock(), closing(Cluster(2, SCHEMA)) as cluster:
         for host in cluster.hosts:
             host.catch_up()
-            host.cluster_write_lock = lambda timeout, is_schema_lock=False: nullcontext(True)
+            host.take_write_lock = lambda *arguments, **kind: Mock()
         yield cluster.hosts
         cluster.assert_equal()
 
@@ -239,7 +240,7 @@ def test_an_atomic_block_that_nobody_runs_again_takes_the_clusters_write_lock_be
     """
     host = hosts[0]
     asked = []  # a timeout for each time that the host asked for the write lock
-    host.cluster_write_lock = lambda timeout, is_schema_lock=False: asked.append(timeout) or nullcontext(False)
+    host.take_write_lock = lambda user, timeout, **kind: asked.append(timeout)
     with_key = "INSERT INTO parent (id, name) VALUES (%s, %s)"
     with transaction.atomic(host.alias):
         host.run(with_key, *host.connection.automatic_keys("parent", 1), "a")

@@ -2,14 +2,13 @@
 
 import random
 import threading
-from contextlib import contextmanager
+from unittest.mock import Mock
 
 import psycopg
 import pytest
 from django.db import DatabaseError, IntegrityError, OperationalError, models, transaction
 
 from raftlog.client.exceptions import TransactionConflict, TransactionOutcomeUnknown, UniqueConflict
-from raftlog.client.key_blocks import FIRST_BLOCK
 from raftlog.client.retry import retry_on_conflict
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from tests.backends import postgresql
@@ -40,18 +39,14 @@ def cluster(request, django_db_blocker):
 
 
 @pytest.mark.parametrize("cluster", [3], indirect=True)
-def test_automatic_keys_of_several_hosts_do_not_collide(cluster):
-    for number in range(12):
-        host = cluster.hosts[number % 3]
-        thing = things(host).create(name=f"t{number}")
-        assert things(host).get(pk=thing.pk).name == f"t{number}"
+def test_automatic_keys_follow_each_other_on_hosts_that_are_behind(cluster):
+    assert [things(cluster.hosts[number % 3]).create().pk for number in range(12)] == list(range(1, 13))
     made = things(cluster.hosts[1]).bulk_create([Thing(rank=number) for number in range(500)])
-    assert len({thing.pk for thing in made}) == 500
+    assert [thing.pk for thing in made] == list(range(13, 513))
     cluster.assert_equal()
     assert {apply_result.kind for apply_result in cluster.hosts[0].apply_results} == {ApplyStatus.APPLIED}
-    # Raw SQL gets a key above those that Django has used on this host.
-    (key,) = cluster.hosts[1].run("INSERT INTO thing (name, rank) VALUES ('raw', 1) RETURNING id")[0]
-    assert key > max(thing.pk for thing in made)
+    assert cluster.hosts[2].run("INSERT INTO thing (name, rank) VALUES ('raw', 1) RETURNING id") == [(513,)]
+    assert things(cluster.hosts[0]).create().pk == 514
 
 
 def test_keys_that_the_sequence_gave_in_the_same_transaction_are_not_given_again(cluster):
@@ -59,7 +54,7 @@ def test_keys_that_the_sequence_gave_in_the_same_transaction_are_not_given_again
     host = cluster.hosts[0]
     raw = "INSERT INTO thing (name, rank) SELECT 'raw ' || n, 0 FROM generate_series(1, %s) n"
     with transaction.atomic(host.name):
-        host.run(raw, 200)  # more keys than a block has
+        host.run(raw, 200)
         first = things(host).create(name="first")
         host.run("INSERT INTO thing (name, rank) VALUES ('between', 0)")
         things(host).create(name="second")
@@ -120,7 +115,7 @@ def test_blocks_of_an_older_epoch_are_void(cluster):
     other.run("TRUNCATE thing RESTART IDENTITY")
     assert things(other).create().pk == 1
     host.catch_up()
-    assert things(host).create().pk > FIRST_BLOCK  # the other host has reserved the first block
+    assert things(host).create().pk == 2
     cluster.assert_equal()
 
 
@@ -290,13 +285,12 @@ def test_who_gets_the_write_lock_goes_on_from_where_the_log_is(cluster, monkeypa
     one.run("INSERT INTO worded VALUES ('a', 1)")
     two.catch_up()
 
-    @contextmanager
-    def write_lock(timeout, *, is_schema_lock=False):
+    def write_lock(*arguments, **kind):
         one.run("UPDATE worded SET n = n + 1")
         two.catch_up()
-        yield True
+        return Mock()
 
-    monkeypatch.setattr(two, "cluster_write_lock", write_lock)
+    monkeypatch.setattr(two, "take_write_lock", write_lock)
     outcome = "applied"
     try:
         with transaction.atomic(two.name):

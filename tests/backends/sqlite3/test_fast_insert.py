@@ -15,9 +15,6 @@ from hypothesis import strategies as st
 
 from raftlog.backends.sqlite3.applier import scan
 from raftlog.backends.sqlite3.fast_insert import Uncertain, stored
-from raftlog.backends.sqlite3.transaction import MAX_HELD
-from raftlog.client.effects import Effects
-from raftlog.client.exceptions import TransactionConflict
 from raftlog.state_machine.sqlite.config import can_switch_triggers_off
 from raftlog.state_machine.sqlite.schema import affinity
 from raftlog.state_machine.transactions.fingerprint import EMPTY
@@ -196,6 +193,7 @@ def test_a_schema_that_another_host_has_changed_meanwhile_is_noticed(cluster):
     two.catch_up()
     with two.connection.schema_editor() as editor:
         editor.remove_field(Sort, field)
+    one.take_write_lock = lambda *arguments, **kind: one.catch_up() and None  # as a grant does
     Sort.objects.using(one.name).create(name="white")
     Sort.objects.using(one.name).create(name="red")
     assert was_untried(cluster)
@@ -257,130 +255,6 @@ def test_rows_that_refer_to_others_are_proposed_as_they_are(cluster):
     assert_whole(cluster)
 
 
-# The rows of a transaction wait for its commit, or for another statement
-
-
-def waiting(host):
-    return len(host.connection.local_transaction.held)
-
-
-def test_rows_of_a_transaction_are_not_tried(cluster):
-    host = cluster.hosts[0]
-    with transaction.atomic(host.name):
-        green, black = Sort.objects.using(host.name).bulk_create([Sort(name="green"), Sort(name="black")])
-        assert waiting(host) == 2
-        Leaf.objects.using(host.name).create(sort=green, name="a")
-        Leaf.objects.using(host.name).create(sort=black, name="b")
-        assert waiting(host) == 6
-    assert len(cluster.entries[-1]) < 400
-    assert list(Leaf.objects.using(host.name).values_list("name", "sort__name")) == [("a", "green"), ("b", "black")]
-    with transaction.atomic(host.name):
-        Sort.objects.using(host.name).create(name="red")
-        assert waiting(host)
-        transaction.set_rollback(True, host.name)
-    assert Sort.objects.using(host.name).count() == 2
-    assert_whole(cluster)
-
-
-def in_a_savepoint(using):
-    with transaction.atomic(using):
-        assert Sort.objects.using(using).count() == 1
-
-
-@pytest.mark.parametrize(
-    "statement",
-    [
-        lambda using: Sort.objects.using(using).get(name="green"),
-        lambda using: Sort.objects.using(using).filter(name="green").update(name="green"),
-        lambda using: Sort.objects.using(using).create(pk=7000, name="more").delete(),
-        in_a_savepoint,
-    ],
-    ids=["a read", "an update", "a row with its own key", "a savepoint"],
-)
-def test_another_statement_sees_the_rows_that_wait(cluster, statement):
-    host = cluster.hosts[0]
-    with transaction.atomic(host.name):
-        Sort.objects.using(host.name).create(name="green")
-        assert waiting(host)
-        statement(host.name)
-        assert not waiting(host)
-        Sort.objects.using(host.name).create(name="black")
-    assert set(Sort.objects.using(host.name).values_list("name", flat=True)) == {"green", "black"}
-    assert_whole(cluster)
-
-
-def test_in_a_transaction_an_error_comes_from_the_statement_that_makes_it(cluster):
-    host = cluster.hosts[0]
-    for make, words in (
-        (lambda: Leaf.objects.using(host.name).create(name="a"), "UNIQUE constraint failed"),
-        (lambda: Sort.objects.using(host.name).create(name=None), "NOT NULL constraint failed"),
-        (lambda: Tea.objects.using(host.name).create(grams=-1), "CHECK constraint failed"),
-    ):
-        with transaction.atomic(host.name):
-            Leaf.objects.using(host.name).create(name="a")
-            with pytest.raises(IntegrityError, match=words):
-                make()
-            transaction.set_rollback(True, host.name)
-    assert not Leaf.objects.using(host.name).exists()
-
-
-def test_a_foreign_key_is_checked_at_the_commit(cluster):
-    host = cluster.hosts[0]
-
-    @transaction.atomic(host.name)
-    def work():
-        Leaf.objects.using(host.name).create(sort_id=77)
-        Leaf.objects.using(host.name).create(name="b")
-
-    with pytest.raises(IntegrityError, match="FOREIGN KEY constraint failed"):
-        work()
-    assert_whole(cluster)
-
-
-def test_reads_before_the_rows_that_wait_are_certified(cluster):
-    one, two = cluster.hosts
-
-    @transaction.atomic(one.name)
-    def work():
-        assert not Sort.objects.using(one.name).filter(name="green").exists()
-        Sort.objects.using(one.name).create(name="green")
-        assert waiting(one)
-        Sort.objects.using(two.name).create(name="green")
-
-    with Effects(), pytest.raises(TransactionConflict):
-        work()
-    assert Sort.objects.using(two.name).count() == 1
-    assert_whole(cluster)
-
-
-def test_a_conflict_after_a_pause_is_noted_even_if_it_is_caught(cluster):
-    """RetryConflictsMiddleware needs the note where a view turns the exception into an error response."""
-    one, two = cluster.hosts
-
-    @transaction.atomic(one.name)
-    def work():
-        assert not Sort.objects.using(one.name).exists()
-        Sort.objects.using(one.name).create(name="green")
-        assert waiting(one)
-        Sort.objects.using(two.name).create(name="red")
-        one.catch_up()
-        Sort.objects.using(one.name).count()  # a pause runs the row that waits
-
-    with Effects() as effects, pytest.raises(TransactionConflict, match="while the write lock was released"):
-        work()
-    assert effects.has_conflicted
-
-
-def test_many_rows_are_run_after_all(cluster):
-    host = cluster.hosts[0]
-    with transaction.atomic(host.name):
-        for number in range(MAX_HELD + 9):
-            Sort.objects.using(host.name).create(name=str(number))
-            assert bool(waiting(host)) == (number < MAX_HELD)
-    assert Sort.objects.using(host.name).count() == MAX_HELD + 9
-    assert_whole(cluster)
-
-
 def test_a_broken_transaction_takes_no_row(cluster):
     host = cluster.hosts[0]
     with transaction.atomic(host.name):
@@ -430,15 +304,10 @@ def test_query_logging_sees_the_statement_and_does_not_change_its_path(cluster):
     host = cluster.hosts[0]
     sorts = Sort.objects.using(host.name)
     with CaptureQueriesContext(host.connection) as queries:
-        made = sorts.create(name="it's")
+        sorts.create(name="it's")
     assert was_untried(cluster)
     [query] = queries
-    assert query["sql"].startswith(f"""INSERT INTO "tests_untried_sort" ("id", "name") VALUES ({made.pk}, 'it''s')""")
-    with CaptureQueriesContext(host.connection) as queries, transaction.atomic(host.name):
-        sorts.create(name="a")
-        sorts.bulk_create([Sort(name="b"), Sort(name="c")])
-        assert waiting(host) == 3
-    assert [query["sql"].split()[0] for query in queries] == ["BEGIN", "INSERT", "INSERT", "COMMIT"]
+    assert query["sql"].startswith("""INSERT INTO "tests_untried_sort" ("name") VALUES ('it''s')""")
     assert_whole(cluster)
 
 
@@ -469,18 +338,6 @@ def test_an_execute_wrapper_can_watch_change_and_block_the_statement(cluster):
     assert_whole(cluster)
 
 
-def test_only_an_entry_explains_why_a_reserved_key_is_taken(cluster):
-    """Else the row would be refused on this host alone, and its application would add it a second time."""
-    one, two = cluster.hosts
-    key = Sort.objects.using(one.name).create(name="green").pk
-    two.catch_up()
-    two.raw.execute("INSERT INTO tests_untried_sort (id, name) VALUES (?, 'by hand')", (key + 1,))
-    assert Sort.objects.using(one.name).create(name="black").pk == key + 1
-    two.catch_up()
-    assert one.applier.unexplained is None
-    assert two.applier.unexplained.table == "tests_untried_sort"
-
-
 def test_a_row_that_is_made_beside_an_open_result_is_seen_at_once(cluster):
     sorts = Sort.objects.using(cluster.hosts[0].name)
     sorts.bulk_create([Sort(name=name) for name in "abc"])
@@ -488,30 +345,10 @@ def test_a_row_that_is_made_beside_an_open_result_is_seen_at_once(cluster):
         assert sorts.filter(pk=sorts.create(name="new").pk).exists()
 
 
-def test_a_cursor_that_has_read_before_sees_the_rows_that_wait(cluster):
-    host = cluster.hosts[0]
-    host.connection.reserve_automatic_keys("tests_untried_leaf", 1)
-    with Effects(), transaction.atomic(host.name), host.connection.cursor() as cursor:
-        assert cursor.execute("SELECT name FROM tests_untried_leaf").fetchall() == []
-        Leaf.objects.using(host.name).create(name="a")
-        assert waiting(host)
-        assert cursor.execute("SELECT name FROM tests_untried_leaf").fetchall() == [("a",)]
-
-
-def test_a_reserved_key_that_a_row_has_is_passed_over_in_a_transaction(cluster):
+def test_the_last_key_of_a_table_is_given_out_and_then_the_insert_fails_without_stopping_the_log(cluster):
     sorts = Sort.objects.using(cluster.hosts[0].name)
-    sorts.create(pk=sorts.create(name="first").pk + 3, name="by hand")
-    with transaction.atomic(sorts.db):
-        for name in "abcd":
-            sorts.create(name=name)
-    assert sorts.count() == 6
+    sorts.create(pk=2**63 - 2)
+    assert sorts.create().pk == 2**63 - 1
+    with pytest.raises(OperationalError, match="database or disk is full"):
+        sorts.create()
     assert_whole(cluster)
-
-
-def test_further_rows_of_a_transaction_need_no_statement(cluster):
-    host, statements = cluster.hosts[0], []
-    with transaction.atomic(host.name):
-        Sort.objects.using(host.name).create(name="green")
-        host.connection.connection.set_trace_callback(statements.append)
-        Sort.objects.using(host.name).create(name="black")
-        assert statements == []

@@ -212,24 +212,3 @@ def test_a_file_that_is_being_filled_is_opened_by_no_application(machine, path, 
     machine.reopen()
     connect()
     assert asked == [str(path)] * 2
-
-
-def test_reserved_keys_are_forgotten_when_the_cluster_is_another():
-    """An empty id says that the database has not heard of its cluster yet."""
-    log = NodeLog()
-    for cluster_id, keeps_keys in (("", True), ("a", True), ("a", True), ("", True), ("b", False)):
-        log.key_blocks.drop_all()
-        log.key_blocks.add("item", first=1, count=64, epoch=0)
-        log.connected(cluster_id)
-        assert bool(log.key_blocks.take("item", count=1, epoch=0)) == keeps_keys, cluster_id
-
-
-@pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
-def test_reserved_keys_stay_with_the_parent_of_a_fork():
-    blocks = NodeLog().key_blocks
-    blocks.add("item", first=1, count=64, epoch=0)
-    child = os.fork()
-    if child == 0:
-        os._exit(0 if blocks.take("item", count=1, epoch=0) is None else 1)
-    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
-    assert blocks.take("item", count=1, epoch=0) == [1]

@@ -1,7 +1,6 @@
-"""A raw INSERT without a key gets one from SQLite. Another host may give the same key: a conflict, never a lost row.
+"""Auto-increment keys are in order, whether the table's counter gives them or the leader's sequence.
 
-SQLite takes the highest key or the counter, whichever is higher, plus one. Reservations of blocks move the counter on
-every host (rule: key blocks).
+The hosts of these tests are never granted a lock, and catch up only when they commit. Rule: keys in order.
 """
 
 from contextlib import nullcontext
@@ -9,8 +8,10 @@ from contextlib import nullcontext
 import pytest
 from django.db import transaction
 
-from raftlog.client.exceptions import UniqueConflict
-from raftlog.state_machine.sqlite.config import can_switch_triggers_off
+from raftlog.client.effects import Effects
+from raftlog.client.exceptions import TransactionConflict
+from raftlog.client.retry import retry_on_conflict
+from tests.backends.sqlite3.test_fast_insert import Leaf, Sort
 from tests.backends.test_transaction import Thing, cluster, things
 
 __all__ = ["cluster"]  # the fixture
@@ -18,99 +19,135 @@ __all__ = ["cluster"]  # the fixture
 RAW = "INSERT INTO thing (name, rank) VALUES (%s, 0)"
 
 
-def names(host):
-    return set(things(host).values_list("name", flat=True))
+def rows(cluster):
+    cluster.assert_equal()
+    return dict(things(cluster.hosts[0]).values_list("pk", "name"))
 
 
-def test_a_single_insert_that_meets_a_used_key_is_run_again_with_the_next_one(cluster):
+def drawn(host, name):
+    """Insert a row as an optimistic transaction does."""
+    with Effects() as effects, transaction.atomic(host.name):
+        effects.outer = None  # another process
+        return things(host).create(name=name).pk
+
+
+def test_every_kind_of_insert_continues_the_same_keys(cluster):
+    inserts = [
+        drawn,
+        lambda host, name: host.run(RAW, name),
+        lambda host, name: things(host).create(name=name),
+        lambda host, name: things(host).bulk_create([Thing(name=name)]),
+    ]
+    for number in range(24):
+        host = cluster.hosts[number % 3]
+        if number % 4 in (0, 3):  # a transaction begins on the newest state, unlike a single statement
+            host.catch_up()
+        inserts[number % 4](host, str(number + 1))
+    assert rows(cluster) == {number: str(number) for number in range(1, 25)}
+
+
+def test_a_single_insert_does_not_reuse_the_key_of_a_row_that_its_host_has_never_seen(cluster):
+    one, two, _ = cluster.hosts
+    things(one).create(name="gone").delete()
+    two.run(RAW, "raw")
+    assert rows(cluster) == {2: "raw"}
+
+
+def test_optimistic_transactions_insert_side_by_side(cluster):
     one, two, three = cluster.hosts
-    for number in range(5):  # no host has applied the last rows of the others
-        for host in (one, two, three):
-            host.run(RAW, f"{host.name}-{number}")
-    cluster.assert_equal()
-    assert len(names(one)) == things(one).count() == 15
+    drawn(one, "first")
+    two.catch_up()
+    with Effects(), transaction.atomic(two.name):
+        assert [each.pk for each in things(two).bulk_create([Thing(name="a"), Thing(name="b")])] == [2, 3]
+        assert drawn(three, "c") == 4
+    assert rows(cluster) == {1: "first", 2: "a", 3: "b", 4: "c"}
 
 
-def test_a_transaction_that_meets_a_used_key_raises_a_unique_conflict_and_can_be_run_again(cluster):
+@pytest.mark.parametrize("ignores", [False, True], ids=["insert", "insert or ignore"])
+@pytest.mark.parametrize("is_applied", [False, True], ids=["behind", "caught up"])
+def test_a_drawn_key_that_the_counter_has_passed_is_a_conflict(cluster, monkeypatch, ignores, is_applied):
+    one, two, _ = cluster.hosts
+    draw_keys = one.draw_keys
+
+    def overtaken(draw):
+        things(two).create(name="same key" if ignores else "higher key", pk=None if ignores else 100)
+        if is_applied:
+            one.catch_up()
+        return draw_keys(draw)
+
+    monkeypatch.setattr(one, "draw_keys", overtaken)
+    with pytest.raises(TransactionConflict, match="has passed key 1"), Effects(), transaction.atomic(one.name):
+        things(one).bulk_create([Thing(name="late")], ignore_conflicts=ignores)
+    assert len(rows(cluster)) == 1
+
+
+@pytest.mark.parametrize("is_overtaken", [False, True])
+def test_a_key_from_a_deposed_leader_commits_only_if_it_is_the_highest(cluster, is_overtaken):
+    one, two, _ = cluster.hosts
+    drawn(one, "first")
+
+    @transaction.atomic(one.name)
+    def work():
+        assert things(one).create(name="old leader's").pk == 2
+        cluster.elect()
+        if is_overtaken:
+            cluster.sequences["thing"] = 2  # another transaction has drawn that key, and was rolled back
+            assert drawn(two, "new leader's") == 3
+
+    with Effects(), pytest.raises(TransactionConflict) if is_overtaken else nullcontext():
+        work()
+    assert rows(cluster) == {1: "first"} | ({3: "new leader's"} if is_overtaken else {2: "old leader's"})
+
+
+def test_a_transaction_with_both_kinds_of_keys_depends_on_the_whole_table(cluster):
     one, two, _ = cluster.hosts
 
-    def both():
-        with transaction.atomic(two.name):
-            two.run(RAW, "second")
-            one.run(RAW, "first")
-
-    with pytest.raises(UniqueConflict, match=r"thing\.id"):
-        both()
-    assert names(two) == {"first"}
-    with transaction.atomic(two.name):
-        two.run(RAW, "second")
-    cluster.assert_equal()
-    assert names(one) == {"first", "second"}
-
-
-def test_the_owner_of_reserved_keys_skips_one_that_a_raw_insert_of_another_host_took(cluster):
-    one, two, _ = cluster.hosts
-    with transaction.atomic(two.name):
-        two.run(RAW, "raw")
-        with transaction.atomic(one.name):
-            reserved = things(one).create(name="never").pk  # the block's entry comes before the raw INSERT's
-            transaction.set_rollback(True, using=one.name)
-    assert things(two).get(name="raw").pk == reserved
-    made = [things(one).create(name=f"made {number}").pk for number in range(3)]
-    cluster.assert_equal()
-    assert len({reserved, *made}) == 4
-
-
-def test_an_atomic_block_that_nobody_runs_again_takes_the_clusters_write_lock_before_it_draws_keys(cluster):
-    """Django's own INSERTs take keys that are reserved for this process, so they need no write lock."""
-    host = cluster.hosts[0]
-    asked = []
-    host.cluster_write_lock = lambda timeout, is_schema_lock=False: asked.append(1) or nullcontext(False)
-    inserts = {
-        "a key of a block": (lambda: things(host).create(name="orm"), 0),
-        "a key by hand": (lambda: host.run("INSERT INTO thing (id, name, rank) VALUES (900, 'x', 0)"), 0),
-        "none": (lambda: host.run(RAW, "raw"), 1),
-        "none, after others": (lambda: (things(host).create(name="first"), host.run(RAW, "then")), 1),
-    }
-    for name, (insert, expected) in inserts.items():
-        asked.clear()
-        with transaction.atomic(host.name):
-            insert()
-        assert len(asked) == expected, name
-    cluster.assert_equal()
-
-
-def test_djangos_keys_are_beyond_those_that_the_transaction_drew_before(cluster):
-    host = cluster.hosts[0]
-    with transaction.atomic(host.name):
-        host.run(RAW, "raw")
-        things(host).create(name="orm")
-        host.run(RAW, "raw again")
-        things(host).create(name="orm again")
-    assert names(host) == {"raw", "orm", "raw again", "orm again"}
-    cluster.assert_equal()
-
-
-def test_bulk_create_that_ignores_conflicts_loses_no_new_row(cluster):
-    one, two, _ = cluster.hosts
-    things(two).create(name="of another host")
-    one.catch_up()
-    with transaction.atomic(one.name):
+    @transaction.atomic(one.name)
+    def work(meanwhile):
+        things(one).create(name="drawn")
         one.run(RAW, "raw")
-        things(one).bulk_create([Thing(name="orm"), Thing(name="orm again")], ignore_conflicts=True)
-    assert names(one) == {"of another host", "raw", "orm", "orm again"}
-    cluster.assert_equal()
+        things(one).create(name="drawn again")
+        meanwhile()
+
+    with Effects(), pytest.raises(TransactionConflict):
+        work(lambda: drawn(two, "other"))
+    with Effects():
+        work(lambda: None)
+    assert rows(cluster) == {4: "other", 5: "drawn", 6: "raw", 7: "drawn again"}
 
 
-@pytest.mark.skipif(not can_switch_triggers_off(), reason="this Python cannot switch triggers off, and refuses them")
-def test_what_a_trigger_did_before_keys_are_reserved_is_not_done_twice(cluster):
-    host = cluster.hosts[0]
-    host.run("CREATE TABLE audit (id integer PRIMARY KEY, rank integer)")
-    host.run("CREATE TRIGGER noted AFTER UPDATE ON thing BEGIN INSERT INTO audit (rank) VALUES (NEW.rank); END")
-    host.run("INSERT INTO thing (id, name, rank) VALUES (1, 'first', 0)")
-    with transaction.atomic(host.name):
-        host.run("UPDATE thing SET rank = 7 WHERE id = 1")
-        things(host).create(name="needs a key")
-        host.run("UPDATE thing SET rank = 8 WHERE id = 1")
-    assert host.run("SELECT rank FROM audit ORDER BY id") == [(7,), (8,)]
-    cluster.assert_equal()
+def test_a_counter_that_is_set_back_restarts_the_leaders_sequence(cluster):
+    host, epochs = cluster.hosts[0], []
+    draw_keys = host.draw_keys
+    host.draw_keys = lambda draw: epochs.append((draw.epoch, draw.counter)) or draw_keys(draw)
+    drawn(host, "a")
+    drawn(host, "b")
+    host.script("DELETE FROM thing; DELETE FROM sqlite_sequence WHERE name = 'thing'")
+    drawn(host, "c")
+    assert epochs == [(1, 0), (1, 1), (len(cluster.entries) - 1, 0)]
+
+
+def test_a_retry_does_not_save_an_instance_over_the_row_that_took_its_key(cluster):
+    one, two, _ = cluster.hosts
+    with one.connection.schema_editor() as editor:
+        editor.create_model(Sort)
+        editor.create_model(Leaf)
+    two.catch_up()
+    sort, rivals = Sort(name="mine"), ["theirs"]
+    sort._state.db = one.name
+    leaf = Leaf()
+    leaf._state.db, leaf.sort = one.name, sort
+
+    @retry_on_conflict
+    @transaction.atomic(one.name)
+    def work():
+        sort.save(using=one.name)
+        leaf.save(using=one.name)
+        if rivals:
+            with Effects() as other:
+                other.outer = None  # another process
+                Sort.objects.using(two.name).create(name=rivals.pop())
+
+    work()
+    assert dict(Sort.objects.using(one.name).values_list("pk", "name")) == {1: "theirs", 2: "mine"}
+    assert Leaf.objects.using(one.name).get().sort.name == "mine"

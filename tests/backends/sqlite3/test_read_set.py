@@ -12,6 +12,7 @@ from django.db import transaction
 
 from raftlog.backends.sqlite3.read_set import _keys_of
 from raftlog.backends.sqlite3.statements import describe
+from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.state_machine.sqlite.schema import Schema
 from raftlog.state_machine.transactions.table_schema import MANY_VALUES
@@ -202,7 +203,7 @@ def test_different_users_are_got_or_created_at_once_and_the_same_one_once(auth):
 
     def at_once(*names):
         """The transactions of all hosts begin before any ends. The first host's commits first."""
-        with ExitStack() as last, ExitStack() as first:
+        with Effects(), ExitStack() as last, ExitStack() as first:
             for stack, host, found, name in zip((first, last), auth, users, names, strict=True):
                 stack.enter_context(transaction.atomic(using=host.name))
                 assert found.get_or_create(username=name)[1]

@@ -29,12 +29,12 @@ class HoldingLog:
     """Takes an entry and does not apply it. `bodies` has the entries, for apply()."""
 
     holds_write_lock = True
-    key_blocks = None
+    timeout = 0.0
 
     def __init__(self):
         self.bodies = []
 
-    def commit(self, write_set, body, applier):
+    def commit(self, write_set, body, applier, lock):
         self.bodies.append(body)
         raise Held
 
@@ -72,7 +72,7 @@ def apply(database, body):
     """Apply the entry at the next index, here and on the replica. Both must give the same verdict."""
     with database.local_transaction.internal():
         database.local_transaction.capture.sink.muted = True
-        apply_result = database.log.commit(None, body, database.local_transaction.applier)
+        apply_result = database.log.commit(None, body, database.local_transaction.applier, None)
         database.local_transaction.capture.sink.muted = False
     database.assert_equal()
     return apply_result.kind
@@ -143,9 +143,9 @@ def test_an_insert_of_nothing_is_certified_by_its_table(database):
         ("INSERT INTO plain SELECT count(*), 0 FROM parent", "INSERT INTO parent (name) VALUES ('n')", CONFLICT),
         ("INSERT INTO plain SELECT count(*), 0 FROM parent", "INSERT INTO worded VALUES ('n', 1)", APPLIED),
         # unique values and keys
-        ("INSERT INTO parent (id, name) VALUES (8, 'x')", "INSERT INTO parent (id, name) VALUES (9, 'x')", UNIQUE),
-        ("INSERT INTO parent (id, name) VALUES (8, 'x')", "INSERT INTO parent (id, name) VALUES (8, 'y')", UNIQUE),
-        ("INSERT INTO parent (id, name) VALUES (8, 'x')", "INSERT INTO parent (id, name) VALUES (9, 'y')", APPLIED),
+        # A key that was not drawn from the leader depends on the table's counter.
+        ("INSERT INTO parent (name) VALUES ('x')", "INSERT INTO parent (id, name) VALUES (9, 'y')", CONFLICT),
+        ("INSERT INTO worded VALUES ('x', 1)", "INSERT INTO worded VALUES ('y', 1)", APPLIED),
         ("INSERT INTO worded VALUES ('x', 1)", "INSERT INTO worded VALUES ('x', 2)", UNIQUE),
         ("INSERT OR IGNORE INTO worded VALUES ('x', 1), ('one', 1)", "INSERT INTO worded VALUES ('z', 1)", CONFLICT),
         # foreign keys, in both directions
@@ -236,12 +236,12 @@ def test_a_row_that_is_not_as_it_was_seen_is_a_conflict_though_no_entry_changed_
 def test_conflicts_are_raised_at_commit_and_change_nothing(database):
     class Verdicts:
         holds_write_lock = True
-        key_blocks = None
+        timeout = 0.0
 
         def __init__(self, apply_result):
             self.apply_result = apply_result
 
-        def commit(self, write_set, body, applier):
+        def commit(self, write_set, body, applier, lock):
             return self.apply_result
 
     from raftlog.state_machine.transactions.certify import ApplyResult
@@ -267,17 +267,17 @@ def test_a_single_statement_is_run_again_until_it_fits(database):
         """Commits another entry before this transaction's, twice."""
 
         holds_write_lock = True
-        key_blocks = None
+        timeout = 0.0
 
         def __init__(self):
             self.left = 2
 
-        def commit(self, write_set, body, applier):
+        def commit(self, write_set, body, applier, lock):
             if self.left:
                 self.left -= 1
                 other = decode_write_set(body)
                 other.steps[0].rows[0][-1] += 100  # another transaction increments the same row
-                database.log.commit(None, encode_write_set(other), applier)
+                database.log.commit(None, encode_write_set(other), applier, None)
             return database.log.commit(write_set, body, applier)
 
     from raftlog.state_machine.transactions.write_set import decode_write_set, encode_write_set

@@ -11,6 +11,7 @@ from django.db import IntegrityError, OperationalError, transaction
 
 from raftlog.backends.sqlite3 import authorizer
 from raftlog.backends.sqlite3.virtual_contents import answers
+from raftlog.client.effects import Effects
 from raftlog.client.exceptions import NotReplicable, TransactionConflict
 from raftlog.fingerprints.digest import Digest, PinnedReader
 from raftlog.snapshots import sqlite as snapshots
@@ -198,8 +199,8 @@ def test_new_rows_of_two_hosts_do_not_conflict(cluster):
     cluster.hosts[0].script(OUTSIDE[0])
     cluster.assert_equal()
     for host in cluster.hosts:  # neither has applied the row of the other
-        with transaction.atomic(host.name):
-            host.run("INSERT INTO note (id, body) VALUES (%s, 'tea')", cluster.hosts.index(host) + 1)
+        with Effects(), transaction.atomic(host.name):
+            host.run("INSERT INTO note (id, body) VALUES (%s, 'tea')", *host.connection.automatic_keys("note", 1))
     check(cluster, ["outside"])
 
 
@@ -274,7 +275,9 @@ def test_an_index_survives_a_pause_of_its_transaction(cluster):
     other.catch_up()
     with transaction.atomic(one.name):
         add(one)
-        one.connection.local_transaction.pause(lambda: [other.run("INSERT INTO seen VALUES (1, 2)"), one.catch_up()])
+        one.connection.local_transaction.pausing.pause()
+        other.run("INSERT INTO seen VALUES (1, 2)")
+        one.catch_up()
         assert one.run("SELECT rowid FROM outside WHERE outside MATCH 'tea'") == [(1,)]
     check(cluster, ["outside"])
 
@@ -284,7 +287,7 @@ def test_a_savepoint_of_before_a_pause_lets_no_trigger_fire_twice(indexed):
     with transaction.atomic(one.name):
         add(one)
         with transaction.atomic(one.name):
-            one.connection.local_transaction.pause(lambda: None)
+            one.connection.local_transaction.pausing.pause()
             transaction.set_rollback(True, using=one.name)
         add(one)
         assert found(one) == [1, 2]

@@ -1,4 +1,4 @@
-"""The host's write lock: threads and processes write one after the other, and none keeps the lock for ever.
+"""The host's write lock: threads and processes write one after the other.
 
 Rule: host's write lock.
 """
@@ -17,16 +17,10 @@ from django.db import transaction
 
 from raftlog.backends.sqlite3 import write_lock
 from raftlog.backends.sqlite3.write_lock import Watchdog, WriteLock
-from raftlog.backends.transaction import State
-from raftlog.client.exceptions import TransactionTooLarge, WriteLockTimeout
-from raftlog.runtime import clock
+from raftlog.client.exceptions import DatabaseLocked, TransactionTooLarge
 from tests.waiting import wait_until
 
 ALIAS = "replicated"
-ENDLESS = (
-    "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 100000000) "
-    "INSERT INTO plain SELECT max(i), 0 FROM n"
-)
 
 
 def in_threads(count, work):
@@ -154,20 +148,17 @@ def test_the_state_machine_goes_before_writers_that_wait(tmp_path):
     apply.close()
 
 
-@needs_proc
-@pytest.mark.parametrize(("is_ahead", "waits_for"), [(False, "write-lock-queue"), (True, "write-lock")])
-def test_the_holder_of_the_clusters_write_lock_goes_before_the_queue(tmp_path, is_ahead, waits_for):
+def test_the_holder_of_the_clusters_write_lock_goes_before_the_queue_and_a_wait_can_time_out(tmp_path):
     """The writers in the queue would wait for this holder at their commits anyway."""
-    path = tmp_path / "db.sqlite3"
-    first, other = (WriteLock(str(path), in_memory=False) for _ in range(2))
-    first.take()
-    thread = threading.Thread(target=other.take, kwargs={"ahead": is_ahead}, daemon=True)
-    thread.start()
-    wait_until(lambda: is_blocked(os.getpid(), f"{path}-{waits_for}"))
-    first.close()
-    thread.join(30)
-    assert other.held
-    other.close()
+    queued, holder, late = (WriteLock(str(tmp_path / "db.sqlite3"), in_memory=False) for _ in range(3))
+    queued._queue.take()
+    assert holder.take(0.0, ahead=True)
+    queued.close()
+    assert not late.take(0.01)
+    assert not queued.take(0.01)  # `late` has left the queue
+    holder.close()
+    assert late.take(0.0)
+    late.close()
 
 
 @needs_proc
@@ -245,40 +236,18 @@ def test_the_write_lock_of_a_connection_that_nobody_closed_is_given_back(make_da
     assert database.run("SELECT a FROM plain") == [(2,)]
 
 
-def test_a_transaction_that_keeps_its_write_lock_too_long_is_rolled_back(make_database):
-    database = make_database(write_lock_timeout=0.05)
-    before = database.entries
-    with pytest.raises(WriteLockTimeout, match=r"0\.05 s"), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
-        database.run("INSERT INTO plain VALUES (1, 1)")
-        wait_until(lambda: database.local_transaction.state is State.DEAD)
-        other = database.connection.copy()
-        with other.cursor() as cursor:
-            cursor.execute("INSERT INTO plain VALUES (2, 2)")
-        other.close()
-        for sql in ("SELECT 1", "INSERT INTO plain VALUES (3, 3)"):
-            with pytest.raises(WriteLockTimeout):
-                database.run(sql)
+@pytest.mark.parametrize("name", ["db.sqlite3", "file:locked?mode=memory&cache=shared"])
+def test_in_a_test_database_a_writer_waits_for_the_timeout_and_can_go_on_afterwards(make_database, name):
+    database = make_database(name, timeout=0.01)
+    other = database.connection.copy()
+    with other.cursor() as cursor, transaction.atomic(ALIAS):
+        cursor.execute("BEGIN IMMEDIATE")
+        with pytest.raises(DatabaseLocked, match=r"^database is locked: .* waits for 0\.01 s"):
+            database.run("INSERT INTO plain VALUES (1, 1)")
+        cursor.execute("COMMIT")
+        database.run("INSERT INTO plain VALUES (2, 2)")
+    other.close()
     assert database.run("SELECT a FROM plain") == [(2,)]
-    assert database.entries == before + 1
-    with pytest.raises(WriteLockTimeout), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
-        database.run("INSERT INTO plain VALUES (4, 4)")
-        wait_until(lambda: database.local_transaction.state is State.DEAD)
-    database.local_transaction.write_lock_timeout = None
-    database.run("INSERT INTO plain VALUES (5, 5)")
-    assert database.run("SELECT a FROM plain ORDER BY a") == [(2,), (5,)]
-    database.assert_equal()
-
-
-def test_a_statement_that_runs_too_long_is_interrupted(make_database):
-    database = make_database(write_lock_timeout=0.05)
-    with pytest.raises(WriteLockTimeout), transaction.atomic(ALIAS):
-        database.run(ENDLESS)
-    with pytest.raises(WriteLockTimeout):
-        database.run(ENDLESS)
-    database.local_transaction.write_lock_timeout = None
-    database.run("INSERT INTO plain VALUES (5, 5)")
-    assert database.run("SELECT a FROM plain") == [(5,)]
-    database.assert_equal()
 
 
 def test_a_transaction_beyond_the_limit_says_what_fits(make_database):
@@ -304,12 +273,3 @@ def test_who_may_not_write_the_database_is_told_so(tmp_path, monkeypatch):
     monkeypatch.setattr(write_lock, "open_beside", refused)
     with pytest.raises(sqlite3.OperationalError, match=r"readonly database: .*db-write-lock-queue.*chmod g\+w"):
         write_lock.WriteLock(f"{tmp_path}/db", in_memory=False).take()
-
-
-def test_a_transaction_of_short_statements_is_ended_too(make_database):
-    """An interrupt reaches none of them: each ends before SQLite looks for one."""
-    database = make_database(write_lock_timeout=0.05)
-    until = clock.monotonic() + 8  # seconds, far beyond the limit
-    with pytest.raises(WriteLockTimeout), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
-        while clock.monotonic() < until:
-            database.run("UPDATE worded SET n = n + 1")

@@ -30,7 +30,7 @@ def test_staged_marks_answer_as_those_written_at_once(monkeypatch, room):
         for _ in range(source.randrange(1, 6)):
             index += 1
             name, written = source.choice("abc"), dict.fromkeys(source.sample(range(50), 3), index)
-            saved, table = versions.savepoint(), TableVersions(index, 0, 0, index, bytes(16))
+            saved, table = versions.savepoint(), TableVersions(index, 0, 0, bytes(16), 1, index)
             versions.set_table(name, table)
             versions.open().buckets |= written
             if source.random() < 0.2:

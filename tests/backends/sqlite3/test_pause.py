@@ -1,0 +1,125 @@
+"""A slow optimistic transaction gives its host's write lock back. One with the cluster's write lock keeps it.
+
+Rule: host's write lock.
+"""
+
+import pytest
+from django.db import transaction
+
+from raftlog.backends.transaction import State
+from raftlog.client.effects import Effects
+from raftlog.client.exceptions import TransactionConflict
+from raftlog.runtime import clock
+from raftlog.state_machine.sqlite.config import can_switch_triggers_off
+from tests.backends.test_transaction import cluster, things
+from tests.waiting import wait_until
+
+__all__ = ["cluster"]  # the fixture
+
+COUNT = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < %s) SELECT max(i), 0 FROM n"
+
+
+@pytest.fixture
+def short_limit(monkeypatch):
+    monkeypatch.setattr("raftlog.backends.sqlite3.pause.HOLD_LIMIT", 0.01)
+
+
+def be_paused(host):
+    wait_until(lambda: host.connection.local_transaction.state is State.PAUSED)
+
+
+def elsewhere(host, sql):
+    with Effects() as effects:
+        effects.outer = None  # another process
+        host.run(sql)
+
+
+@pytest.mark.usefixtures("short_limit")
+@pytest.mark.parametrize("goes_on", [False, True])
+def test_a_paused_transaction_lets_its_host_apply_and_keeps_its_changes_and_savepoints(cluster, goes_on):
+    one, two, _ = cluster.hosts
+    with Effects(), transaction.atomic(one.name):
+        things(one).create(name="kept")
+        savepoint = transaction.savepoint(one.name)
+        things(one).create(name="undone" if goes_on else "also kept")
+        be_paused(one)
+        elsewhere(two, "INSERT INTO plain VALUES (1, 1)")
+        one.catch_up()
+        if goes_on:
+            assert things(one).count() == 2
+            assert one.connection.local_transaction.cluster.is_settled  # it is not paused again
+            transaction.savepoint_rollback(savepoint, one.name)
+    cluster.assert_equal()
+    assert things(two).count() == 2 - goes_on
+
+
+@pytest.mark.usefixtures("short_limit")
+@pytest.mark.parametrize(
+    ("mine", "meanwhile"),
+    [
+        ("UPDATE worded SET n = 2", "UPDATE worded SET n = 70"),
+        ("INSERT INTO worded VALUES ('new', 1)", "INSERT INTO worded VALUES ('new', 2)"),
+        ("INSERT INTO parent (name) VALUES ('mine')", "INSERT INTO parent (id, name) VALUES (9, 'higher')"),
+        ("INSERT INTO plain VALUES (1, 1)", "ALTER TABLE plain ADD COLUMN c"),
+    ],
+)
+def test_a_conflict_during_a_pause_is_raised_and_noted(cluster, mine, meanwhile):
+    """RetryConflictsMiddleware needs the note where a view turns the exception into an error response."""
+    one, two, _ = cluster.hosts
+    one.run("INSERT INTO worded VALUES ('a', 1)")
+    two.catch_up()
+    with Effects() as effects, pytest.raises(TransactionConflict), transaction.atomic(one.name):  # noqa: PT012
+        one.run(mine)
+        be_paused(one)
+        elsewhere(two, meanwhile)
+        one.catch_up()
+        one.run("SELECT 1")
+        pytest.fail("the statement has run")
+    assert effects.has_conflicted
+    cluster.assert_equal()
+
+
+@pytest.mark.usefixtures("short_limit")
+@pytest.mark.skipif(not can_switch_triggers_off(), reason="this Python cannot switch triggers off, and refuses them")
+def test_what_a_trigger_did_before_a_pause_is_not_done_twice(cluster):
+    host = cluster.hosts[0]
+    host.run("CREATE TRIGGER noted AFTER INSERT ON worded BEGIN INSERT INTO plain VALUES (NEW.n, 0); END")
+    with Effects(), transaction.atomic(host.name):
+        host.run("INSERT INTO worded VALUES ('a', 7)")
+        be_paused(host)
+        host.run("INSERT INTO worded VALUES ('b', 8)")
+    assert host.run("SELECT a FROM plain ORDER BY a") == [(7,), (8,)]
+    cluster.assert_equal()
+
+
+@pytest.mark.usefixtures("short_limit")
+def test_a_transaction_of_many_short_statements_takes_the_clusters_write_lock(cluster):
+    host = cluster.hosts[0]
+    with Effects(), transaction.atomic(host.name):
+        gives_up_at = clock.monotonic() + 60
+        while not host.connection.local_transaction.cluster.is_settled:
+            assert clock.monotonic() < gives_up_at
+            host.run("INSERT INTO plain VALUES (1, 1)")
+    cluster.assert_equal()
+
+
+@pytest.mark.usefixtures("short_limit")
+def test_a_long_statement_is_interrupted_only_without_the_clusters_write_lock(cluster, monkeypatch):
+    """SQLite interrupts every statement, even ROLLBACK, until the last open statement has ended."""
+    host = cluster.hosts[0]
+    host.run("INSERT INTO worded VALUES ('a', 1), ('b', 2), ('c', 3)")
+    monkeypatch.setattr("raftlog.backends.sqlite3.hold_limit.INTERRUPT_AFTER", 0.0)
+    raw, local = host.connection.connection, host.connection.local_transaction
+    interrupted = pytest.raises(TransactionConflict, match="long statement")
+    with Effects(), interrupted, transaction.atomic(host.name), local.lock:  # the lock keeps a pause from coming first
+        host.run("INSERT INTO plain VALUES (1, 1)")
+        with local.internal():
+            result = raw.cursor()
+            result.run("SELECT word FROM worded", ())
+            assert result.fetchone()
+            local.cursor.execute(COUNT % 10**12)
+    with pytest.raises(TransactionConflict):
+        result.fetchall()
+    host.run(f"INSERT INTO plain {COUNT}", 1_000_000)  # the backend runs it again, with the lock
+    assert host.run("SELECT a FROM plain") == [(1_000_000,)]
+    cluster.assert_equal()

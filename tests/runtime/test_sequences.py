@@ -1,0 +1,26 @@
+"""The leader's sequences."""
+
+from raftlog.runtime.ports import Draw
+from tests.runtime.cluster import Cluster
+
+
+def test_all_nodes_draw_consecutive_keys_above_the_counter_until_it_is_set_back_or_the_leader_changes():
+    with Cluster(3) as cluster:
+        leader = cluster.leader()
+        term = cluster.raft(leader).current_term
+
+        def draw(node_id, count=1, counter=0, epoch=0, table="thing"):
+            return cluster.servers[node_id].draw_keys(Draw(table, count, counter, epoch), 20.0)
+
+        assert [draw(node_id, 2) for node_id in cluster.ids] == [(1, term), (3, term), (5, term)]
+        assert draw("a", table="other").first == 1
+        assert draw("b", counter=100).first == 101
+        assert draw("c", epoch=9).first == 1
+        assert draw("a", counter=100).first == 2  # its counter is from before the reset
+        other = cluster.followers()[0]
+        cluster.isolate(leader)
+        keys = draw(other, counter=1, epoch=9)
+        assert keys.first == 2
+        assert keys.term > term
+        cluster.wait(lambda: leader not in cluster.leaders(), "the old leader steps down")
+        assert cluster.servers[leader].draw_keys(Draw("thing", 1, 0, 0), 0.05) is None
