@@ -243,10 +243,6 @@ def check_options(settings: Settings) -> Iterator[CheckMessage]:
         if pragmas.refusal(name, value) or value not in CONNECTION_DEFAULTS.get(name, [value]):
             message = f"DATABASES[{alias!r}]['OPTIONS']['init_command'] sets PRAGMA {name} to {value}."
             yield error("E016", message, "Remove that statement, because replication depends on this setting.")
-    if options.get("transaction_mode"):
-        message = f"DATABASES[{alias!r}]['OPTIONS']['transaction_mode'] has no effect."
-        hint = "Remove the option. Transactions always begin deferred and take the write lock at their first write."
-        yield warning("W005", message, hint)
     if sqlite3.sqlite_version_info < OLDEST_SQLITE:
         needed = ".".join(map(str, OLDEST_SQLITE))
         message = f"This Python uses SQLite {sqlite3.sqlite_version}, but raftlog requires {needed} or newer."
@@ -349,6 +345,8 @@ def check_middleware(settings: Settings) -> Iterator[CheckMessage]:
         return
     if RETRY_CONFLICTS in middleware:
         message = f"{RETRY_CONFLICTS} is not first in MIDDLEWARE, so the middleware before it is not retried."
+    elif connections[settings.database].vendor == "sqlite":
+        return  # its transactions then take the write lock
     else:
         message = f"MIDDLEWARE lacks {RETRY_CONFLICTS}, so conflicting requests fail instead of being retried."
     yield warning("W006", message, f"Put {RETRY_CONFLICTS!r} first in MIDDLEWARE.")

@@ -117,7 +117,7 @@ class BaseTransaction(ABC):
         if self.applies or self.log.holds_write_lock or self.freshness.is_recent():
             return
         starts_work = self.freshness.starts_work
-        if (held := self.cluster.held) and not held.loss:  # it was granted once this host had applied everything
+        if (held := self.cluster.held) and held.is_fresh and not held.loss:
             self.freshness.confirmed(clock.monotonic())
         else:
             try:

@@ -61,6 +61,8 @@ class HeldWriteLock:
         self._renewed_at = 0.0
         # Why the lock was lost, or "". Once set, it stays.
         self.loss = ""
+        # Whether the grant counts as a confirmed read. A leader that has been deposed unawares can still grant a lock.
+        self.is_fresh = False
         # Whether the holder has proposed the entry that ends the lock, and whether the lock is over.
         self._is_used = self.is_released = False
 
@@ -168,6 +170,7 @@ class ClusterWriteLocks:
                 session.forget(sequence)
             try:
                 answer = held.ask(max(gives_up_at - clock.monotonic(), 0.0))
+                held.is_fresh = answer.is_fresh
                 if answer.status is ClaimStatus.LOCKED:
                     raise locked(answer.reason, timeout)
                 if answer.status is not ClaimStatus.HELD:

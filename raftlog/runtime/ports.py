@@ -75,6 +75,8 @@ class ClaimAnswer(msgspec.Struct, array_like=True, frozen=True):
     status: ClaimStatus
     index: int = 0
     reason: str = ""
+    # Whether the leader had its lease, so that this host has applied everything that was committed before the claim.
+    is_fresh: bool = False
 
 
 class ClaimsReport(Message, frozen=True, tag="lc"):
@@ -91,6 +93,7 @@ class WriteLockHolder(Message, frozen=True, tag="lh"):
     index: int
     description: str
     sent_at: float
+    has_lease: bool
 
 
 # The leader's sequences (sequences.py)

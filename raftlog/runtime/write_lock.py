@@ -18,6 +18,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from raftlog.consensus.leases import has_lease
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
 from raftlog.runtime.deferred import DeferredCalls
@@ -55,6 +56,7 @@ class _Claimed:
     # The description of another holder, if the leader has named one.
     blocker: str = ""
     is_lost: bool = False
+    is_fresh: bool = False  # see ClaimAnswer
 
 
 class WriteLocks:
@@ -151,8 +153,9 @@ class WriteLocks:
         key, index, description = b"", 0, ""
         if self._to_answer and (holder := self._queue.holder) is not None:
             key, index, description = holder.claim.key, holder.index, holder.describe(now)
+        is_leased = bool(key) and has_lease(raft, now)
         answers = [
-            WriteLockHolder(raft.current_term, raft.node_id, node_id, key, index, description, sent_at)
+            WriteLockHolder(raft.current_term, raft.node_id, node_id, key, index, description, sent_at, is_leased)
             for node_id, sent_at in self._reported_at.items()
             if node_id in self._to_answer
         ]
@@ -169,7 +172,7 @@ class WriteLocks:
             if key == holder.key:
                 if not claimed.index and not claimed.claim.granted_at:
                     claimed.deadline = max(claimed.locked_at, now + claimed.patience)
-                claimed.index, claimed.blocker = holder.index, ""
+                claimed.index, claimed.blocker, claimed.is_fresh = holder.index, "", holder.has_lease
                 claimed.confirmed_at = max(claimed.confirmed_at, holder.sent_at)
             elif holder.sent_at < claimed.since:
                 continue
@@ -206,7 +209,7 @@ class WriteLocks:
             raft.log, raft.last_applied, claimed.index
         )
         if (granted_at or is_visible) and now < claimed.confirmed_at + CONFIRMED_FOR:
-            return ClaimAnswer(ClaimStatus.HELD, granted_at or claimed.index)
+            return ClaimAnswer(ClaimStatus.HELD, granted_at or claimed.index, is_fresh=claimed.is_fresh)
         if claimed.blocker and claimed.locked_at <= now:
             return ClaimAnswer(ClaimStatus.LOCKED, reason=claimed.blocker)
         if claimed.deadline > now:

@@ -59,7 +59,7 @@ def test_an_engine_of_ours_belongs_to_the_replicated_alias(options, monkeypatch)
         ({"isolation": "chaos"}, ["E016"]),
         ({"init_command": "PRAGMA synchronous=NORMAL; pragma journal_mode = delete"}, ["E016"]),
         ({"init_command": "PRAGMA main.foreign_keys=OFF"}, ["E016"]),
-        ({"transaction_mode": "IMMEDIATE"}, ["W005"]),
+        ({"transaction_mode": "IMMEDIATE"}, []),
     ],
 )
 def test_an_option_that_raftlog_cannot_use_is_reported(options, given, expected):
@@ -73,10 +73,17 @@ def test_an_old_sqlite_is_an_error(options, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("middleware", "words"),
-    [([], ""), ([RETRY, "other"], ""), (["other"], "lacks"), (["other", RETRY], "not first")],
+    ("middleware", "vendor", "words"),
+    [
+        ([], "postgresql", ""),
+        ([RETRY, "other"], "postgresql", ""),
+        (["other"], "postgresql", "lacks"),
+        (["other"], "sqlite", ""),
+        (["other", RETRY], "sqlite", "not first"),
+    ],
 )
-def test_retry_conflicts_must_be_the_first_middleware(options, middleware, words):
+def test_retry_conflicts_must_be_the_first_middleware(options, monkeypatch, middleware, vendor, words):
+    monkeypatch.setattr(connections["default"], "vendor", vendor)
     with override_settings(MIDDLEWARE=middleware):
         messages = checks.check_middleware(None)
     assert ids(messages) == (["W006"] if words else [])

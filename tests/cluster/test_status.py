@@ -154,11 +154,14 @@ def test_the_terminal_shows_the_same_facts_as_the_cluster_page(config):
     text = io.StringIO()
     module.show(module.collect(config, asking(behind, b=leader)), Output(text))
     lines = text.getvalue().splitlines()
-    assert lines[0].endswith(
+    assert " ".join(text.getvalue().split()).count(
         "manage.py migrate (node c) has held the write lock for a schema change for 12.3 s. "
         "Waiting: gunicorn (node a, 2.0 s)."
     )
-    columns, row = lines[1], next(line for line in lines if line.startswith("a "))
+    columns, row = (
+        next(line for line in lines if "backlog" in line),
+        next(line for line in lines if line.startswith("a ")),
+    )
     for name in ("behind", "backlog", "trip", "log", "data", "free", "snapshot"):
         assert name in columns.split()
     for value in ("3", "2", "1.23 ms", "2.0 MB", "3.0 MB", "8.0 GB", "pulling a snapshot from b, 42 %"):

@@ -194,6 +194,15 @@ def test_a_holder_keeps_its_lock_through_a_change_of_leader_and_a_waiter_gets_it
         assert waiting.result().granted_at >= outcome.index
 
 
+def test_a_grant_counts_as_a_confirmed_read_only_if_the_leader_has_its_lease(monkeypatch):
+    with Cluster(3) as cluster:
+        follower = cluster.followers()[0]
+        for number, is_leased in enumerate((True, False)):
+            monkeypatch.setattr("raftlog.runtime.write_lock.has_lease", lambda raft, now, answer=is_leased: answer)
+            assert ask(cluster, follower, claim(MINE, number, timeout=20.0)).is_fresh == is_leased
+            cluster.servers[follower].release_write_lock(claim(MINE, number).key)
+
+
 def test_a_holder_that_is_cut_off_loses_its_lock_and_is_told(monkeypatch):
     monkeypatch.setattr("raftlog.runtime.write_lock_queue.LEASE", 0.5)
     monkeypatch.setattr("raftlog.runtime.write_lock.CONFIRMED_FOR", 0.4)

@@ -69,7 +69,7 @@ class OneNode:
             raise NodeUnavailable("the node is not there")
         if not claim.granted_at:
             self.write_locks.append((claim.key, claim.is_schema_lock))
-        return ClaimAnswer(ClaimStatus.HELD, 1)
+        return ClaimAnswer(ClaimStatus.HELD, 1, is_fresh=True)
 
     def draw_keys(self, draw, timeout):
         with self._drawing:

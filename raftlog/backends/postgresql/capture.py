@@ -70,7 +70,7 @@ class Capture:
         self._notes: dict[int, Note] = {}  # by number
         self._old_schemas: dict[tuple[int, int], Table] = {}  # by (number of the last schema statement, OID)
         self.has_statements = False  # a schema statement was noted
-        self.has_set_keys = False  # an auto-increment counter was set, so reserved keys may already be in use
+        self.has_set_keys = False  # an auto-increment counter was set, which the node cannot see yet
 
     def _on_notice(self, diagnostic: Diagnostic) -> None:
         if diagnostic.sqlstate != CAPTURED:

@@ -136,7 +136,7 @@ def make_wrapper(alias: str, engine: str, path: Path) -> BaseDatabaseWrapper:
     settings = connections.settings[alias]
     options = settings["OPTIONS"] if settings["ENGINE"] in (STOCK, REPLICATED) else {}
     if engine == STOCK:
-        options = {key: value for key, value in options.items() if key not in ("isolation", "write_lock_timeout")}
+        options = {key: value for key, value in options.items() if key != "isolation"}
     made = {**settings, "ENGINE": engine, "NAME": str(path), "OPTIONS": options}
     wrapper: BaseDatabaseWrapper = load_backend(engine).DatabaseWrapper(made, alias)
     return wrapper

@@ -278,7 +278,7 @@ def test_a_single_statement_is_run_again_until_it_fits(database):
                 other = decode_write_set(body)
                 other.steps[0].rows[0][-1] += 100  # another transaction increments the same row
                 database.log.commit(None, encode_write_set(other), applier, None)
-            return database.log.commit(write_set, body, applier)
+            return database.log.commit(write_set, body, applier, lock)
 
     from raftlog.state_machine.transactions.write_set import decode_write_set, encode_write_set
 
