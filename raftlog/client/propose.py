@@ -31,6 +31,7 @@ from raftlog.state_machine.commands.context import is_applying
 from raftlog.state_machine.commands.idempotency_key import IdempotencyName, next_key
 from raftlog.state_machine.commands.registry import CommandFunction
 from raftlog.state_machine.failures import SESSION_EXPIRED, decode_failure, proposal_failure, refusal_of
+from raftlog.state_machine.metadata.sessions import SESSION_TTL
 from raftlog.state_machine.questions import is_inside_transaction
 
 MAX_TIMEOUT: Final = 86_400  # seconds
@@ -129,6 +130,15 @@ def proposing_to(proposer: Proposer, inline: InlineProposer | None = None) -> It
 def inline_proposer() -> InlineProposer | None:
     """For tests: return the proposer that applies entries inline, if any."""
     return _process.inline
+
+
+def lasting_session() -> ClientSession:
+    """Like current_session(), but replace one that may have expired. An entry of that would waste its write lock."""
+    session = _process.current()
+    with _process.lock:
+        if _process.session is session and clock.monotonic() - session.used_at > SESSION_TTL / 2e6:
+            session = _process.session = ClientSession(session.proposer)
+    return session
 
 
 def _has_expired(session: ClientSession, outcome: Outcome) -> bool:

@@ -71,9 +71,11 @@ def retry_on_conflict(function: Callable[Parameters, Result]) -> Callable[Parame
                     return function(*args, **kwargs)
                 except TransactionConflict:
                     note_conflict(function)
-                    if effects.count or attempt == ATTEMPTS:
+                    if effects.count:
                         raise
-            forget_keys(effects.inserted)
+                    forget_keys(effects.inserted)
+                    if attempt == ATTEMPTS:
+                        raise
             pause(attempt)
         raise AssertionError("the last attempt neither returned nor raised: this is a bug in raftlog")
 

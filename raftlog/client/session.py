@@ -80,6 +80,7 @@ class ClientSession:
         self._opening = threading.Lock()
         # Whether the entry that opens the session has been applied. Set once, by open().
         self.is_open = False
+        self.used_at = clock.monotonic()  # when it last proposed
 
     def wait(self, answer: Answer[Result], sequence: int, timeout: float, *, is_patient: bool) -> Result | None:
         """Wait for the answer to one of this session's proposals. Return None on timeout.
@@ -144,7 +145,7 @@ class ClientSession:
         with self._lock:
             sequence = reserved or self._take_sequence()
             pending = self._waiting[sequence] = Pending(self, sequence)
-            below = self._acknowledged_below()
+            below, self.used_at = self._acknowledged_below(), clock.monotonic()
         try:
             self.proposer.propose([client_payload(kind, self.session_id, sequence, below, body)], timeout, self._done)
         except BaseException:

@@ -27,6 +27,7 @@ RENEWED_EVERY: Final = 0.5  # seconds
 TRUSTED_FOR: Final = 1.0  # seconds after a renewal until a statement must wait for the next one
 MAX_ASKED: Final = 48  # concurrent lock requests per process; further threads wait here
 RETRY_INTERVAL: Final = 0.05  # seconds between attempts to reach a node that is restarting
+SQLITE_TIMEOUT: Final = "OPTIONS['timeout']"
 
 Result = TypeVar("Result")
 
@@ -159,10 +160,11 @@ class ClusterWriteLocks:
     def take(self, user: object, timeout: float, patience: float, **kind: bool) -> HeldWriteLock:
         """See TransactionLog.take_write_lock()."""
         gives_up_at = clock.monotonic() + timeout
+        setting = "RAFTLOG['PROPOSAL_TIMEOUT']" if kind["yields"] else SQLITE_TIMEOUT
         if not self._asking.acquire(timeout=timeout):
-            raise locked(f"{MAX_ASKED} threads of this process are waiting for the write lock", timeout)
+            raise locked(f"{MAX_ASKED} threads of this process are waiting for the write lock", timeout, setting)
         try:
-            session = propose.current_session()
+            session = propose.lasting_session()
             sequence = session.reserve()
             claim = Claim(proposal_key(session.session_id, sequence), self._program, timeout, patience, **kind)
             held = HeldWriteLock(session, sequence, claim)
@@ -172,7 +174,7 @@ class ClusterWriteLocks:
                 answer = held.ask(max(gives_up_at - clock.monotonic(), 0.0))
                 held.is_fresh = answer.is_fresh
                 if answer.status is ClaimStatus.LOCKED:
-                    raise locked(answer.reason, timeout)
+                    raise locked(answer.reason, timeout, setting)
                 if answer.status is not ClaimStatus.HELD:
                     raise NotProposed(f"there is no write lock: {answer.reason}; see `manage.py raft status`")
             except BaseException:
@@ -217,8 +219,8 @@ class ClusterWriteLocks:
                     write_lock.renew()
 
 
-def locked(reason: str, timeout: float) -> DatabaseLocked:
+def locked(reason: str, timeout: float, setting: str = SQLITE_TIMEOUT) -> DatabaseLocked:
     return DatabaseLocked(
         f"database is locked: {reason}, and this connection waits for {timeout:g} s. Shorten that transaction, or "
-        "raise OPTIONS['timeout']"
+        f"raise {setting}"
     )

@@ -209,8 +209,7 @@ class ConsensusState(LogWriter):
     def release_write_lock(self, key: bytes) -> None:
         """Monitor: takes it."""
         with self.monitor:
-            self.write_locks.release(key)
-            deferred = self.settle(self.monitor.monotonic())
+            deferred = self.write_locks.release(key) + self.settle(self.monitor.monotonic())
         run(deferred)
 
     def draw_keys(self, draw: ports.Draw, timeout: float, done: DrawDone) -> None:

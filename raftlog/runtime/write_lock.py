@@ -12,7 +12,7 @@ Monitor: held, in every method. Methods return the calls to run outside the moni
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 from typing import Final
 
@@ -28,6 +28,7 @@ from raftlog.runtime.write_lock_queue import LEASE, WriteLockQueue
 
 REPORT_INTERVAL: Final = 0.25  # seconds
 CONFIRMED_FOR: Final = LEASE / 2  # seconds for which the leader's answer is enough for a renewal
+RELEASED: Final = ClaimAnswer(ClaimStatus.LOST, reason="it was released")
 STOPPING: Final = ClaimAnswer(ClaimStatus.STOPPING)
 
 ClaimDone = Callable[[ClaimAnswer], None]
@@ -42,8 +43,8 @@ class _Claimed:
     is_busy: Callable[[], bool]
     # When the claim was made or granted. Answers to earlier reports say nothing about it.
     since: float
-    # Receives the answer, or None if the caller has it and holds the lock.
-    done: ClaimDone | None = None
+    # These wait for an answer. There are none while the caller holds the lock and no renewal is under way.
+    waiting: list[ClaimDone] = field(default_factory=list)
     # When the caller stops waiting for another holder, and how long it waits for anything else.
     locked_at: float = inf
     patience: float = 0.0
@@ -82,7 +83,7 @@ class WriteLocks:
     @property
     def is_waiting(self) -> bool:
         """Whether a caller waits for entries to be applied."""
-        return any(each.index and each.done for each in self.claims.values())
+        return any(each.index and each.waiting for each in self.claims.values())
 
     # From callers
 
@@ -94,19 +95,24 @@ class WriteLocks:
         if claimed is None:
             claimed = self.claims[claim.key] = _Claimed(claim, is_busy, now)
             self.report_at = -inf
-        claimed.done, claimed.is_busy, claimed.patience = done, is_busy, claim.patience
+        claimed.waiting.append(done)
+        claimed.is_busy, claimed.patience = is_busy, claim.patience
         claimed.locked_at, claimed.deadline = now + claim.timeout, now + claim.patience
         return []
 
-    def release(self, key: bytes) -> None:
-        if self.claims.pop(key, None) is not None:
-            self.report_at = -inf
+    def release(self, key: bytes, answer: ClaimAnswer = RELEASED) -> DeferredCalls:
+        """End a claim. Those who still wait for it get `answer`."""
+        claimed = self.claims.pop(key, None)
+        if claimed is None:
+            return []
+        self.report_at = -inf
+        return [(done, answer) for done in claimed.waiting]
 
     def applied(self, outcomes: Iterable[Outcome]) -> None:
         """Forget the claims whose entries have been applied. The leader ended their locks when it appended those."""
         for outcome in outcomes:
             claimed = self.claims.get(outcome.key)
-            if claimed is not None and claimed.done is None:
+            if claimed is not None and not claimed.waiting:
                 del self.claims[outcome.key]
 
     def leadership_changed(self, now: float) -> None:
@@ -187,14 +193,14 @@ class WriteLocks:
         """Answer the callers whose wait is over, and end the locks that nobody renews."""
         ready: DeferredCalls = []
         for key, claimed in list(self.claims.items()):
-            if claimed.done is None:
+            if not claimed.waiting:
                 if claimed.deadline <= now and claimed.is_busy():
                     claimed.deadline = now + LEASE
                 if claimed.deadline <= now or claimed.is_lost:
                     self.release(key)
             elif (answer := self._answer_for(claimed, now)) is not None:
-                ready.append((claimed.done, answer))
-                claimed.done, claimed.deadline = None, now + LEASE
+                ready += [(done, answer) for done in claimed.waiting]
+                claimed.waiting, claimed.deadline = [], now + LEASE
                 if answer.status is not ClaimStatus.HELD:
                     self.release(key)
                 elif not claimed.claim.granted_at:
@@ -223,7 +229,7 @@ class WriteLocks:
         """When a report or take_ready() is due. A report after a change is sent without a timer."""
         deadline = self.report_at if self._raft.leader_id and self.report_at > -inf else inf
         for each in self.claims.values():
-            deadline = min(deadline, each.deadline, each.locked_at if each.blocker and each.done else inf)
+            deadline = min(deadline, each.deadline, each.locked_at if each.blocker and each.waiting else inf)
         return deadline
 
     def stop(self, refusal: ClaimAnswer = STOPPING, *, holders_too: bool = True) -> DeferredCalls:
@@ -232,6 +238,5 @@ class WriteLocks:
         ended: DeferredCalls = []
         for key, claimed in list(self.claims.items()):
             if holders_too or not claimed.claim.granted_at:
-                self.release(key)
-                ended += [(claimed.done, refusal)] if claimed.done else []
+                ended += self.release(key, refusal)
         return ended

@@ -10,11 +10,13 @@ import threading
 import pytest
 from django.db import connections, transaction
 
+from raftlog.client import propose
 from raftlog.client import write_lock as cluster_write_locks
 from raftlog.client.exceptions import TransactionNotProposed, WriteLockLost
 from raftlog.client.node_log import log_for
 from raftlog.consensus.entries import KEY, TRANSACTION, client_header
 from raftlog.runtime.ports import ClaimAnswer, ClaimStatus
+from raftlog.state_machine.metadata.sessions import SESSION_TTL
 from tests.client.one_node import one_node, sqlite_settings
 from tests.waiting import wait_until
 
@@ -75,6 +77,14 @@ def test_a_write_lock_without_an_answer_leaves_no_sequence_waiting(node, monkeyp
     update()
     last = client_header(node.proposed[-1])
     assert last.acknowledged_below == last.sequence
+
+
+def test_a_process_that_has_been_idle_for_days_takes_the_lock_in_a_new_session(node):
+    """The log would refuse the entry of the old one, and the lock would end with it."""
+    node.log_time += 2 * SESSION_TTL
+    propose.current_session().used_at -= 2 * SESSION_TTL / 1e6
+    update()
+    assert keys_proposed(node)[-1] == node.write_locks[0][0]
 
 
 def test_a_schema_change_keeps_the_exclusive_lock_until_it_ends(node):

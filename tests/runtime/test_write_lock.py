@@ -203,6 +203,17 @@ def test_a_grant_counts_as_a_confirmed_read_only_if_the_leader_has_its_lease(mon
             cluster.servers[follower].release_write_lock(claim(MINE, number).key)
 
 
+def test_every_renewal_that_waits_is_answered_when_the_lock_is_released():
+    """The renewer and the holder's own thread can both be waiting."""
+    with Cluster(3) as cluster:
+        follower, answers = cluster.followers()[0], []
+        cluster.isolate(follower)
+        for _ in range(2):
+            cluster.servers[follower].state.claim_write_lock(claim(MINE, granted_at=1), answers.append, bool)
+        cluster.servers[follower].release_write_lock(claim(MINE).key)
+        assert [answer.status for answer in answers] == [LOST, LOST]
+
+
 def test_a_holder_that_is_cut_off_loses_its_lock_and_is_told(monkeypatch):
     monkeypatch.setattr("raftlog.runtime.write_lock_queue.LEASE", 0.5)
     monkeypatch.setattr("raftlog.runtime.write_lock.CONFIRMED_FOR", 0.4)
