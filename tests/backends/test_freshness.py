@@ -4,16 +4,22 @@ The tests use one real state machine without Raft, which counts the confirmation
 """
 
 import math
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 from django.core.management.base import BaseCommand
 from django.db import OperationalError, close_old_connections, connection, transaction
 from django.db.migrations.loader import MigrationLoader
 from django.http import HttpResponse
-from django.test import Client, override_settings
+from django.test import Client, RequestFactory, override_settings
 from django.urls import path
+from django.utils.functional import SimpleLazyObject
 
 import raftlog
+from raftlog import views
+from raftlog.admin.site import despite_outage
+from raftlog.client.effects import Effects
 from raftlog.runtime import clock
 from tests.backends import postgresql
 from tests.client.one_node import one_node, sqlite_settings
@@ -47,6 +53,7 @@ def node(request, tmp_path, django_db_blocker, now):
     database = postgresql.settings(0) if request.param == "postgresql" else sqlite_settings(tmp_path)
     database |= {"CONN_MAX_AGE": None, "CONN_HEALTH_CHECKS": True}
     with django_db_blocker.unblock(), one_node(database, Note) as made:
+        close_old_connections()
         Note.objects.count()
         made.reads = 0
         yield made
@@ -88,14 +95,15 @@ def test_a_granted_write_lock_counts_as_a_confirmation(node):
     assert (bool(node.write_locks), node.reads) == (True, 0)
 
 
-def test_a_task_that_starts_with_a_write_sees_earlier_commits(node):
+def test_an_optimistic_transaction_that_starts_with_a_write_sees_earlier_commits(node):
     def commit_elsewhere():
-        add_note.propose(text="late")
+        with ThreadPoolExecutor() as pool:
+            pool.submit(add_note.propose, text="late").result()
         return node.machine.last_applied, ""
 
-    close_old_connections()
     node.confirms = commit_elsewhere
-    assert Note.objects.filter(text="late").update(text="seen") == 1
+    with Effects(), transaction.atomic():
+        assert Note.objects.filter(text="late").update(text="seen") == 1
 
 
 def test_any_other_read_is_at_most_a_second_old(node, now):
@@ -124,7 +132,7 @@ def test_a_failed_confirmation_is_asked_for_again(node):
     for _ in range(2):
         with pytest.raises(raftlog.ReadNotConfirmed, match="the node is not there"):
             Note.objects.count()
-    with pytest.raises(raftlog.TransactionNotProposed, match="the node is not there"):
+    with pytest.raises(raftlog.TransactionNotProposed, match="the node is not there"), Effects(), transaction.atomic():
         Note.objects.filter(text="none").update(text="x")
     node.unavailable = False
     assert read_twice() == (0, 0)
@@ -194,3 +202,14 @@ def test_the_checks_before_a_management_command_need_no_node(node):
     BaseCommand().check(databases=["default"], tags=["database"], fail_level=100)
     with pytest.raises(raftlog.ReadNotConfirmed):
         MigrationLoader(connection)  # as `migrate` does
+
+
+def test_the_cluster_pages_and_probes_find_their_user_without_a_leader(node):
+    request = RequestFactory().get("/", REMOTE_ADDR="10.0.0.9")
+    page = despite_outage(lambda request: HttpResponse(str(Note.objects.count())))
+    assert (page(request).content, node.reads) == (b"0", 1)
+    node.confirms = lambda: NO_LEADER
+    close_old_connections()
+    assert page(request).content == b"0"
+    request.user = SimpleLazyObject(lambda: SimpleNamespace(is_active=Note.objects.exists()))
+    assert views.readyz(request).status_code == 503

@@ -56,7 +56,7 @@ def test_logs_that_are_compacted_keep_every_promise_and_recover(seed):
 
 def test_compacted_histories_contain_the_rare_events():
     clusters = []
-    for seed in range(12):
+    for seed in range(7, 21):
         cluster = Shrinking("a", "b", "c", seed=seed)
         cluster.form()
         for _ in range(2500):

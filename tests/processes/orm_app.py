@@ -13,12 +13,10 @@ from raftlog.runtime import clock
 
 
 def create(name):
-    from django.db import transaction
-
+    """A single statement, which asks the leader nothing before its commit."""
     from demo_site.bank.models import Account
 
-    with transaction.atomic():
-        Account.objects.create(name=name, balance=1, paid_in=1)
+    Account.objects.create(name=name, balance=1, paid_in=1)
 
 
 def outcome(argument):
@@ -29,9 +27,12 @@ def outcome(argument):
 
 
 def exists(name):
+    """Looks at this host's own copy, which may have no node."""
+    import raftlog
     from demo_site.bank.models import Account
 
-    return Account.objects.filter(name=name).count()
+    with raftlog.max_staleness(float("inf")):
+        return Account.objects.filter(name=name).count()
 
 
 def answer(what, argument):

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
+from raftlog.consensus.entries import COMMAND, SCHEMA, TRANSACTION, EntryBatch
 from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime import clock
 from raftlog.transport.client_messages import RequestFailed
@@ -173,7 +174,7 @@ class Worker:
             if index:
                 applied, value = self.databases.read(node, "SELECT value FROM torture_pair WHERE key = ?", (key,))
                 now = clock.monotonic()
-                if applied < index:
+                if applied < index and self._lacks_rows(node, applied, index):
                     self._broken(f"{node} said that reads at {index} are safe, but its database has applied {applied}")
                 output = None if value is None else msgspec.json.decode(value)
                 self.seen[key] = output
@@ -190,6 +191,15 @@ class Worker:
         except (NodeUnavailable, RequestFailed):
             return 0
         return int(answer["index"])
+
+    def _lacks_rows(self, node: str, applied: int, index: int) -> bool:
+        """Whether an entry after `applied` and up to `index` changes rows. A read need not wait for the others."""
+        try:
+            answer = self.nodes.client(node).request("log_read", {"first": applied + 1, "last": index})
+        except (NodeUnavailable, RequestFailed):
+            return False  # the check of the history still finds a stale value
+        payloads = msgspec.convert(answer["batch"], EntryBatch).payloads if answer["batch"] else []
+        return any(payload[0] in (COMMAND, TRANSACTION, SCHEMA) for payload in payloads)
 
     def _broken(self, text: str) -> None:
         self.recorder.write(Broken(clock.monotonic(), f"thread {self.number}: {text}"))

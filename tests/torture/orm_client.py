@@ -129,7 +129,7 @@ class Worker:
         """Call the function, and record its outcome. Raises TransactionConflict."""
         from django.db.utils import OperationalError
 
-        from raftlog import NotProposed, OutcomeUnknown, TransactionConflict, WriteLockTimeout
+        from raftlog import NotProposed, OutcomeUnknown, ReadNotConfirmed, TransactionConflict, WriteLockTimeout
 
         try:
             output = function()
@@ -138,7 +138,7 @@ class Worker:
             raise
         except OutcomeUnknown as unknown:
             self._ended(called, *self._asked(unknown.proposal_id))
-        except (NotProposed, WriteLockTimeout):
+        except (NotProposed, ReadNotConfirmed, WriteLockTimeout):
             self._ended(called, records.NOTHING)
             clock.sleep(self.work.pause * self.rng.uniform(1.0, 3.0))
         except OperationalError as error:
