@@ -39,8 +39,8 @@ def report(day: int) -> float:
 
 async def view() -> None:
     assert_type(await cancel.with_options(timeout=2).apropose(order="a"), bool)
-    async with raftlog.lock("x") as lease, raftlog.linearizable(timeout=1) as index:
-        assert_type(lease.token + index, int)
+    async with raftlog.lock("x") as lease, raftlog.linearizable(timeout=1):
+        assert_type(lease.token, int)
 
 
 assert_type(buy.propose(item_id=3), str)

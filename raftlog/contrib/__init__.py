@@ -7,13 +7,14 @@ helpers below.
 from __future__ import annotations
 
 import functools
+import math
 
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, router
 
+import raftlog
 from raftlog.exceptions import NotMigrated
-from raftlog.runtime.staleness import local_reads
 
 
 def require_app(package: str) -> None:
@@ -38,7 +39,7 @@ def require_tables(label: str) -> None:
 def _find_tables(label: str, alias: str, database: str) -> None:
     """Raises NotMigrated. Only successful calls are cached, so a failed check is repeated next time."""
     wanted = {model._meta.db_table for model in apps.get_app_config(label).get_models()}
-    with local_reads():  # tables that exist need no leader
+    with raftlog.max_staleness(math.inf):  # tables that exist need no leader
         if wanted <= set(connections[alias].introspection.table_names()):
             return
     if missing := sorted(wanted - set(connections[alias].introspection.table_names())):

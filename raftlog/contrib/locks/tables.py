@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
+from raftlog import max_staleness
 from raftlog.contrib import require_tables
 from raftlog.contrib.locks import commands
 from raftlog.contrib.locks.models import Claim, LockClock
-from raftlog.runtime.staleness import local_reads
 
 LABEL = "raftlog_locks"
 
 
-@local_reads()  # a waiter keeps polling through an outage, and only a command grants the lock
+@max_staleness(math.inf)  # a waiter keeps polling through an outage, and only a command grants the lock
 def claims_of(name: str) -> list[Claim]:
     """Return the holders and waiters of a lock in order of arrival, with one short local query."""
     return list(Claim.objects.filter(name=name).order_by("ticket"))
