@@ -93,7 +93,7 @@ def test_a_leader_without_answers_steps_down_and_its_callers_get_one(cluster):
     paused_at = clock.monotonic()
     client.propose(
         [client_payload(kind=OPEN_SESSION, session=b"waiting caller 1", sequence=0, acknowledged_below=0, body=b"")],
-        60.0,
+        3.0,
         answered.extend,
     )
     cluster.wait_for(lambda found: leader_of(found) is None, 20, "the leader steps down")
