@@ -1,0 +1,45 @@
+"""How a run of an application is judged. The runs themselves are too long for the test suite."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.applications import page
+from tests.applications.__main__ import APPLICATIONS
+from tests.applications.client import Client, Record, WrongResponse
+from tests.applications.run import Result
+
+FINE = Result(requests=9, failed=[], exceptions=[], worker_restarts=0, acknowledged=3, lost=[], violations=[])
+LOCKED = {"failed": ["POST /: 500"], "exceptions": ["OperationalError('database is locked')"]}
+
+
+def test_the_page_has_each_application_at_its_version():
+    text = page.PAGE.read_text().partition(page.HEAD)[2]
+    for application in APPLICATIONS.values():
+        assert f"| {application.name} {application.version} |" in text
+
+
+@pytest.mark.parametrize(
+    ("name", "killed", "found", "problems"),
+    [
+        ("bugsink", False, {}, []),
+        ("bugsink", False, LOCKED, ["requests failed"]),
+        ("bugsink", False, {"worker_restarts": 1}, ["a worker exited"]),
+        ("bugsink", True, LOCKED | {"worker_restarts": 1}, []),
+        ("bugsink", True, {"lost": ["x", "y"]}, ["2 acknowledged writes lost"]),
+        ("bugsink", True, {"violations": ["x is stored 2 times"]}, ["x is stored 2 times"]),
+        ("bugsink", True, {"acknowledged": 0}, ["nothing was acknowledged"]),
+        ("ara", False, LOCKED, []),
+        ("ara", False, LOCKED | {"exceptions": ["IntegrityError()"]}, ["requests failed"]),
+    ],
+)
+def test_what_counts_as_a_problem(name, killed, found, problems):
+    assert replace(FINE, **found).problems(APPLICATIONS[name], killed=killed) == problems
+
+
+def test_a_newest_first_list_may_begin_only_with_concurrent_writes():
+    client = Client(0, [1], Record())
+    client.expect_newest_first(["concurrent", "own", "earlier"], "own", {"earlier"})
+    for listed in (["earlier", "own"], ["own"], ["earlier"]):
+        with pytest.raises(WrongResponse):
+            client.expect_newest_first(listed, "own", {"earlier"})
