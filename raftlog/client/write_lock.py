@@ -68,14 +68,12 @@ class HeldWriteLock:
         self._is_used = self.is_released = False
 
     def ask(self, timeout: float) -> ClaimAnswer:
-        """Ask for the lock, or renew it. Waits `timeout` seconds for other holders."""
-        gives_up_at = clock.monotonic() + timeout
+        """Ask for the lock, or renew it. Waits `timeout` seconds for other holders, again after a restart."""
 
         def ask_node() -> ClaimAnswer:
             if self.is_released:
                 return ClaimAnswer(ClaimStatus.LOST)
-            claim = replace(self.claim, timeout=max(gives_up_at - clock.monotonic(), 0.0))
-            answer: ClaimAnswer = self._proposer.claim_write_lock(claim)
+            answer: ClaimAnswer = self._proposer.claim_write_lock(replace(self.claim, timeout=timeout))
             if answer.status is ClaimStatus.STOPPING:
                 raise NodeUnavailable("the node is stopping")
             return answer

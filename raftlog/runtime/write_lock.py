@@ -122,6 +122,8 @@ class WriteLocks:
         self.report_at = -inf
         for claimed in self.claims.values():
             claimed.index, claimed.blocker = 0, ""
+            if not claimed.claim.granted_at:  # or an election would use up the time that it waits for other holders
+                claimed.locked_at = now + claimed.claim.timeout
 
     # Between nodes
 

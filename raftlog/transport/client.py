@@ -191,7 +191,7 @@ class NodeClient:
     def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
         """See ports.Proposer. Raises RequestFailed too."""
         name = "renew_write_lock" if claim.granted_at else "take_write_lock"
-        answer = self.request(name, {"claim": claim}, claim.timeout + 2 * claim.patience + GRACE)
+        answer = self.request(name, {"claim": claim}, 2 * (claim.timeout + claim.patience) + GRACE)
         return msgspec.convert(answer, ClaimAnswer)
 
     def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys | None:

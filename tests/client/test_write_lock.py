@@ -108,6 +108,18 @@ def test_a_transaction_waits_for_a_node_that_restarts_but_not_for_ever(node, mon
         update()
 
 
+def test_the_time_without_a_node_does_not_count_as_waiting_for_a_holder(node, monkeypatch):
+    claim, timeouts = node.claim_write_lock, []
+
+    def restarting(each):
+        timeouts.append(each.timeout)
+        return ClaimAnswer(ClaimStatus.STOPPING) if len(timeouts) == 1 else claim(each)
+
+    monkeypatch.setattr(node, "claim_write_lock", restarting)
+    update()
+    assert timeouts[1] == timeouts[0] > 0
+
+
 def test_a_write_lock_is_renewed_while_it_is_held_and_the_renewer_ends(node, monkeypatch):
     monkeypatch.setattr(cluster_write_locks, "RENEWED_EVERY", 0.01)
     claim, claims = node.claim_write_lock, []

@@ -7,9 +7,10 @@ import pytest
 from msgspec.structs import replace
 
 from raftlog.consensus.entries import COMMAND, KEY, TRANSACTION
-from raftlog.runtime.ports import APPLIED, ClaimStatus, ForwardProposals
+from raftlog.runtime.ports import APPLIED, ClaimStatus, ForwardProposals, WriteLockHolder
 from raftlog.runtime.proposals import RETRY_INTERVAL, Proposals
-from raftlog.runtime.write_lock_queue import HOLD_LIMIT
+from raftlog.runtime.write_lock import WriteLocks
+from raftlog.runtime.write_lock_queue import HOLD_LIMIT, WriteLockQueue
 from tests.runtime.cluster import Cluster
 from tests.runtime.test_proposals import FakeRaft
 from tests.runtime.test_write_lock_queue import MINE, OTHERS, claim, payload, report
@@ -111,6 +112,22 @@ def test_a_command_waits_for_the_lock_until_shortly_before_its_deadline_and_is_t
     assert proposals.expire(HOLD_LIMIT + RETRY_INTERVAL) == []
     _, [(_, [outcome])] = proposals.move_write_locks(1.5)
     assert b"WriteLockHeld" in outcome.result
+
+
+# Claims
+
+
+def test_the_time_without_a_leader_does_not_count_as_waiting_for_a_holder(raft):
+    raft.follow("a", 2)
+    raft.commit_index = 0
+    locks = WriteLocks(raft, WriteLockQueue())
+    locks.claim(replace(claim(MINE, timeout=5.0), patience=10.0), print, bool, 0.0)
+    raft.follow("c", 3)
+    locks.leadership_changed(6.0)
+    locks.receive_holder(WriteLockHolder(3, "c", raft.node_id, claim(OTHERS).key, 1, "another", 6.0, True), 6.1)
+    assert locks.take_ready(10.9) == []
+    [(_, answer)] = locks.take_ready(11.0)
+    assert answer.status is LOCKED
 
 
 # Whole nodes with real threads
