@@ -16,7 +16,7 @@ Reads are batched: while one round with reads is under way, later reads wait for
 from __future__ import annotations
 
 from raftlog.consensus.leases import has_lease
-from raftlog.consensus.messages import ReadIndexRequest, ReadIndexResponse
+from raftlog.consensus.messages import Message, ReadIndexRequest, ReadIndexResponse
 from raftlog.consensus.quorum import majority_value
 from raftlog.consensus.rounds import begin_round, quorum_round
 from raftlog.consensus.server_state import LeaderRead, ServerState
@@ -41,18 +41,18 @@ def receive_read_index_request(state: ServerState, message: ReadIndexRequest, no
     read = LeaderRead(message.sender, message.request_id)
     if state.role is not Role.LEADER:
         _answer(state, read, 0)
-    elif _proves_leadership(state, message):
+    elif proves_leadership(state, message, message.incarnation):
         _answer(state, read, state.commit_index)
     else:
         _lead_read(state, read, now)
 
 
-def _proves_leadership(state: ServerState, message: ReadIndexRequest) -> bool:
+def proves_leadership(state: ServerState, message: Message, incarnation: str) -> bool:
     """Whether no newer leader can have been elected before the request was sent, and step 1 is done."""
     progress, server = state.progress.get(message.sender), state.configuration.servers.get(message.sender)
     if progress is None or progress.recovery_id or not progress.acked_round:  # rule: lost promises
         return False
-    if server is None or not message.incarnation or message.incarnation != server.incarnation:
+    if server is None or not incarnation or incarnation != server.incarnation:
         return False
     if message.term != state.current_term or state.commit_index < state.as_leader.first_own_index:
         return False
@@ -139,6 +139,11 @@ def _answer(state: ServerState, read: LeaderRead, read_index: int) -> None:
 # On a follower
 
 
+def counted_incarnation(state: ServerState) -> str:
+    """This server's incarnation, for proves_leadership(), or "" if it must not count towards a majority."""
+    return "" if state.recovery_id else state.incarnation
+
+
 def build_read_index_request(state: ServerState) -> ReadIndexRequest | None:
     """One request to the leader for all reads that were not sent yet."""
     if not state.reads_to_forward:
@@ -147,8 +152,7 @@ def build_read_index_request(state: ServerState) -> ReadIndexRequest | None:
     state.next_read_request += 1
     state.forwarded_reads[request_id] = state.reads_to_forward
     state.reads_to_forward = []
-    incarnation = "" if state.recovery_id else state.incarnation
-    return ReadIndexRequest(state.current_term, state.node_id, state.leader_id, request_id, incarnation)
+    return ReadIndexRequest(state.current_term, state.node_id, state.leader_id, request_id, counted_incarnation(state))
 
 
 def receive_read_index_response(state: ServerState, message: ReadIndexResponse, now: float) -> None:

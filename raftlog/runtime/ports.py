@@ -75,7 +75,7 @@ class ClaimAnswer(msgspec.Struct, array_like=True, frozen=True):
     status: ClaimStatus
     index: int = 0
     reason: str = ""
-    # Whether the leader had its lease, so that this host has applied everything that was committed before the claim.
+    # Whether the leader was sure to lead, so that this host has applied everything committed before the claim.
     is_fresh: bool = False
 
 
@@ -84,6 +84,7 @@ class ClaimsReport(Message, frozen=True, tag="lc"):
 
     claims: list[Claim]
     sent_at: float
+    incarnation: str = ""  # as in ReadIndexRequest
 
 
 class WriteLockHolder(Message, frozen=True, tag="lh"):
@@ -93,7 +94,7 @@ class WriteLockHolder(Message, frozen=True, tag="lh"):
     index: int
     description: str
     sent_at: float
-    has_lease: bool
+    is_fresh: bool  # see ClaimAnswer
 
 
 # The leader's sequences (sequences.py)

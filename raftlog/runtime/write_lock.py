@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from raftlog.consensus.leases import has_lease
 from raftlog.consensus.raft import Raft
+from raftlog.consensus.reads import counted_incarnation, proves_leadership
 from raftlog.consensus.state import Role
 from raftlog.runtime.deferred import DeferredCalls
 from raftlog.runtime.ports import Claim, ClaimAnswer, ClaimsReport, ClaimStatus, Outcome, WriteLockHolder
@@ -69,8 +70,8 @@ class WriteLocks:
         self.claims: dict[bytes, _Claimed] = {}  # by key, in the order in which they were made
         # When the next report is due. It is -inf after a change.
         self.report_at = inf
-        # On the leader: when each node sent its last report, and the nodes that are owed an answer.
-        self._reported_at: dict[str, float] = {}
+        # On the leader: each node's last report, and the nodes that are owed an answer.
+        self._reports: dict[str, ClaimsReport] = {}
         self._to_answer: set[str] = set()
         # The answer to new claims, and whether renewals get it too. Changes: stop().
         self._refusal: ClaimAnswer | None = None
@@ -117,7 +118,7 @@ class WriteLocks:
 
     def leadership_changed(self, now: float) -> None:
         """Report to the new leader, even without a claim. A grant that no caller has heard of is void."""
-        self._reported_at.clear()
+        self._reports.clear()
         self._to_answer.clear()
         self.report_at = -inf
         for claimed in self.claims.values():
@@ -133,13 +134,14 @@ class WriteLocks:
         if self.report_at > now or peer != raft.leader_id:
             return []
         self.report_at = now + REPORT_INTERVAL if self.claims else inf
-        return [ClaimsReport(raft.current_term, raft.node_id, peer, [each.claim for each in self.claims.values()], now)]
+        claims = [each.claim for each in self.claims.values()]
+        return [ClaimsReport(raft.current_term, raft.node_id, peer, claims, now, counted_incarnation(raft))]
 
     def receive_report(self, report: ClaimsReport, now: float) -> None:
         if self._raft.role is not Role.LEADER or report.term != self._raft.current_term:
             return
         self._queue.report(report.sender, report.claims, self._is_intact, now)
-        self._reported_at[report.sender] = report.sent_at
+        self._reports[report.sender] = report
         if report.claims:
             self._to_answer.add(report.sender)
 
@@ -161,10 +163,18 @@ class WriteLocks:
         key, index, description = b"", 0, ""
         if self._to_answer and (holder := self._queue.holder) is not None:
             key, index, description = holder.claim.key, holder.index, holder.describe(now)
-        is_leased = bool(key) and has_lease(raft, now)
         answers = [
-            WriteLockHolder(raft.current_term, raft.node_id, node_id, key, index, description, sent_at, is_leased)
-            for node_id, sent_at in self._reported_at.items()
+            WriteLockHolder(
+                raft.current_term,
+                raft.node_id,
+                node_id,
+                key,
+                index,
+                description,
+                report.sent_at,
+                self._leads(report, now),
+            )
+            for node_id, report in self._reports.items()
             if node_id in self._to_answer
         ]
         self._to_answer.clear()
@@ -173,6 +183,10 @@ class WriteLocks:
                 self.receive_holder(answer, now)
         return [answer for answer in answers if answer.recipient != raft.node_id]
 
+    def _leads(self, report: ClaimsReport, now: float) -> bool:
+        """Whether no other leader can have committed anything before the report was sent."""
+        return has_lease(self._raft, now) or proves_leadership(self._raft, report, report.incarnation)
+
     def receive_holder(self, holder: WriteLockHolder, now: float) -> None:
         if holder.term != self._raft.current_term:
             return
@@ -180,7 +194,7 @@ class WriteLocks:
             if key == holder.key:
                 if not claimed.index and not claimed.claim.granted_at:
                     claimed.deadline = max(claimed.locked_at, now + claimed.patience)
-                claimed.index, claimed.blocker, claimed.is_fresh = holder.index, "", holder.has_lease
+                claimed.index, claimed.blocker, claimed.is_fresh = holder.index, "", holder.is_fresh
                 claimed.confirmed_at = max(claimed.confirmed_at, holder.sent_at)
             elif holder.sent_at < claimed.since:
                 continue

@@ -211,13 +211,15 @@ def test_a_holder_keeps_its_lock_through_a_change_of_leader_and_a_waiter_gets_it
         assert waiting.result().granted_at >= outcome.index
 
 
-def test_a_grant_counts_as_a_confirmed_read_only_if_the_leader_has_its_lease(monkeypatch):
-    with Cluster(3) as cluster:
-        follower = cluster.followers()[0]
-        for number, is_leased in enumerate((True, False)):
-            monkeypatch.setattr("raftlog.runtime.write_lock.has_lease", lambda raft, now, answer=is_leased: answer)
-            assert ask(cluster, follower, claim(MINE, number, timeout=20.0)).is_fresh == is_leased
-            cluster.servers[follower].release_write_lock(claim(MINE, number).key)
+@pytest.mark.parametrize("count", [3, 5])
+def test_a_grant_counts_as_a_confirmed_read_only_if_its_two_nodes_are_a_majority(count):
+    with Cluster(count) as cluster:
+        leader, follower = cluster.leader(), cluster.followers()[0]
+        cluster.wait(lambda: cluster.raft(leader).progress[follower].acked_round, "the follower has answered a round")
+        for number, node_id in enumerate((follower, leader)):
+            answer = ask(cluster, node_id, claim(MINE, number, timeout=20.0))
+            assert answer.is_fresh == (count == 3 and node_id == follower)
+            cluster.servers[node_id].release_write_lock(claim(MINE, number).key)
 
 
 def test_every_renewal_that_waits_is_answered_when_the_lock_is_released():

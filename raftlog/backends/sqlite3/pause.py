@@ -9,7 +9,7 @@ aborted.
 from __future__ import annotations
 
 import weakref
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from raftlog.backends.sqlite3.capture import changed_rows
 from raftlog.backends.sqlite3.hold_limit import HOLD_LIMIT, HoldLimit
@@ -22,6 +22,8 @@ from raftlog.client.write_lock import lost
 from raftlog.state_machine.sqlite.schema import Table
 from raftlog.state_machine.transactions.certify import Refused
 from raftlog.state_machine.transactions.write_set import Captured
+
+FEW_CHANGES: Final = 8
 
 
 class Paused(NamedTuple):
@@ -92,6 +94,11 @@ class Pausing:
         raise interruption from error
 
     # Pausing and resuming
+
+    def is_cheap(self) -> bool:
+        """Return whether the transaction may be paused, and has so few changes that redoing them is no great cost."""
+        transaction = self._transaction
+        return not transaction.cluster.is_settled and len(transaction.capture.sink.changes) <= FEW_CHANGES
 
     def pause(self) -> None:
         transaction = self._transaction

@@ -163,7 +163,15 @@ class Transaction(BaseTransaction):
             self.raise_if_dead()
             with self.internal():
                 request = self.keys.request(table, count) if self.database.tables_exist() else None
-            return request and self.lock.outside(self.keys.draw, self.log, *request)
+            if request is None:
+                return None
+            gives_way = self.state is State.WRITING and self.pausing.is_cheap()
+            if gives_way:  # or the host's other writers and its node would wait for the leader too
+                self.pausing.pause()
+            keys = self.lock.outside(self.keys.draw, self.log, *request)
+            if gives_way:
+                self.pausing.resume()
+            return keys
 
     # The write locks
 

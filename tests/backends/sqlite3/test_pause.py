@@ -92,6 +92,18 @@ def test_what_a_trigger_did_before_a_pause_is_not_done_twice(cluster):
     cluster.assert_equal()
 
 
+def test_a_small_transaction_does_not_hold_its_hosts_write_lock_while_it_draws_keys(cluster):
+    host, held = cluster.hosts[0], []
+    draw_keys = host.draw_keys
+    host.draw_keys = lambda draw: held.append(host.holds_locks) or draw_keys(draw)
+    with Effects(), transaction.atomic(host.name):
+        for _ in range(3):
+            with transaction.atomic(host.name):
+                things(host).create()
+    assert held == [False] * 3
+    assert list(things(host).values_list("pk", flat=True)) == [1, 2, 3]
+
+
 @pytest.mark.usefixtures("short_limit")
 def test_a_transaction_of_many_short_statements_takes_the_clusters_write_lock(cluster):
     host = cluster.hosts[0]
