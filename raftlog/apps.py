@@ -39,11 +39,11 @@ def _local_proposer() -> Proposer:
 
         refuse_node()
     # Imported on the first proposal, because most management commands make none and need no sockets.
-    from raftlog.node.one_voter import local_proposer
+    from raftlog.node.local_proposer import local_proposer
 
     return local_proposer()
 
 
 def _load_node() -> None:
     """Finish this import before a fork. If another thread were importing it, the child would inherit a held lock."""
-    from raftlog.node import one_voter  # noqa: F401
+    from raftlog.node import local_proposer  # noqa: F401

@@ -44,7 +44,7 @@ class RaftlogTarget:
 
     def proposer(self) -> Proposer:
         self.set_up()
-        from raftlog.node.one_voter import local_proposer
+        from raftlog.node.local_proposer import local_proposer
 
         return local_proposer()
 

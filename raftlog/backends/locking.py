@@ -44,6 +44,7 @@ class TransactionWriteLock:
         self._schema_lock: HeldWriteLock | None = None
         # Whether the transaction has asked for the lock, and whether a schema change has. The log may have needed none.
         self._was_asked = self.has_schema_lock = False
+        self._was_late = False  # whether the transaction took the lock only to commit
 
     @property
     def held(self) -> HeldWriteLock | None:
@@ -87,7 +88,12 @@ class TransactionWriteLock:
         if (self._was_asked and not self._yields) or self.has_schema_lock:
             raise lost(holder)
         self.release()
-        self._own, self._was_asked = self._take(is_schema_lock=False), True
+        self._own, self._was_asked, self._was_late = self._take(is_schema_lock=False), True, True
+
+    @property
+    def rules_out_conflicts(self) -> bool:
+        """Whether the transaction has written under the lock, so that a conflict means that it has lost the lock."""
+        return self._own is not None and not (self._yields or self._was_late)
 
     def _take(self, *, is_schema_lock: bool) -> HeldWriteLock | None:
         timeout = max(self._timeout(), SCHEMA_LOCK_TIMEOUT if is_schema_lock else 0.0)
@@ -106,7 +112,7 @@ class TransactionWriteLock:
 
     def release(self) -> None:
         """Release the lock at the end of the transaction."""
-        held, self._own, self._was_asked = self._own, None, False
+        held, self._own, self._was_asked, self._was_late = self._own, None, False, False
         _release(held)
 
     def lock_schema(self) -> None:

@@ -26,6 +26,7 @@ from raftlog.client.exceptions import (
     too_large,
 )
 from raftlog.client.transaction_log import TransactionLog
+from raftlog.client.write_lock import lost
 from raftlog.exceptions import NotProposed, WriteLockHeld
 from raftlog.runtime import clock
 from raftlog.state_machine.commands.context import is_applying, runs_command
@@ -290,6 +291,8 @@ class BaseTransaction(ABC):
     def _refused(self, apply_result: ApplyResult) -> Exception:
         if apply_result.kind not in (ApplyStatus.INTEGRITY, ApplyStatus.REFUSED):
             effects.note_conflict()
+            if self.cluster.rules_out_conflicts:
+                return lost(apply_result.reason)
         return conflict(apply_result)
 
     @abstractmethod

@@ -8,7 +8,6 @@ shortly after its last proposal, on exit, or soon after another process asks for
 
 from __future__ import annotations
 
-import atexit
 import logging
 import threading
 from collections.abc import Callable
@@ -18,9 +17,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from django.db.utils import Error as DjangoDatabaseError
 
-from raftlog.client.this_process import current_node
 from raftlog.cluster.ask import connect
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings
 from raftlog.consensus.entries import KEY
 from raftlog.consensus.raft import Raft
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable, RaftlogError, StorageFailed
@@ -45,6 +43,7 @@ DRAIN_TIMEOUT: Final = 5.0  # seconds to wait for outstanding answers before the
 FORK_TIMEOUT: Final = 4.0  # seconds that a fork waits for the node to stop
 
 WHY = "Run `manage.py raft run` to see how to fix this"
+OTHER_STAYS = "another process was this host's node for the whole time limit"  # it is writing, or it hangs
 HOW_TO_START = "start this host's node with `manage.py raft run`"
 
 Done = Callable[[list[Outcome]], None]
@@ -161,7 +160,12 @@ class HostProposer:
 
     def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
         """See ports.Proposer. While this process holds the lock, it remains the node."""
-        service = self._service_for(claim.key, claim.timeout + claim.patience)
+        try:
+            service = self._service_for(claim.key, max(claim.timeout, claim.patience / 2))
+        except NodeUnavailable as error:
+            if not str(error).startswith(OTHER_STAYS):
+                raise
+            return ClaimAnswer(ClaimStatus.LOCKED, reason=str(error).removesuffix(". Try again"))
         answer = service.claim_write_lock(claim)
         if answer.status is not ClaimStatus.HELD:
             self._write_lock_is_over(claim.key)
@@ -331,7 +335,7 @@ class HostProposer:
 
     def _keep_waiting(self, in_use: DirectoryInUse, attempt: int) -> bool:
         """Return whether the supervisor still needs the data directory, which another process holds."""
-        late = f"another process was this host's node for the whole time limit: {in_use}. Try again"
+        late = f"{OTHER_STAYS}: {in_use}. Try again"
         self._refuse_queue(late, due_by=clock.monotonic())
         with self._changed:
             if self._forks:
@@ -450,46 +454,3 @@ class HostProposer:
                 queued.refused(text)
                 continue
             queued.done([Outcome(payload[KEY], NOT_PROPOSED, 0, result) for payload in queued.payloads])
-
-
-_host: HostProposer | None = None  # created by the first local_proposer() call in this process
-_guard = threading.Lock()  # guards the creation of _host
-
-
-def local_proposer() -> Proposer:
-    """Return this process's proposer: its own node under `raft run`, and a HostProposer otherwise."""
-    global _host
-    current: Node | None = current_node()
-    if current is not None:
-        return current.service
-    with _guard:
-        if _host is None:
-            _host = HostProposer(load_settings())
-            atexit.register(_host.leave)
-            forks.using_node.stoppers.append(_host.stop_threads)
-        return _host
-
-
-def _before_fork() -> None:
-    _guard.acquire()  # without a host it stays held, so that a first write cannot start the node during the fork
-    if _host is not None:
-        _guard.release()
-        _host.before_fork()
-
-
-def _after_fork() -> None:
-    if _host is None:
-        _guard.release()
-    else:
-        _host.after_fork()
-
-
-def _forked() -> None:
-    global _guard
-    _guard = threading.Lock()
-    if _host is not None:
-        _host._start_over()
-
-
-forks.pauses[forks.NODE] = forks.Pause(_before_fork, _after_fork)
-forks.in_child(_forked)

@@ -1,4 +1,4 @@
-"""A log can continue as the log of another cluster. Nodes apply it, and drop the keys that they had reserved."""
+"""A log can continue as the log of another cluster. Nodes apply it."""
 
 import subprocess
 
@@ -7,14 +7,12 @@ from django.db import connection
 
 from raftlog import conf
 from raftlog.backup.empty import empty_database
-from raftlog.client.key_blocks import KeyBlocks
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.exceptions import ApplyStopped
 from raftlog.state_machine.apply import DatabaseStateMachine
 from tests.state_machine.log import CLUSTER, apply_all, opened
 from tests.state_machine.warehouse.models import Item
 
-TABLE = Item._meta.db_table
 NEW = "d" * 32
 
 
@@ -23,29 +21,12 @@ def begins(cluster_id, *, recovered_from):
     return encode_configuration(Configuration(cluster_id, servers, ("a",), recovered_from=recovered_from))
 
 
-def key_epoch():
-    connection.ensure_connection()
-    local = connection.local_transaction
-    return (local.database if connection.vendor == "sqlite" else local).key_epoch(TABLE)
-
-
-def test_a_new_cluster_in_the_log_makes_reserved_keys_void(replicated):
+def test_a_new_cluster_in_the_log_is_adopted(replicated):
     machine = DatabaseStateMachine("default")
-    log = opened()
-    apply_all(machine, log.payloads)
-    connection.close()
-    blocks = KeyBlocks()
-    before = key_epoch()
-    blocks.add(TABLE, 1, 64, before)
-    assert blocks.take(TABLE, 1, key_epoch()) == [1]
-    connection.close()
+    apply_all(machine, opened().payloads)
     apply_all(machine, [begins(NEW, recovered_from=CLUSTER)])
     assert machine.position() == (NEW, 4, 1)
     machine.close()
-    assert key_epoch() == 4 > before
-    assert blocks.take(TABLE, 1, key_epoch()) is None
-    assert blocks.missing(TABLE, 1, key_epoch())
-    connection.close()
     assert DatabaseStateMachine("default").position() == (NEW, 4, 1)
 
 

@@ -17,6 +17,7 @@ from raftlog.client.node_log import log_for
 from raftlog.consensus.entries import KEY, TRANSACTION, client_header
 from raftlog.runtime.ports import ClaimAnswer, ClaimStatus
 from raftlog.state_machine.metadata.sessions import SESSION_TTL
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from tests.client.one_node import one_node, sqlite_settings
 from tests.waiting import wait_until
 
@@ -146,6 +147,13 @@ def test_a_lost_lock_frees_the_host_and_fails_the_next_statement(node, monkeypat
             run(then)
             pytest.fail("the statement has run")
     assert len(node.proposed) == before
+
+
+def test_a_lock_that_is_lost_during_the_commit_is_named_as_the_cause_of_the_conflict(node, monkeypatch):
+    overtaken = ApplyResult(ApplyStatus.CONFLICT, "table t has changed")
+    monkeypatch.setattr(log_for("default"), "commit", lambda *entry: overtaken)
+    with pytest.raises(WriteLockLost, match="table t has changed"):
+        update()
 
 
 def test_the_write_lock_of_a_connection_that_nobody_closed_is_released(node):

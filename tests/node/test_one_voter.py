@@ -16,9 +16,8 @@ from raftlog.node import one_voter as host
 from raftlog.node.node import Node
 from raftlog.node.one_voter import HostProposer
 from raftlog.node.run import start_when_free
-from raftlog.runtime import clock
 from raftlog.runtime.log_only import LogOnlyStateMachine
-from raftlog.runtime.ports import APPLIED, NOT_PROPOSED
+from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, Claim, ClaimStatus
 from raftlog.storage import open_storage
 from raftlog.storage.interest import Interest
 from tests.waiting import wait_until
@@ -109,12 +108,10 @@ def test_raft_run_takes_over_before_the_process_is_idle(make, settings, monkeypa
 
 def test_a_process_stays_the_node_while_it_has_the_clusters_write_lock(make, settings, monkeypatch):
     monkeypatch.setattr(host, "IDLE_TIME", 0.0)
-    monkeypatch.setattr(host, "WRITE_LOCK_STAY", 3600.0)
     proposer = make()
-    assert proposer.take_write_lock(KEY, is_schema_lock=False, timeout=20)
-    for _ in range(10):
-        clock.sleep(host.POLL_INTERVAL)
-        assert not is_free(settings)
+    assert proposer.claim_write_lock(Claim(KEY, "first", 20.0, 20.0)).status is ClaimStatus.HELD
+    assert make().claim_write_lock(Claim(b"o" * 24, "second", 0.5, 0.5)).status is ClaimStatus.LOCKED
+    assert not is_free(settings)
     proposer.release_write_lock(KEY)
     wait_until(lambda: is_free(settings))
 

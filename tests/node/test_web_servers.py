@@ -11,7 +11,7 @@ pytestmark = pytest.mark.processes
 
 GEVENT = "from gevent import monkey; monkey.patch_all()\nimport gevent\n"
 SETUP = """
-import ctypes, os, signal, sys, threading, types, django
+import ctypes, os, signal, sys, threading, django
 signal.alarm(50)  # ends a process that hangs
 django.setup()
 from django.contrib.auth.models import Group
@@ -36,10 +36,14 @@ gevent.joinall([gevent.spawn(visit, number) for number in range(8)], raise_error
 print(Group.objects.filter(name__startswith="visitor").count())
 """
 
-UWSGI = """
+MASTER = """
+import os, sys, types
 master = os.getpid()
 sys.modules["uwsgi"] = types.SimpleNamespace(worker_id=lambda: int(os.getpid() != master), masterpid=lambda: master)
-save("master")  # opens a session and reserves a block of keys, which no worker may use
+"""
+
+UWSGI = """
+save("master")  # opens a session, which no worker may use
 assert threading.active_count() == 1, f"these would run during the fork: {threading.enumerate()}"
 if connection.vendor == "postgresql":
     connections.close_all()
@@ -106,7 +110,7 @@ def test_greenlets_write_at_the_same_time(tmp_path, settings_text):
 
 
 def test_workers_that_were_forked_without_hooks_write(tmp_path, settings_text):
-    done = run_alone(tmp_path, SETUP + UWSGI, apps=[], settings=settings_text)
+    done = run_alone(tmp_path, MASTER + SETUP + UWSGI, apps=[], settings=settings_text)
     assert done.stdout.strip() == "master, worker 0, main thread 0, worker 1, main thread 1", done.stderr
 
 

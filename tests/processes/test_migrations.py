@@ -139,8 +139,8 @@ def endless_migration(node):
 
 def exclusive_holder(cluster, leader):
     """The node whose schema change holds the cluster's write lock; "": none does."""
-    write_lock = (cluster[leader].status() or {"write_lock": {"schema_lock": False, "holder": ""}})["write_lock"]
-    return write_lock["holder"] if write_lock["schema_lock"] else ""
+    holder = (cluster[leader].status() or {"write_lock": {"holder": None}})["write_lock"]["holder"]
+    return holder["node"] if holder and holder["schema_lock"] else ""
 
 
 @pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "stopped"])

@@ -11,7 +11,6 @@ from django.db import connections, transaction
 
 from raftlog.backends.sqlite3.versions import Versions
 from raftlog.client.exceptions import TransactionConflict
-from raftlog.client.key_blocks import KeyBlocks
 from raftlog.consensus.log_base import LogBase
 from raftlog.exceptions import SnapshotError
 from raftlog.snapshots import make as snapshots
@@ -112,28 +111,6 @@ def test_a_snapshot_waits_for_the_transaction_that_has_the_hosts_write_lock(repl
     installing.join(60)
     assert not installing.is_alive()
     assert names(replicated) == ["first"]
-
-
-def test_blocks_of_keys_are_void_once_the_database_is_another_clusters(replicated, tmp_path):
-    snapshot_of(replicated, tmp_path / "snapshot")
-    stand_at(replicated, 7, "d" * 32)
-    blocks = KeyBlocks()
-    seen = []
-
-    def connected(cluster_id):
-        if seen and seen[-1] != cluster_id:
-            blocks.drop_all()
-        seen.append(cluster_id)
-
-    replicated.connection.close()
-    replicated.log.connected = connected
-    local = replicated.local_transaction
-    blocks.add("parent", 100, 64, 0)
-    snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
-    local.database.notice_cluster()
-    local.database.notice_cluster()
-    assert seen == ["d" * 32, "c" * 32]
-    assert blocks.take("parent", 1, 0) is None
 
 
 def test_a_snapshot_comes_into_a_file_with_pages_of_another_size_and_keeps_its_rowids(replicated, tmp_path):

@@ -14,8 +14,8 @@ from django.db.utils import load_backend
 from raftlog.client import propose
 from raftlog.client.node_log import NodeLog, use_log
 from raftlog.conf import load_settings
+from raftlog.node.local_proposer import local_proposer
 from raftlog.node.node import Node
-from raftlog.node.one_voter import local_proposer
 from raftlog.runtime import clock
 from raftlog.runtime.ports import Proposer
 from raftlog.testing.cluster.network import MemoryNetwork

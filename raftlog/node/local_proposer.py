@@ -1,0 +1,55 @@
+"""The proposer of this process, and what happens to it around a fork."""
+
+from __future__ import annotations
+
+import atexit
+import threading
+
+from raftlog.client.this_process import current_node
+from raftlog.conf import load_settings
+from raftlog.node.node import Node
+from raftlog.node.one_voter import HostProposer
+from raftlog.runtime import forks
+from raftlog.runtime.ports import Proposer
+
+_host: HostProposer | None = None  # created by the first local_proposer() call in this process
+_guard = threading.Lock()  # guards the creation of _host
+
+
+def local_proposer() -> Proposer:
+    """Return this process's proposer: its own node under `raft run`, and a HostProposer otherwise."""
+    global _host
+    current: Node | None = current_node()
+    if current is not None:
+        return current.service
+    with _guard:
+        if _host is None:
+            _host = HostProposer(load_settings())
+            atexit.register(_host.leave)
+            forks.using_node.stoppers.append(_host.stop_threads)
+        return _host
+
+
+def _before_fork() -> None:
+    _guard.acquire()  # without a host it stays held, so that a first write cannot start the node during the fork
+    if _host is not None:
+        _guard.release()
+        _host.before_fork()
+
+
+def _after_fork() -> None:
+    if _host is None:
+        _guard.release()
+    else:
+        _host.after_fork()
+
+
+def _forked() -> None:
+    global _guard
+    _guard = threading.Lock()
+    if _host is not None:
+        _host._start_over()
+
+
+forks.pauses[forks.NODE] = forks.Pause(_before_fork, _after_fork)
+forks.in_child(_forked)
