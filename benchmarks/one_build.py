@@ -87,9 +87,9 @@ def application(environment: Any, kind: str, threads: int, turns: int, start: An
 
 def application_client() -> Any:
     try:
-        from raftlog.node.one_voter import local_proposer
-    except ImportError:  # a build from before the layout changed
-        from raftlog.host import local_proposer  # type: ignore[import-not-found,no-redef]
+        from raftlog.node.local_proposer import local_proposer
+    except ImportError:  # an earlier build
+        from raftlog.node.one_voter import local_proposer  # type: ignore[attr-defined,no-redef]
     return local_proposer()
 
 

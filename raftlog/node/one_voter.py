@@ -85,6 +85,7 @@ class HostProposer:
         self._used_at = 0.0  # when the node last took the queue or answered, or a write lock ended; 0 if never
         # The keys of the write locks that this process holds or has requested as the node, and its pending draws.
         self._write_locks: set[object] = set()
+        self._gives_way = False  # whether the node stops for another process as soon as no lock is held
         self._leaving = False  # whether a thread is waiting in leave()
         self._forks = 0  # threads that are about to fork
         self._is_still = True  # no node is starting, running or stopping here, so a fork is safe; see _has_work()
@@ -160,6 +161,9 @@ class HostProposer:
 
     def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
         """See ports.Proposer. While this process holds the lock, it remains the node."""
+        with self._changed:
+            if claim.key not in self._write_locks:  # or threads that take turns would keep other processes out
+                self._changed.wait_for(lambda: not self._gives_way or self._node is None, claim.timeout)
         try:
             service = self._service_for(claim.key, max(claim.timeout, claim.patience / 2))
         except NodeUnavailable as error:
@@ -395,7 +399,9 @@ class HostProposer:
             now = clock.monotonic()
             in_use = self._outstanding > 0 or bool(self._write_locks)
             idle = 0.0 if in_use else now - self._used_at
-            hurried = is_wanted and (not in_use or (stay > SHORTEST_STAY and not self._write_locks))
+            self._gives_way = is_wanted and stay > SHORTEST_STAY
+            self._changed.notify_all()
+            hurried = (is_wanted and not in_use) or (self._gives_way and not self._write_locks)
             must = self._leaving or hurried or idle > IDLE_TIME or node.failed.is_set()
             if not (must or self._forks):
                 return False

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import atexit
 import os
-from contextlib import nullcontext
 
 import psycopg
 from django.db import connections
