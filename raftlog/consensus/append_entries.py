@@ -81,7 +81,7 @@ def next_append_entries(
         return install_snapshot.next_offer(state, peer, progress, now)
     last_index = membership.last_index_for(state, peer)
     due_at = inf if urgent else entries_due_at(state, progress, last_index)
-    if now < due_at and not heartbeats.is_heartbeat_due(state, progress, now):
+    if now < due_at and not heartbeats.is_heartbeat_due(state, peer, now):
         return None
     if due_at < inf:
         first_index, max_bytes = progress.next_index, state.settings.max_append_bytes

@@ -26,11 +26,13 @@ from raftlog.exceptions import ProtocolViolation
 # The leader
 
 
-def is_heartbeat_due(state: ServerState, progress: Progress, now: float) -> bool:
+def is_heartbeat_due(state: ServerState, peer: str, now: float) -> bool:
     """Whether a follower is due a message: by the timer, for a read's round, or for a newer commit_index."""
+    progress, leadership = state.progress[peer], state.as_leader
     if now >= progress.last_sent_at + state.settings.heartbeat_interval:
         return True
-    return progress.sent_round < state.as_leader.read_round or now >= commit_notice_deadline(state, progress)
+    is_asked = progress.sent_round < leadership.read_round and peer in leadership.read_quorum
+    return is_asked or now >= commit_notice_deadline(state, progress)
 
 
 def commit_notice_deadline(state: ServerState, progress: Progress) -> float:

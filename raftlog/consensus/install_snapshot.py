@@ -42,7 +42,7 @@ def next_offer(state: ServerState, peer: str, progress: Progress, now: float) ->
         state.events.append(
             SnapshotOffered(state.current_term, peer, next_index, state.log.first_index, progress.snapshot_index)
         )
-    elif not heartbeats.is_heartbeat_due(state, progress, now):
+    elif not heartbeats.is_heartbeat_due(state, peer, now):
         return None
     heartbeats.join_round(state, progress, now)
     return InstallSnapshot(

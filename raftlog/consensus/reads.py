@@ -99,7 +99,23 @@ def attach_to_round(state: ServerState) -> None:
         reads = [read._replace(read_index=read_index) for read in leadership.reads_waiting]
         leadership.reads_waiting.clear()
         leadership.reads_in_round.append((leadership.round, reads))
-        leadership.read_round = leadership.round
+        leadership.read_round, leadership.read_quorum = leadership.round, _quickest_quorum(state)
+
+
+def _quickest_quorum(state: ServerState) -> frozenset[str]:
+    """Just enough followers for a majority, because each answer costs time. A silent one soon drops to the end."""
+    voters = state.configuration.all_voters
+    able = [
+        (-each.acked_round, each.round_trip or 0.0, peer)
+        for peer, each in state.progress.items()
+        if peer in voters and not each.recovery_id
+    ]
+    chosen = {state.node_id: 1}
+    for _, _, peer in sorted(able):
+        if majority_value(state.configuration, chosen, 0):
+            break
+        chosen[peer] = 1
+    return frozenset(chosen)
 
 
 def confirm_reads(state: ServerState, now: float) -> None:

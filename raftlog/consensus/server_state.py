@@ -91,8 +91,10 @@ class Leadership:
     reads_confirmed: list[LeaderRead] = field(default_factory=list)
     # Reads under a lease. The clock must be read once more before they are answered (reads.confirm_leases).
     reads_leased: list[LeaderRead] = field(default_factory=list)
-    # The newest round that reads wait for: every voter gets it at once.
+    # The newest round that reads wait for.
     read_round: int = 0
+    # The followers that are sent that round at once. The others get it with their next heartbeat.
+    read_quorum: frozenset[str] = frozenset()
     # TimeoutNow was sent in this term, which ended the lease. Changes: leases.end_lease(). Invariant: stays true.
     lease_is_over: bool = False
 

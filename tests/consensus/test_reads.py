@@ -50,6 +50,18 @@ def test_a_read_waits_for_a_round_that_began_after_it(three):
     assert three.reads["a"] == [(1, 3)]
 
 
+def test_a_read_asks_only_as_many_followers_as_it_needs_and_leaves_a_silent_one_out(three):
+    read(three, "a", 1)
+    three.settle()
+    [asked] = [each.recipient for each in three.sent if isinstance(each, AppendEntries)]
+    three.cut("a", asked)
+    read(three, "a", 2)
+    three.run(2 * three.rafts["a"].settings.heartbeat_interval)
+    read(three, "a", 3)
+    three.settle()  # no time passes
+    assert three.reads["a"] == [(1, 3), (2, 3), (3, 3)]
+
+
 def test_reads_are_batched_in_rounds(three):
     for request_id in range(1, 51):
         read(three, "a", request_id)
