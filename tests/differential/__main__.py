@@ -29,7 +29,8 @@ def main() -> int:
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.settings")
     django.setup()
     from tests.differential.faults import FAULTS, put_back
-    from tests.differential.run import run_seed, run_steps, shrink
+    from tests.differential.run import run_seed, run_steps
+    from tests.differential.shrinking import shrink
 
     if options.fault and options.fault not in FAULTS:
         parser.error(f"--fault {options.fault}: there are {', '.join(FAULTS)}")

@@ -1,4 +1,4 @@
-"""run_seed() writes a program step by step, and runs each step on all sides. shrink() makes a program smaller.
+"""run_seed() writes a program step by step, and runs each step on all sides.
 
 For the differential test, `python -m tests.differential`.
 """
@@ -8,34 +8,21 @@ from __future__ import annotations
 import random
 import shutil
 import tempfile
-import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from tests.differential import application, compare, project
 from tests.differential.pictures import Picture, of_postgresql, of_sqlite
+from tests.differential.shrinking import Difference
 from tests.differential.sides import HOSTS, Raftlog, Stock
-from tests.differential.steps import APP, Step, printed
+from tests.differential.steps import APP, Step
 from tests.differential.writer import Writer
 
 STEPS = 14
-MAX_SECONDS = 90  # for making one program smaller
 MEMORY = Path("/dev/shm")
-
-
-@dataclass(frozen=True)
-class Difference:
-    """The sides differ after the last of `steps`. `words` describe how."""
-
-    steps: tuple[Step, ...]
-    kind: str
-    words: str
-
-    def __str__(self) -> str:
-        return f"{printed(self.steps)}\n---\n{self.words}"
 
 
 class Sides:
@@ -126,31 +113,3 @@ def run_steps(engine: str, steps: Iterable[Step]) -> Difference | None:
                 return Difference(tuple(done), kind, words)
         kind, words = sides.compare_databases()
     return Difference(tuple(done), kind, words) if words else None
-
-
-def shrink(difference: Difference, run: Callable[[Sequence[Step]], Difference | None]) -> Difference:
-    """The smallest program found that still makes the sides differ."""
-    until = time.monotonic() + MAX_SECONDS
-    size = max(1, len(difference.steps) // 2)
-    while True:
-        for candidate in without(difference.steps, size):
-            if time.monotonic() > until:
-                return difference
-            smaller = run(candidate)
-            if smaller is not None and smaller.kind == difference.kind:
-                difference = smaller
-                break
-        else:
-            if size == 1:
-                return difference
-            size //= 2
-
-
-def without(steps: tuple[Step, ...], size: int) -> Iterator[tuple[Step, ...]]:
-    """Programs that lack `size` successive steps, from the end on. With size 1, also those that lack a step's child."""
-    for start in reversed(range(0, len(steps), size)):
-        yield steps[:start] + steps[start + size :]
-    if size == 1:
-        for place, step in enumerate(steps):
-            for fewer in without(step.children, 1) if step.children else ():
-                yield (*steps[:place], replace(step, children=fewer), *steps[place + 1 :])

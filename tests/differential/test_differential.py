@@ -5,7 +5,8 @@ import time
 import pytest
 
 from tests.differential.faults import FAULTS, put_back
-from tests.differential.run import Difference, run_seed, run_steps, shrink
+from tests.differential.run import run_seed, run_steps
+from tests.differential.shrinking import Difference, shrink
 from tests.differential.steps import Step
 
 pytestmark = pytest.mark.seeds

@@ -1,0 +1,55 @@
+"""Runs interleaved clients on one stock database and on three hosts with raftlog, and compares what they see."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+import time
+from contextlib import nullcontext
+from functools import partial
+
+import django
+
+COMMAND = "python -m tests.differential.concurrent"
+
+
+def main() -> int:
+    os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.settings")
+    django.setup()
+    from tests.differential.concurrent.play import Hang
+    from tests.differential.concurrent.run import run_steps
+    from tests.differential.concurrent.sqlite.engine import opened
+    from tests.differential.concurrent.sqlite.switches import SWITCHES
+    from tests.differential.shrinking import shrink
+
+    parser = argparse.ArgumentParser(prog=COMMAND, description=__doc__)
+    parser.add_argument("--seeds", default="0-99", help="A-B, both included, or one (default: 0-99)")
+    parser.add_argument("--whole", action="store_true", help="print the story of a difference without shortening it")
+    parser.add_argument("--without", choices=SWITCHES, help="turn a promise off; stop at the first seed that notices")
+    options = parser.parse_args()
+    first, _, last = options.seeds.partition("-")
+    seeds = range(int(first), int(last or first) + 1)
+    replay = COMMAND + (f" --without {options.without}" if options.without else "")
+    failures, began = 0, time.monotonic()
+    with opened() as engine, SWITCHES[options.without]() if options.without else nullcontext():
+        for seed in seeds:
+            print(f"seed {seed}", end="\r", file=sys.stderr, flush=True)
+            try:
+                found = run_steps(engine, engine.program(seed))
+                if found is not None and not options.whole:
+                    found = shrink(found, partial(run_steps, engine))
+            except Hang as hang:
+                print(f"=== {replay} --seeds {seed} ===\n{hang}", flush=True)
+                return 1
+            if found is not None:
+                failures += 1
+                print(f"=== {replay} --seeds {seed} ===\n{found}\n", flush=True)
+                if options.without:
+                    break
+    print(f"{seed - seeds[0] + 1} seeds in {time.monotonic() - began:.0f} s, {failures} with a difference")
+    return failures > 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

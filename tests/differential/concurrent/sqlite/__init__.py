@@ -1,0 +1,1 @@
+"""The concurrent differential test on SQLite."""

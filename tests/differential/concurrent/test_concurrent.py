@@ -1,0 +1,101 @@
+"""Interleaved clients on three hosts see what they would see on one database, and the test notices if they do not."""
+
+import sqlite3
+import threading
+from contextlib import closing
+
+import pytest
+
+from tests.differential.concurrent.play import LONGEST
+from tests.differential.concurrent.run import Choices, run_steps
+from tests.differential.concurrent.sqlite.engine import opened
+from tests.differential.concurrent.sqlite.hosts import Hosts, state_of
+from tests.differential.concurrent.sqlite.switches import SWITCHES
+from tests.differential.steps import Step
+
+pytestmark = pytest.mark.seeds
+
+
+@pytest.fixture(scope="module")
+def engine(django_db_blocker):
+    with django_db_blocker.unblock(), opened() as engine:
+        yield engine
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_three_hosts_behave_as_one_database(engine, seed):
+    found = run_steps(engine, engine.program(seed))
+    assert found is None, f"python -m tests.differential.concurrent --seeds {seed}\n{found}"
+
+
+@pytest.mark.parametrize("name", SWITCHES)
+def test_a_promise_that_is_turned_off_is_missed(engine, name):
+    with SWITCHES[name]():
+        assert any(run_steps(engine, engine.program(seed)) for seed in range(50))
+
+
+def test_a_difference_is_told_as_a_story(engine):
+    steps = [
+        Step("begin", "block('BEGIN IMMEDIATE')", host=1),
+        Step("commit", host=2),  # it does not fit
+        Step("code", "Item.objects.count()", host=1),
+        Step("code", "Event.objects.create(text='x')", host=2),
+    ]
+    assert run_steps(engine, steps) is None
+    with SWITCHES["locks"]():
+        assert str(run_steps(engine, steps)).splitlines() == [
+            "B: with block('BEGIN IMMEDIATE'):",
+            "B: Item.objects.count()",
+            "    B gets 2",
+            "C: Event.objects.create(text='x')",
+            "    stock:   C waits",
+            "    raftlog: C gets (1, 'x')",
+        ]
+
+
+def test_a_run_during_which_the_leader_changes_is_repeated(engine, monkeypatch):
+    """The change comes while one client has the lock and another waits for it."""
+    cluster, leaders = engine._cluster, []
+
+    def change_leader(side, seconds):
+        leaders.append(cluster.leader())
+        if len(leaders) == 1:
+            successor = cluster.followers()[0]
+            state_of(cluster, leaders[0]).call_locked(lambda raft, now: raft.transfer_leadership(successor, now))
+            cluster.leader(successor, timeout=LONGEST)
+
+    monkeypatch.setattr(Hosts, "sleep", change_leader)
+    steps = [
+        Step("begin", "block('BEGIN IMMEDIATE')", host=1),
+        Step("code", "Event.objects.create(text='x')", host=2),
+        Step("sleep", "0"),
+        Step("code", "Item.objects.count()", host=1),
+    ]
+    assert run_steps(engine, steps) is None
+    assert leaders[1] != leaders[0]
+
+
+def test_every_permitted_run_is_tried_once():
+    choices, runs = Choices(), []
+    while not runs or choices.advance(choices.made):
+        first = choices.choose("abc")
+        runs.append(first + (choices.choose("xy") if first == "b" else ""))
+    assert runs == ["a", "bx", "by", "c"]
+
+
+def test_sqlite_waits_for_the_lock_unless_the_transaction_has_read(tmp_path):
+    """The stock side relies on this. A wait where none is expected would outlast the test's time limit."""
+    options = {"isolation_level": None, "timeout": 3600, "check_same_thread": False}
+    with (
+        closing(sqlite3.connect(tmp_path / "db", **options)) as holder,
+        closing(sqlite3.connect(tmp_path / "db", **options)) as other,
+    ):
+        holder.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t (x); BEGIN IMMEDIATE")
+        other.executescript("BEGIN; SELECT * FROM t")
+        with pytest.raises(sqlite3.OperationalError, match="database is locked"):
+            other.execute("INSERT INTO t VALUES (1)")
+        other.rollback()
+        release = threading.Timer(0.1, holder.rollback)
+        release.start()
+        other.executescript("BEGIN; SAVEPOINT s; INSERT INTO t VALUES (1)")
+        release.join()
