@@ -47,14 +47,9 @@ class ReadSet:
         """Return everything read so far or, with `targets_only`, what counts under snapshot isolation."""
         runs, self._runs = self._runs, []
         for info, parameters, is_target, is_lock in runs:
-            # Count these tables as read: apply would silently drop a row if another entry took its unique value.
-            resolving = {
-                name
-                for name in info.writes
-                if (table_schema := table_schema_of(self._schema, name)) and table_schema.resolves
-            }
-            tables = info.tables_read() | resolving
-            found = None if resolving else self._found_by_key(info, parameters, tables)
+            implied = {name for name in info.writes if self._depends_on_all_rows(info, parameters, name)}
+            tables = info.tables_read() | implied
+            found = None if implied else self._found_by_key(info, parameters, tables)
             if is_lock:
                 self._lock(found, tables)
             for reads in (self._reads, self._targets) if is_target else (self._reads,):
@@ -65,6 +60,16 @@ class ReadSet:
         for reads in (self._reads, self._targets):
             reads.tables = self._replicated(reads.tables)
         return self._targets if targets_only else self._reads
+
+    def _depends_on_all_rows(self, info: StatementInfo, parameters: Any, name: str) -> bool:
+        """Return whether writing to this table counts as reading it, although SQLite reports no read."""
+        table_schema = table_schema_of(self._schema, name)
+        if table_schema is None:
+            return False
+        if table_schema.resolves:  # apply would silently drop a row if another entry took its unique value
+            return True
+        key = table_schema.rowid_key  # SQLite takes the highest key plus one (rule: keys in order)
+        return bool(key) and info.adds_rows_only and info.may_omit(key, parameters)
 
     def _lock(self, found: Rows | None, tables: set[str]) -> None:
         """Rows that were not found by key cannot be identified, so their whole table is locked."""

@@ -9,9 +9,9 @@ Rule: certification.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from raftlog.backends.statements import KINDS, Kind
 from raftlog.state_machine.tokens import Kind as TokenKind
@@ -73,6 +73,14 @@ class StatementInfo:
     target: str = ""  # the table that it writes to, in lower case
     makes_trigger: bool = False  # set by the authorizer
     locks_at_once: bool = False  # BEGIN IMMEDIATE or EXCLUSIVE
+    columns: frozenset[str] = frozenset()  # those that an INSERT lists, in lower case
+    has_null: bool = False  # it contains NULL or DEFAULT
+
+    def may_omit(self, column: str, parameters: Any) -> bool:
+        """Return whether an INSERT may leave the value of this column to SQLite."""
+        values = parameters.values() if isinstance(parameters, Mapping) else parameters
+        is_unlisted = bool(self.columns) and column not in self.columns
+        return is_unlisted or self.has_null or any(value is None for value in values)
 
     def tables_read(self) -> set[str]:
         """Return the tables that this statement reads when it runs."""
@@ -116,6 +124,8 @@ def describe(sql: str) -> StatementInfo:
         replaces="REPLACE" in (word, clause),
         target=words.write_target() if kind is Kind.WRITE else "",
         locks_at_once=kind is Kind.BEGIN and words[verb + 1] in ("IMMEDIATE", "EXCLUSIVE"),
+        columns=words.insert_target()[1] if word == "INSERT" else frozenset(),
+        has_null=word == "INSERT" and words.has(("NULL", "DEFAULT")),
         adds_rows_only=word == "INSERT" and not has_second_table and not has_conflict_clause,
         by_column=None if has_second_table else _by_column(word, without_comments(sql, tokens), tokens),
         sets_sequence=any(token.text.lower() == "sqlite_sequence" for token in tokens),

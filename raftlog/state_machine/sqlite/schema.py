@@ -12,7 +12,7 @@ import hashlib
 import re
 import sqlite3
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, Final
 
@@ -43,6 +43,9 @@ FILL_OTHERWISE: Final = "Make the trigger use only NEW and OLD, or fill the tabl
 @dataclass(frozen=True, slots=True, eq=False)
 class Table(TableSchema):
     """A TableSchema with SQLite's statements for its rows."""
+
+    # An INTEGER PRIMARY KEY without AUTOINCREMENT, in lower case, or "". SQLite continues from its highest value.
+    rowid_key: str = field(default="", kw_only=True)
 
     def select(self) -> str:
         """Return a query for all rows, in the form in which they are hashed."""
@@ -256,6 +259,7 @@ class Schema:
             key = (0,)
         positions = {column: position for position, column in enumerate(columns)}
         autoincrement = columns[key[0]] if re.search(r"\bAUTOINCREMENT\b", sql, re.IGNORECASE) else ""
+        is_rowid = not (autoincrement or hidden_key or self._has_index_of_key(name))
         foreign_keys = self.foreign_keys(name)
         described = [name, list(columns), [row[2] for row in stored], list(key)]
         return Table(
@@ -272,6 +276,7 @@ class Schema:
             lookups=self._lookups(name, sql, positions, {row[1]: row[2] for row in stored}, key),
             watched=self.virtual_tables.watched(name, columns),
             resolves=bool(_RESOLVES.search(sql)),
+            rowid_key=columns[key[0]].lower() if is_rowid else "",
         )
 
     def _has_index_of_key(self, name: str) -> bool:

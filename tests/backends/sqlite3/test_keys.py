@@ -151,3 +151,21 @@ def test_a_retry_does_not_save_an_instance_over_the_row_that_took_its_key(cluste
     work()
     assert dict(Sort.objects.using(one.name).values_list("pk", "name")) == {1: "theirs", 2: "mine"}
     assert Leaf.objects.using(one.name).get().sort.name == "mine"
+
+
+@pytest.mark.parametrize(
+    ("insert", "parameters"),
+    [
+        ("INSERT INTO legacy (name) VALUES ('late')", ()),
+        ("INSERT INTO legacy DEFAULT VALUES", ()),
+        ("INSERT INTO legacy VALUES (NULL, 'late')", ()),
+        ("INSERT INTO legacy (id, name) VALUES (%s, 'late')", (None,)),
+    ],
+)
+def test_keys_are_in_order_without_autoincrement(cluster, insert, parameters):
+    one, two, _ = cluster.hosts
+    one.run("CREATE TABLE legacy (id INTEGER PRIMARY KEY, name TEXT)")
+    two.catch_up()
+    one.run("INSERT INTO legacy VALUES (10, 'early')")
+    two.run(insert, *parameters)
+    assert two.run("SELECT id FROM legacy ORDER BY id") == [(10,), (11,)]
