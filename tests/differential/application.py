@@ -43,4 +43,5 @@ def _code(writer: Writer, made: list[type[models.Model]]) -> str:
 def _late(model: type[models.Model]) -> str:
     """A transaction that has written, and holds SQLite's write lock for too long."""
     name = model.__name__
-    return f"with transaction.atomic(db):\n    {name}.objects.using(db).update(mark=1)\n    run_late({name})"
+    update = f"note({name}.objects.using(db).update(mark=models.F('mark') + 1))"
+    return f"with transaction.atomic(db):\n    {update}\n    be_slow()\n    {update}\n    be_slow()"

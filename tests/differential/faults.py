@@ -5,8 +5,6 @@ python -m tests.differential --fault NAME --seeds 0-199
 
 from __future__ import annotations
 
-import threading
-import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
@@ -19,9 +17,7 @@ from raftlog.backends.postgresql import keys as postgresql_keys
 from raftlog.backends.postgresql.context import Context
 from raftlog.backends.sqlite3 import altering as sqlite_altering
 from raftlog.backends.sqlite3 import entry as sqlite_entry
-from raftlog.backends.sqlite3.connection_lock import Deadline
-from raftlog.backends.sqlite3.transaction import Transaction as SqliteTransaction
-from raftlog.backends.sqlite3.write_lock import watchdog
+from raftlog.backends.sqlite3 import pause
 from raftlog.state_machine.transactions.certify import APPLIED
 from tests.simulation.mutation import Patch, patched
 
@@ -84,12 +80,12 @@ def _hosts_compute_values() -> list[Patch]:
 
 @fault("keys-wait-for-locks", "a transaction that altered a table waits for keys, which wait for it", postgresql=3)
 def _keys_wait_for_locks() -> list[Patch]:
-    return [(postgresql_keys.TransactionKeys, "_is_locked", lambda self, table: False)]
+    return [(postgresql_keys, "_STATE", postgresql_keys._STATE + " AND false")]
 
 
 @fault("raw-keys-collide", "the ORM is given keys that the sequence gave to raw SQL", postgresql=50)
 def _raw_keys_collide() -> list[Patch]:
-    return [(postgresql_keys.TransactionKeys, "_drawn", lambda self, table: 0)]
+    return [(postgresql_keys, "_STATE", postgresql_keys._STATE.replace("SELECT coalesce", "SELECT 0 * coalesce"))]
 
 
 @fault("triggers-fire-again", "the project's triggers fire where an entry is applied, too", sqlite3=47, postgresql=22)
@@ -106,22 +102,6 @@ def _context_is_forgotten() -> list[Patch]:
     return [(Context, "settings", lambda self: [])]
 
 
-@fault("untried-rows-are-not-seen", "a statement does not see the new rows of its transaction that wait", sqlite3=0)
-def _untried_rows_are_not_seen() -> list[Patch]:
-    return [(SqliteTransaction, "run_held", lambda self: None)]
-
-
-@fault("deadline-takes-no-lock", "the watchdog rolls back while another thread uses the connection", sqlite3=6)
-def _deadline_takes_no_lock() -> list[Patch]:
-    reset = SqliteTransaction._reset
-
-    def passed(self: Deadline) -> bool:
-        self._expire()
-        return False
-
-    def reset_slowly(self: SqliteTransaction) -> None:
-        reset(self)
-        if threading.current_thread() is watchdog._thread:
-            time.sleep(0.05)  # the other thread always meets a transaction that has half ended, which is rare otherwise
-
-    return [(Deadline, "passed", passed), (SqliteTransaction, "_reset", reset_slowly)]
+@fault("paused-rows-are-not-seen", "a statement does not see what its transaction wrote before a pause", sqlite3=6)
+def _paused_rows_are_not_seen() -> list[Patch]:
+    return [(pause, "redo", lambda *arguments: None)]

@@ -6,18 +6,16 @@ Each side has two connections, one for each host. Those of the stock side lead t
 from __future__ import annotations
 
 import sqlite3
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 from django.db import connections, migrations, models, transaction
 from django.db.migrations.state import ProjectState
 
-from raftlog.backends.sqlite3.write_lock import watchdog
-from raftlog.client.exceptions import WriteLockTimeout
+from raftlog.backends.transaction import State
 from tests.backends import cluster as sqlite_cluster
 from tests.backends import postgresql
 from tests.differential.steps import APP, NAMES, Step
@@ -25,9 +23,6 @@ from tests.differential.steps import APP, NAMES, Step
 HOSTS: Final = 2
 # SQLite's options. The steps run one after the other, so that none has to wait for a lock.
 OPTIONS: Final = {"init_command": "PRAGMA synchronous = OFF", "timeout": 0.5}
-
-LATE_AFTER: Final = 0.01  # seconds
-MAX_LATE: Final = 10  # seconds, after which the watchdog has failed
 
 
 class Side:
@@ -89,7 +84,7 @@ class Side:
 
         made = {model.__name__: model for model in self.state.apps.get_models()}
         own = {"db": alias, "connection": connections[alias], "note": note, "run": run, "row": row}
-        own["run_late"] = partial(self.run_late, alias)
+        own["be_slow"] = partial(self.be_slow, alias)
         return NAMES | made | own
 
     def _migrate(self, step: Step, alias: str) -> None:
@@ -109,9 +104,8 @@ class Side:
             self._applied.pop()
             self.state = before
 
-    def run_late(self, alias: str, model: type[models.Model]) -> NoReturn:
-        """Write until raftlog ends the transaction, which has held the host's write lock for too long."""
-        raise WriteLockTimeout
+    def be_slow(self, alias: str) -> None:
+        """Act like a transaction that has held its host's write lock for so long that raftlog pauses it."""
 
     def close(self) -> None:
         """Remove what was made for this side."""
@@ -170,13 +164,10 @@ class Raftlog(Side):
             for host in self.cluster.hosts:
                 host.catch_up()
 
-    def run_late(self, alias: str, model: type[models.Model]) -> NoReturn:
+    def be_slow(self, alias: str) -> None:
         local = connections[alias].local_transaction
-        watchdog.watch(local.write_lock, LATE_AFTER, local._deadline.passed)
-        until = time.monotonic() + MAX_LATE
-        while time.monotonic() < until:
-            model.objects.using(alias).update(mark=models.F("mark") + 1)
-        raise AssertionError(f"the transaction did not end within {MAX_LATE} s")
+        if local.state is State.WRITING:
+            local.pausing.pause()
 
     def raw(self) -> list[Any]:
         """The connections on which the hosts apply."""

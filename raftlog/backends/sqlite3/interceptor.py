@@ -161,14 +161,10 @@ class StatementInterceptor:
     def reading_to_write(self) -> Iterator[None]:
         """Wrap a select_for_update() query, which reads rows that the transaction intends to write.
 
-        The transaction takes the cluster's write lock first, and these reads are certified at every isolation level.
+        As on SQLite, it takes no lock. These reads are certified at every isolation level, though.
         """
-        transaction = self.transaction
-        with transaction.lock:
-            if transaction.state is State.BEGUN and transaction.cluster.is_wanted(can_conflict=True):
-                transaction.lock_early()
-            read_set = transaction.read_set
-            read_set.locks = True
+        read_set = self.transaction.read_set
+        read_set.locks = True
         try:
             yield
         finally:

@@ -112,16 +112,12 @@ class Transaction(BaseTransaction):
                 self._wait(self.cluster.take)
                 self.start_writing()
             elif (work := effects.current()) is not None and (work.attempt > 1 or work.count):
-                self.lock_early()  # a conflict would waste a retry, or leave the request half done
+                # A conflict would waste a retry, or leave the request half done. SQLite itself would not wait yet.
+                with suppress(DatabaseLocked):
+                    self._wait(self.cluster.take)
         except BaseException:
             self._abandon()
             raise
-
-    def lock_early(self) -> None:
-        """Take the cluster's write lock before reading. SQLite would not, so a timeout is no error yet."""
-        if not self.applies:
-            with suppress(DatabaseLocked):
-                self._wait(self.cluster.take)
 
     def _wait_for_confirmation(self) -> None:
         self.lock.outside(self.freshness.wait, self.log)

@@ -4,10 +4,9 @@
 2. A deferred transaction that has read may wait or succeed where SQLite fails at once: see _upgrade().
 3. Any of several waiters may get the lock: see settle().
 
-In two more, raftlog always differs, so this side is made to do the same:
+In one more, raftlog always differs, so this side is made to do the same:
 
 4. An insert that ON CONFLICT skips or turns into an update leaves no gap after the commit: see _return_unused_keys().
-5. A deferred transaction that begins with select_for_update() takes the lock there: see _lock_for_update().
 
 Python cannot observe SQLite's busy handler. Connections here have none, and a client rests where SQLite would call it:
 whenever the database is busy, unless its transaction has read. test_concurrent.py checks this against SQLite.
@@ -36,7 +35,6 @@ from tests.differential.concurrent.sqlite import schema
 MAX_AGE: Final = 1.0  # seconds that a read may lag
 
 _TAKES_LOCK = re.compile(r"INSERT|UPDATE|DELETE|BEGIN (IMMEDIATE|EXCLUSIVE)")
-_FOR_UPDATE = re.compile(r"select_for_update|update_or_create")  # in the text of a step; SQLite's SQL does not show it
 _TRACK_HIGHEST_KEY: Final = """
     CREATE TABLE highest AS SELECT max(id) AS id FROM item;
     CREATE TRIGGER inserted AFTER INSERT ON item BEGIN UPDATE highest SET id = max(id, NEW.id); END;
@@ -153,8 +151,6 @@ class Stock(Side):
             if sql.startswith("SELECT"):
                 context["cursor"].cursor = self._read(session, sql, parameters).cursor(SQLiteCursorWrapper)
                 return run()
-        if sql.startswith("SELECT") and not session.reads and _FOR_UPDATE.search(client.step.text):
-            self._lock_for_update(client, session)
         try:
             result = self._when_free(client, session, run)
         except IntegrityError:
@@ -177,15 +173,6 @@ class Stock(Side):
                     client.rest(State.WAITING)
                 elif not self._upgrade(client, session):
                     raise
-
-    def _lock_for_update(self, client: Client, session: Session) -> None:
-        """Difference 5: SQLite ignores select_for_update(). A write that matches no row only takes the lock."""
-
-        def lock() -> None:
-            with client.connection.wrap_database_errors:
-                client.connection.connection.execute("DELETE FROM highest WHERE 0")
-
-        self._when_free(client, session, lock)
 
     def _read(self, session: Session, sql: str, parameters: Any) -> sqlite3.Connection:
         """Difference 1: choose the version that a read outside a transaction sees.
