@@ -42,4 +42,5 @@ def test_plain_orm_code_loses_nothing_under_all_faults_with_proxies_for_a_networ
     assert report["applied"] > 100
     assert report["history_operations"] > 100
     assert report["conflicts"] > 0
+    assert [bool(sum(counts.values())) for counts in report["checked"].values()] == [True] * 4
     assert sum(report["faults"].values()) >= 1

@@ -7,4 +7,6 @@ and fills their disks. A seed draws its schedule. At the end everything is heale
 - No write is applied twice.
 - All databases are equal.
 - The history of the clients is linearizable.
+
+With `--workload orm`, it also checks that the hosts behave as one database (orm_promises.py).
 """

@@ -27,7 +27,8 @@ did and no other, and what the clients saw is linearizable.
 
 --workload orm: the clients are applications beside the nodes, which use the ORM on raftlog.backends.sqlite3 (transfers
 in atomic(), get_or_create(), bulk_create(), deletes). Money must be conserved at every read, every committed
-transaction be there once, and some serial order explain all that was read.
+transaction be there once, and some serial order explain all that was read. No read may be stale, keys
+must be in order, and transactions that begin with BEGIN IMMEDIATE must neither overlap nor conflict without a fault.
 
 Network namespaces (--network netns; root on Linux) lose what is cut; proxies hold it back. No fault touches the machine
 itself: disks fill up, slow down and fail by a file system that their settings put in place (disk_faults.py).

@@ -250,13 +250,11 @@ class AttachedNode:
     def read(self, timeout: float, done: Callable[[int, str], None]) -> None:
         self._nodes.client(self._nodes.pinned).read(timeout, done)
 
-    def take_write_lock(self, key: bytes, *, is_schema_lock: bool, timeout: float) -> bool:
-        return self._nodes.client(self._nodes.pinned).take_write_lock(
-            key, is_schema_lock=is_schema_lock, timeout=timeout
-        )
+    def claim_write_lock(self, claim: ports.Claim) -> ports.ClaimAnswer:
+        return self._nodes.client(self._nodes.pinned).claim_write_lock(claim)
 
-    def renew_write_lock(self, key: bytes, *, is_schema_lock: bool) -> None:
-        self._nodes.client(self._nodes.pinned).renew_write_lock(key, is_schema_lock=is_schema_lock)
+    def draw_keys(self, draw: ports.Draw, timeout: float) -> ports.DrawnKeys | None:
+        return self._nodes.client(self._nodes.pinned).draw_keys(draw, timeout)
 
     def release_write_lock(self, key: bytes) -> None:
         self._nodes.client(self._nodes.pinned).release_write_lock(key)

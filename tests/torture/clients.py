@@ -7,7 +7,6 @@ import random
 import signal
 import subprocess
 import sys
-from collections import Counter
 from pathlib import Path
 
 import msgspec
@@ -28,7 +27,7 @@ class Clients:
     ) -> None:
         """With `orm`, each client is an application with the ORM beside one node. Otherwise it proposes commands."""
         self._cluster = cluster
-        self._orm = orm
+        self._orm = self.take_locks = orm
         self.directory = directory
         self._count = count
         self._threads = threads
@@ -36,7 +35,6 @@ class Clients:
         # Client -> its process. _start_one() adds, and _end() removes.
         self._running: dict[str, subprocess.Popen[bytes]] = {}
         self._beside: dict[str, str] = {}  # client -> the node on its host; also of clients that have ended
-        self._lives = Counter[str]()  # node -> how often its machine was set back
         self.started = 0  # processes, with those that have ended
         directory.mkdir(parents=True, exist_ok=True)
 
@@ -70,8 +68,7 @@ class Clients:
     def _work(self, name: str, node: NodeProcess) -> tuple[str, Work | OrmWork]:
         record = str(self.directory / f"{name}.jsonl")
         if self._orm:
-            place = f"{node.node_id}, life {self._lives[node.node_id]}"
-            orm_work = OrmWork(name, self._seed, node.node_id, place, record, threads=self._threads)
+            orm_work = OrmWork(name, self._seed, node.node_id, record, threads=self._threads)
             return "tests.torture.orm_client", orm_work
         work = Work(
             client=name,
@@ -86,9 +83,10 @@ class Clients:
         )
         return "tests.torture.client", work
 
-    def pause_one(self, rng: random.Random) -> str:
-        """Pause a client with SIGSTOP. Returns its name."""
-        name = rng.choice(sorted(self._running))
+    def pause_one(self, rng: random.Random, program: str = "") -> str:
+        """Pause the client that `raft status` calls `program`, or else any, with SIGSTOP. Returns its name."""
+        named = [name for name, process in self._running.items() if f"(process {process.pid})" in program]
+        name = rng.choice(named or sorted(self._running))
         self._running[name].send_signal(signal.SIGSTOP)
         return name
 
@@ -106,7 +104,6 @@ class Clients:
 
     def end_beside(self, node_id: str) -> None:
         """End all clients on this node's host, because the machine is set back. start() replaces them."""
-        self._lives[node_id] += 1
         for name in [name for name in self._running if self._beside[name] == node_id]:
             self._end(name)
 

@@ -9,7 +9,7 @@ import math
 import random
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 from raftlog.runtime import clock
 from raftlog.testing.processes import NodeProcess, ProcessCluster, leader_of
@@ -28,7 +28,10 @@ TURNING: Final = {
     "flapping_leader": (0.05, 0.9),
 }
 # Faults of client processes, not of nodes.
-CLIENT_FAULTS: Final = ("kill_client", "pause_client")
+CLIENT_FAULTS: Final = ("kill_client", "pause_client", "pause_holder")
+# How long a fault waits for a holder of the write lock, and how long that must have held it. Seconds.
+HOLDER_WITHIN: Final = 2.0
+HELD_FOR: Final = 0.03
 # By how many seconds a clock may be wrong.
 CLOCK_ERRORS: Final = (-3600.0, -600.0, 600.0, 3600.0, 10 * 365 * 86400.0)
 # How long a node may go on with an fsync that fails, while the cluster takes writes. Seconds.
@@ -88,9 +91,9 @@ class Nemesis:
     # Striking
 
     def strike(self, fault: Fault) -> Strike:
-        now = clock.monotonic()
         rng = random.Random(fault.draw)
         victims = self._choose(fault, rng)
+        now = clock.monotonic()
         strike = Strike(fault.kind, victims, now, now + fault.lasts)
         getattr(self, f"_start_{self._family(fault.kind)}")(strike, rng)
         if fault.kind in TURNING:
@@ -101,6 +104,8 @@ class Nemesis:
 
     def _family(self, kind: str) -> str:
         """The name of the group of faults that end in the same way."""
+        if kind == "pause_holder":
+            return "pause_client"
         if kind in CLIENT_FAULTS or kind in ("older_disk", "clone"):
             return kind
         if kind == "crash_loop" or kind.startswith("kill"):
@@ -117,6 +122,8 @@ class Nemesis:
         kind = fault.kind
         if kind in CLIENT_FAULTS:
             return ()
+        if kind == "isolate_holder":
+            return (self._slow_holder().get("node", names[0]),)
         if BY_NAME[kind].at_leader:
             leader = leader_of(self._cluster.statuses())
             return (leader or names[0],)
@@ -135,6 +142,17 @@ class Nemesis:
             return tuple(names)
         return (names[0],)
 
+    def _slow_holder(self) -> dict[str, Any]:
+        """Wait for a holder of the write lock that will probably still have it when the fault strikes. {}: none."""
+        leader = leader_of(self._cluster.statuses()) if self._clients.take_locks else None
+        until = clock.monotonic() + HOLDER_WITHIN
+        while leader and clock.monotonic() < until and (status := self._cluster[leader].status()):
+            holder: dict[str, Any] | None = status["write_lock"]["holder"]
+            if holder and holder["seconds"] >= HELD_FOR:
+                return holder
+            clock.sleep(0.01)
+        return {}
+
     def _whole_first(self, rng: random.Random) -> list[str]:
         """All nodes in random order. Nodes without a fault come first."""
         ailing = {victim for strike in self.active for victim in strike.victims}
@@ -149,7 +167,9 @@ class Nemesis:
         strike.victims = (self._clients.kill_one(rng),)
 
     def _start_pause_client(self, strike: Strike, rng: random.Random) -> None:
-        strike.victims = (self._clients.pause_one(rng),)
+        holder = self._slow_holder() if strike.kind == "pause_holder" else {}
+        strike.victims = (self._clients.pause_one(rng, holder.get("program", "")),)
+        strike.started_at, strike.ends_at = (now := clock.monotonic()), now + strike.ends_at - strike.started_at
 
     def _start_pause(self, strike: Strike, rng: random.Random) -> None:
         for name in strike.victims:

@@ -1,4 +1,4 @@
-"""The transactions of a torture run. Any project could have such code inside atomic().
+"""The transactions and queries of a torture run. Any project could have such code.
 
 Each function notes its reads and writes in its Attempt. A version of a row is known by its balance, and by the unique
 reference of the transaction that wrote it.
@@ -6,11 +6,14 @@ reference of the transaction that wrote it.
 
 from __future__ import annotations
 
+from django.db import close_old_connections, connection, transaction
 from django.db.models import F, Value
 
+from raftlog.runtime import clock
+from tests.torture import orm_rows
 from tests.torture.orm_rows import ACCOUNTS, BALANCE, JOINT_BALANCE, PAIRS, PLACES, version_of
 from tests.torture.records import Attempt
-from tests.torture.torture_site.models import Account, Booking, Hit, Job, Joint, Marker
+from tests.torture.torture_site.models import Account, Booking, Counter, Hit, Job, Joint, Marker
 
 
 def fill() -> None:
@@ -24,6 +27,45 @@ def fill() -> None:
 def version(row: Account | Joint) -> str | None:
     """The value of a row for the checker."""
     return version_of(row.reference, row.balance, BALANCE if isinstance(row, Account) else JOINT_BALANCE)
+
+
+def insert(attempt: Attempt, way: str) -> None:
+    """Insert the call's marker. bulk_create() adds some more, whose references have a suffix."""
+    began_at = clock.monotonic()
+    if way == orm_rows.RAW_SQL:
+        with connection.cursor() as cursor:
+            cursor.execute("INSERT INTO torture_marker (reference) VALUES (%s)", [attempt.reference])
+            keys = [cursor.lastrowid]
+    elif way == orm_rows.BULK_CREATE:
+        markers = [Marker(reference=attempt.reference + suffix) for suffix in ("", "+1", "+2")]
+        keys = [marker.pk for marker in Marker.objects.bulk_create(markers)]
+    else:
+        keys = [Marker.objects.create(reference=attempt.reference).pk]
+    attempt.inserted(began_at, keys)
+
+
+def mark(attempt: Attempt) -> None:
+    insert(attempt, attempt.rng.choices((orm_rows.CREATE, orm_rows.BULK_CREATE, orm_rows.RAW_SQL), (18, 1, 1))[0])
+
+
+def newest_markers(way: str) -> list[int]:
+    markers = Marker.objects.order_by("-pk").values_list("pk", flat=True)[: orm_rows.NEWEST]
+    if way == orm_rows.IN_TRANSACTION:
+        with transaction.atomic():
+            return list(markers)
+    if way == orm_rows.AFTER_CLEANUP:
+        close_old_connections()  # the connection stays open, because of CONN_MAX_AGE
+    elif way == orm_rows.NEW_CONNECTION:
+        connection.close()
+    return list(markers)
+
+
+def hold(attempt: Attempt) -> None:
+    """Change a row that nobody else uses, sometimes slowly. Only the lock, not certification, keeps two apart."""
+    counter, _ = Counter.objects.get_or_create(name=attempt.reference)
+    clock.sleep(attempt.rng.choices((0.0, 0.2, 1.5), (90, 8, 2))[0] * attempt.rng.random())
+    counter.value += 1
+    counter.save()
 
 
 def transfer(attempt: Attempt) -> None:
@@ -40,7 +82,7 @@ def transfer(attempt: Attempt) -> None:
             row = Account.objects.get(pk=pk)
             attempt.read(f"account {pk}", version_of(row.previous, row.balance - change, BALANCE))
             attempt.write(f"account {pk}", f"{row.reference}:{row.balance}")
-    Marker.objects.create(reference=attempt.reference)
+    mark(attempt)
 
 
 def transfer_by_save(attempt: Attempt) -> None:
@@ -53,7 +95,7 @@ def transfer_by_save(attempt: Attempt) -> None:
         attempt.read(f"account {row.pk}", version(row))
         if is_enough:
             _save(attempt, row, f"account {row.pk}", row.balance + change)
-    Marker.objects.create(reference=attempt.reference)
+    mark(attempt)
 
 
 def _save(attempt: Attempt, row: Account | Joint, key: str, balance: int) -> None:
@@ -75,7 +117,7 @@ def draw(attempt: Attempt) -> None:
     # Take most of the money, or pay money in if little is left.
     change = -attempt.rng.randrange(total // 2, total + 1) if total >= 20 else 2 * JOINT_BALANCE
     _save(attempt, row, f"joint {row.pk}", row.balance + change)
-    Marker.objects.create(reference=attempt.reference)
+    mark(attempt)
 
 
 def book(attempt: Attempt) -> None:
@@ -88,14 +130,14 @@ def book(attempt: Attempt) -> None:
     if len(taken) < PLACES:
         Booking.objects.create(slot=slot, reference=attempt.reference)
         attempt.write(f"booking {attempt.reference}", attempt.reference)
-    Marker.objects.create(reference=attempt.reference)
+    mark(attempt)
 
 
 def make_jobs(attempt: Attempt) -> None:
     count = attempt.rng.choice((1, 3, 10, 40))
     for job in Job.objects.bulk_create([Job(reference=attempt.reference) for _ in range(count)]):
         attempt.write(f"job {job.pk}", attempt.reference)
-    Marker.objects.create(reference=attempt.reference)
+    mark(attempt)
 
 
 def take_job(attempt: Attempt) -> None:
@@ -105,7 +147,7 @@ def take_job(attempt: Attempt) -> None:
         attempt.write(f"job {job.pk}", f"taken by {attempt.reference}")
         if job.delete() != (1, {"torture.Job": 1}):
             attempt.broken(f"job {job.pk} was gone when its transaction deleted it")
-    Marker.objects.create(reference=attempt.reference)
+    mark(attempt)
 
 
 def audit(attempt: Attempt) -> None:

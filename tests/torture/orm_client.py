@@ -9,14 +9,16 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from raftlog.runtime import clock
-from tests.torture import records
-from tests.torture.records import Attempt, Broken, Called, Ended, Prepared, Recorder
+from tests.torture import orm_rows, records
+from tests.torture.orm_rows import DEFERRED, IMMEDIATE, OPTIMISTIC
+from tests.torture.records import Attempt, Broken, Called, Ended, Noted, Prepared, Recorder
 from tests.torture.worker_threads import client_main, run_threads
 
 ASK_TIMEOUT: Final = 2.0  # seconds to wait for an unknown outcome
@@ -33,7 +35,14 @@ MIX: Final = (
     ("register", 8),
     ("hit", 6),
     ("audit", 8),
+    ("insert", 18),
+    ("hold", 10),
+    ("read", 8),
 )
+# (how a transaction runs, weight)
+MODES: Final = ((OPTIMISTIC, 6), (IMMEDIATE, 2), (DEFERRED, 2))
+INSERTS: Final = (orm_rows.CREATE, orm_rows.RAW_SQL, orm_rows.BULK_CREATE)
+READS: Final = (orm_rows.AFTER_CLEANUP, orm_rows.NEW_CONNECTION, orm_rows.IN_TRANSACTION, orm_rows.IN_A_LOOP)
 
 
 class OrmWork(msgspec.Struct):
@@ -42,8 +51,6 @@ class OrmWork(msgspec.Struct):
     client: str
     seed: int
     node: str
-    # Reads in one place never go back in time. A machine that was set back is another place.
-    place: str
     record: str
     threads: int = 3
     think: float = 0.02
@@ -65,85 +72,111 @@ class Worker:
     def run(self, stopping: Callable[[], bool]) -> None:
         from django.db import connection
 
-        names, weights = zip(*MIX, strict=True)
         while not stopping():
-            action = self.rng.choices(names, weights)[0]
-            if action == "hit":
-                self._alone(action, self._hit)
-            elif action == "register":
-                self._alone(action, self._register)
+            action = self._draw(MIX)
+            if action in ("hit", "register"):
+                self._alone(action, getattr(self, f"_{action}"))
+            elif action == "insert":
+                self._alone(action, self._insert, self.rng.choice(INSERTS))
+            elif action == "read":
+                self._alone(action, self._read, self.rng.choice(READS))
             else:
-                self._transaction(action)
+                self._transaction(action, IMMEDIATE if action == "hold" else self._draw(MODES))
             if self.rng.random() < 0.1:
                 connection.close()  # Django does so at the end of a request
             clock.sleep(self.work.think * self.rng.uniform(0.2, 1.8))
         connection.close()
+
+    def only_read(self, stopping: Callable[[], bool]) -> None:
+        """Go on reading while the writers wait. Each way lasts long enough for a loop to fall over a second behind."""
+        from django.db import connection
+
+        while not stopping():
+            way, until = self.rng.choice(READS), clock.monotonic() + self.rng.uniform(0.1, 3.0)
+            while clock.monotonic() < until and not stopping():
+                self._alone("read", self._read, way)
+                clock.sleep(self.work.think * self.rng.uniform(0.2, 4.0))
+        connection.close()
+
+    def _draw(self, weighted: tuple[tuple[str, int], ...]) -> str:
+        return self.rng.choices([name for name, _ in weighted], [weight for _, weight in weighted])[0]
 
     def slot(self) -> str:
         return f"{int(clock.monotonic() / self.work.rotation)}-{self.rng.randrange(3)}"
 
     # One call. It is recorded at its beginning, before its commit, and at its end.
 
-    def _called(self, action: str) -> Called:
+    def _called(self, action: str, way: str) -> Called:
         number = self.recorder.number()
-        reference = "" if action == "audit" else f"{self.work.client}-{number}"
-        called = Called(number, clock.monotonic(), self.number, action, self.work.place, None, reference)
+        reference = "" if action in ("audit", "read") else f"{self.work.client}-{number}"
+        called = Called(number, clock.monotonic(), self.number, action, self.work.node, way, reference)
         self.recorder.write(called)
         return called
 
-    def _transaction(self, action: str) -> None:
-        """Run the action in atomic(). After a conflict, run it again with a new reference."""
+    def _attempt(self, called: Called) -> Attempt:
+        def inserted(began_at: float, keys: list[int]) -> None:
+            self.recorder.write(Noted(called.number, records.INSERTING, began_at, keys))
+
+        return Attempt(called.reference, self.rng, self.slot(), self.broken, inserted)
+
+    def _transaction(self, action: str, mode: str) -> None:
+        """Run the action in atomic(). If it is retried, each attempt has a new reference."""
         from raftlog import TransactionConflict, retry_on_conflict
         from tests.torture import orm_actions
 
         function = getattr(orm_actions, action)
 
         def attempt() -> None:
-            called = self._called(action)
+            called = self._called(action, mode)
             self._ends(called, lambda: self._in_atomic(called, function))
 
-        try:
-            retry_on_conflict(attempt)()
-        except TransactionConflict:
-            return  # retry_on_conflict has given up
+        with suppress(TransactionConflict):
+            (retry_on_conflict(attempt) if mode == OPTIMISTIC else attempt)()
 
     def _in_atomic(self, called: Called, function: Callable[[Attempt], None]) -> None:
-        from django.db import transaction
+        from django.db import connection, transaction
 
-        attempt = Attempt(called.reference, self.rng, self.slot(), self.broken)
-        with transaction.atomic():
-            function(attempt)
-            self.recorder.write(Prepared(called.number, attempt.steps))
+        attempt, is_immediate = self._attempt(called), called.argument == IMMEDIATE
+        connection.ensure_connection()  # connecting sets the mode from OPTIONS
+        connection.transaction_mode = "IMMEDIATE" if is_immediate else None  # type: ignore[attr-defined]
+        try:
+            with transaction.atomic():
+                if is_immediate:
+                    self.recorder.write(Noted(called.number, records.LOCKED, clock.monotonic()))
+                function(attempt)
+                self.recorder.write(Prepared(called.number, attempt.steps))
+                if is_immediate:
+                    self.recorder.write(Noted(called.number, records.COMMITTING, clock.monotonic()))
+        finally:
+            connection.transaction_mode = None  # type: ignore[attr-defined]
 
-    def _alone(self, action: str, function: Callable[[Called], Any]) -> None:
+    def _alone(self, action: str, function: Callable[[Called], Any], way: str = "") -> None:
         """Run statements outside of atomic(). Each of them is a transaction."""
         from raftlog import TransactionConflict
 
-        called = self._called(action)
-        try:
+        called = self._called(action, way)
+        with suppress(TransactionConflict):
             self._ends(called, lambda: function(called))
-        except TransactionConflict:
-            return
 
     def _ends(self, called: Called, function: Callable[[], Any]) -> None:
         """Call the function, and record its outcome. Raises TransactionConflict."""
         from django.db.utils import OperationalError
 
-        from raftlog import NotProposed, OutcomeUnknown, ReadNotConfirmed, TransactionConflict, WriteLockTimeout
+        from raftlog import DatabaseLocked, NotProposed, OutcomeUnknown, ReadNotConfirmed, TransactionConflict
 
         try:
             output = function()
-        except TransactionConflict:
-            self._ended(called, records.NOTHING, CONFLICT)
+        except TransactionConflict as error:
+            self._ended(called, records.NOTHING, CONFLICT, error=error)
             raise
-        except OutcomeUnknown as unknown:
-            self._ended(called, *self._asked(unknown.proposal_id))
-        except (NotProposed, ReadNotConfirmed, WriteLockTimeout):
-            self._ended(called, records.NOTHING)
+        except OutcomeUnknown as error:
+            self._ended(called, *self._asked(error.proposal_id), error=error)
+        except (NotProposed, DatabaseLocked, ReadNotConfirmed) as error:
+            self._ended(called, records.NOTHING, error=error)
             clock.sleep(self.work.pause * self.rng.uniform(1.0, 3.0))
         except OperationalError as error:
             self.broken(f"{called.action} {called.reference} ended with {type(error).__name__}: {error}")
-            self._ended(called, records.UNANSWERED)
+            self._ended(called, records.UNANSWERED, error=error)
         else:
             self._ended(called, records.APPLIED, output)
 
@@ -161,14 +194,26 @@ class Worker:
             return records.NOTHING, None
         return records.APPLIED, None
 
-    def _ended(self, called: Called, end: records.End, output: Any = None) -> None:
-        node = self.work.node if end == records.APPLIED else ""
-        self.recorder.write(Ended(called.number, clock.monotonic(), end, output, node=node))
+    def _ended(self, called: Called, end: records.End, output: Any = None, *, error: Exception | None = None) -> None:
+        ended = Ended(called.number, clock.monotonic(), end, output, node=self.work.node)
+        if error is not None:
+            ended.error, ended.message = type(error).__name__, str(error)
+        self.recorder.write(ended)
 
     def broken(self, text: str) -> None:
         self.recorder.write(Broken(clock.monotonic(), f"on {self.work.node}, thread {self.number}: {text}"))
 
     # Transactions of one statement, or of a few that are not in atomic()
+
+    def _insert(self, called: Called) -> None:
+        from tests.torture import orm_actions
+
+        orm_actions.insert(self._attempt(called), called.argument)
+
+    def _read(self, called: Called) -> list[int]:
+        from tests.torture import orm_actions
+
+        return orm_actions.newest_markers(called.argument)
 
     def _hit(self, called: Called) -> None:
         from django.db.models import F
@@ -195,10 +240,11 @@ class Worker:
 
 
 def run(work: OrmWork, stopping: Callable[[], bool]) -> None:
-    """Work in `work.threads` threads until `stopping()`."""
+    """Work in `work.threads` threads, and read in one more, until `stopping()`."""
     recorder = Recorder(Path(work.record))
     workers = [Worker(number, work, recorder) for number in range(work.threads)]
-    run_threads([worker.run for worker in workers], stopping, recorder)
+    reader = Worker(work.threads, work, recorder)
+    run_threads([*(worker.run for worker in workers), reader.only_read], stopping, recorder)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The rows of a torture run's transactions, as they are at first, and how the checker names their versions."""
+"""The rows of a torture run's transactions, as they are at first, and the names that clients and checks share."""
 
 from __future__ import annotations
 
@@ -9,6 +9,21 @@ BALANCE: Final = 100  # of each account at the beginning
 PAIRS: Final = 6
 JOINT_BALANCE: Final = 50  # of each joint account at the beginning
 PLACES: Final = 4  # in each slot
+NEWEST: Final = 20  # markers that a read fetches
+
+# How a transaction runs.
+OPTIMISTIC: Final = "retry_on_conflict"
+DEFERRED: Final = "atomic()"
+IMMEDIATE: Final = "BEGIN IMMEDIATE"
+# How a statement outside a transaction inserts.
+CREATE: Final = "create()"
+RAW_SQL: Final = "raw SQL"
+BULK_CREATE: Final = "bulk_create()"
+# What comes before a read. All but the last begin a unit of work.
+AFTER_CLEANUP: Final = "close_old_connections()"
+NEW_CONNECTION: Final = "new connection"
+IN_TRANSACTION: Final = "transaction"
+IN_A_LOOP: Final = "in a loop"
 
 
 def version_of(reference: str, balance: int, at_first: int) -> str | None:

@@ -14,7 +14,8 @@ from raftlog.backends.sqlite3.versions import Versions
 from raftlog.state_machine.sqlite.schema import Schema
 from tests.checkers import serializability
 from tests.checkers.serializability import Read, Status, Step, Transaction, Write
-from tests.torture import records
+from tests.torture import orm_promises, records
+from tests.torture.nemesis import Strike
 from tests.torture.orm_client import CONFLICT
 from tests.torture.orm_rows import ACCOUNTS, BALANCE, JOINT_BALANCE, PLACES, version_of
 from tests.torture.records import Call
@@ -36,13 +37,15 @@ class Judgement:
     conflicts: int
     longest: float  # seconds, of one call
     problems: list[str] = field(default_factory=list)
+    # Promise -> how many cases of each kind were checked.
+    checked: dict[str, dict[str, int]] = field(default_factory=dict)
 
 
-def judge(calls: Sequence[Call], database: Path, at: float) -> Judgement:
+def judge(calls: Sequence[Call], database: Path, at: float, strikes: Sequence[Strike] = ()) -> Judgement:
     """Check the calls against any node's database, when all nodes stand still. `at` is a time after all calls."""
     with open_database(database) as connection:
         final = Final(connection)
-    in_ledger = [call for call in calls if call.called.action not in ("hit", "register")]
+    in_ledger = [call for call in calls if call.called.action not in ("hit", "register", "hold")]
     ledger = ledger_of(in_ledger, final.markers(), "transactions")
     transactions = history(calls, final)
     transactions.append(Transaction("the end", final.reads(transactions), began_at=at, ended_at=at))
@@ -50,9 +53,23 @@ def judge(calls: Sequence[Call], database: Path, at: float) -> Judgement:
     problems = [*ledger.problems(), *verdict.problems()]
     for look in (_money, _jobs, _names, _hits, _too_long):
         problems += look(calls, final)
+    promises = _promises(calls, final, strikes)
+    for promise, checked in promises.items():
+        problems += checked.problems(promise)
+    counts = {promise: dict(checked.counts.most_common()) for promise, checked in promises.items()}
     ended = [call.ended.at - call.called.at for call in calls if call.ended is not None]
     conflicts = sum(1 for call in calls if call.ended is not None and call.ended.output == CONFLICT)
-    return Judgement(ledger, verdict, conflicts, max(ended, default=0.0), problems)
+    return Judgement(ledger, verdict, conflicts, max(ended, default=0.0), problems, counts)
+
+
+def _promises(calls: Sequence[Call], final: Final, strikes: Sequence[Strike]) -> dict[str, orm_promises.Checked]:
+    stops = [(each.victims[0], each.started_at) for each in strikes if each.kind in ("pause_client", "pause_holder")]
+    return {
+        "fresh reads": orm_promises.fresh_reads(calls),
+        "keys in order": orm_promises.keys_in_order(calls, {key: reference for reference, key in final.marker_rows}),
+        "one holder of the lock": orm_promises.one_holder(calls, final.markers(), stops),
+        "errors under the lock": orm_promises.lock_errors(calls, [(s.started_at, s.ended_at) for s in strikes]),
+    }
 
 
 class Final:
@@ -73,7 +90,8 @@ class Final:
     def markers(self) -> dict[str, list[int]]:
         found: dict[str, list[int]] = defaultdict(list)
         for reference, number in self.marker_rows:
-            found[reference].append(number)
+            if "+" not in reference:  # the further rows of a bulk_create()
+                found[reference].append(number)
         return found
 
     def reads(self, transactions: Iterable[Transaction]) -> list[Step]:
@@ -112,13 +130,11 @@ def history(calls: Sequence[Call], final: Final) -> list[Transaction]:
 
 def _transaction(number: int, call: Call, steps: list[Step], committed: Iterable[str]) -> Transaction:
     called = call.called
-    writes = any(isinstance(step, Write) for step in steps)
     is_committed = called.reference in committed or call.end == records.APPLIED
     status = Status.COMMITTED if is_committed else Status.ABORTED
     name = f"{called.action} {called.reference or number}"
     ended_at = call.ended.at if call.ended is not None and call.end == records.APPLIED else float("inf")
-    # A transaction that only reads uses its host's database. That may be behind the others, but never goes back.
-    return Transaction(name, steps, status, called.at, ended_at, strict=bool(writes), place=called.key)
+    return Transaction(name, steps, status, called.at, ended_at)
 
 
 def _booked(call: Call) -> str:

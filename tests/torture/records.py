@@ -23,13 +23,18 @@ REFUSED: Final = "refused"  # the command raised an expected error
 NOTHING: Final = "nothing"  # the call has no effect, now or later
 UNANSWERED: Final = "unknown"
 
+# The moments that a transaction notes.
+LOCKED: Final = "locked"  # BEGIN IMMEDIATE has returned
+INSERTING: Final = "inserting"  # the INSERT of its markers is about to begin
+COMMITTING: Final = "committing"  # COMMIT is about to begin
+
 End = Literal["applied", "refused", "nothing", "unknown"]
 
 
 class Called(msgspec.Struct, tag="call", omit_defaults=True):
     """A call. `action` is of KeyValueMap, or claim, note, withdraw, read, or of orm_client.MIX (then `key` is a node).
 
-    A read has no `reference`, and is not in the ledger.
+    A read has no `reference`, and is not in the ledger. With the ORM, `argument` says how the call runs (orm_rows.py).
     """
 
     number: int
@@ -51,6 +56,15 @@ class Prepared(msgspec.Struct, tag="prepared"):
     steps: list[tuple[str, str, Any]]
 
 
+class Noted(msgspec.Struct, tag="noted", omit_defaults=True):
+    """A moment within a call. For INSERTING, `keys` are the primary keys that the insert then got."""
+
+    number: int
+    what: str
+    at: float
+    keys: list[int] = []
+
+
 class Ended(msgspec.Struct, tag="end", omit_defaults=True):
     """The end of a call. `index` is the entry that took effect (0: none), and `node` the one that answered."""
 
@@ -61,6 +75,9 @@ class Ended(msgspec.Struct, tag="end", omit_defaults=True):
     index: int = 0
     node: str = ""
     attempts: int = 1
+    # The class and the text of the exception that an ORM call raised, if any.
+    error: str = ""
+    message: str = ""
 
 
 class Broken(msgspec.Struct, tag="broken"):
@@ -70,7 +87,7 @@ class Broken(msgspec.Struct, tag="broken"):
     text: str
 
 
-Line = Called | Prepared | Ended | Broken
+Line = Called | Prepared | Noted | Ended | Broken
 _decoder = msgspec.json.Decoder(Line)
 
 
@@ -107,6 +124,8 @@ class Attempt:
     rng: random.Random
     slot: str
     broken: Callable[[str], None]
+    # Called with the moment before the insert of its markers, and their keys.
+    inserted: Callable[[float, list[int]], None]
     steps: list[tuple[str, str, Any]] = field(default_factory=list)
 
     def read(self, key: str, value: str | None) -> None:
@@ -128,6 +147,7 @@ class Call:
     called: Called
     ended: Ended | None = None
     steps: list[tuple[str, str, Any]] = field(default_factory=list)
+    notes: dict[str, Noted] = field(default_factory=dict)
 
     @property
     def end(self) -> End:
@@ -191,6 +211,8 @@ class Records:
             self._open[client, line.number] = call
         elif isinstance(line, Prepared):
             self._open[client, line.number].steps = line.steps
+        elif isinstance(line, Noted):
+            self._open[client, line.number].notes[line.what] = line
         elif isinstance(line, Ended):
             call = self._open.pop((client, line.number))
             call.ended = line

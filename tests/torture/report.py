@@ -60,6 +60,7 @@ class Report(msgspec.Struct):
     conflicts: int = 0
     dependencies: int = 0  # between transactions: one must come before the other in any serial order
     longest_call: float = 0.0  # seconds
+    checked: dict[str, dict[str, int]] = {}  # promise -> how many cases of each kind were checked
     windows: list[Window] = []
     recoveries: list[float] = []  # seconds from the end of a round's faults to the next acknowledged command
     violations: list[str] = []
@@ -90,7 +91,7 @@ class Report(msgspec.Struct):
                 f"  {self.applied:>9,} transactions committed and acknowledged",
                 f"  {self.conflicts:>9,} that conflicted, and changed nothing",
                 f"  {self.reads:>9,} that only read",
-                f"  {self.without_effect:>9,} that were not proposed",
+                f"  {self.without_effect:>9,} that got no lock, leader or confirmed read, and changed nothing",
                 f"  {self.unknown:>9,} without an answer, of which {self.unknown_applied:,} turned out to be committed",
                 f"  longest call {self.longest_call:.1f} s",
                 "",
@@ -150,6 +151,7 @@ class Report(msgspec.Struct):
             f"(all tables, at entry {self.applied_index:,} of term {self.last_term:,})",
             f"logs equal: {self.log_entries:,} entries compared on each node",
             order,
+            *(f"{promise}, checked: {_listed(counts)}" for promise, counts in self.checked.items()),
             f"verdict: {self.verdict}",
         ]
         for number, violation in enumerate(self.violations, 1):
@@ -159,6 +161,10 @@ class Report(msgspec.Struct):
         if self.directory:
             lines += ["", f"databases, logs and records of the run: {self.directory}"]
         return lines
+
+
+def _listed(counts: dict[str, int]) -> str:
+    return ", ".join(f"{count:,} {kind}" for kind, count in counts.items()) or "none"
 
 
 def unavailability(acknowledged: Sequence[float], start: float, end: float, strikes: list[Strike]) -> list[Window]:

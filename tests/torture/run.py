@@ -285,7 +285,7 @@ class _Run:
         report.databases_equal = not differences
         self._tell("checking the histories")
         report.without_effect, report.unknown, report.reads = records.ends["nothing"], records.unanswered, records.reads
-        judged = self._workload.judge(report, records, databases, self._directory)
+        judged = self._workload.judge(report, records, databases, self._directory, nemesis.strikes)
         seen = records.broken[:SHOWN]
         if len(records.broken) > SHOWN:
             seen.append(f"clients saw {len(records.broken) - SHOWN} more like these")

@@ -60,6 +60,8 @@ KINDS: Final = (
     Kind("clock_wrong_leader", 1, "the leader's wall clock that is wrong", at_leader=True),
     Kind("kill_client", 0, "SIGKILL of a client process"),
     Kind("pause_client", 0, "SIGSTOP of a client process, then SIGCONT"),
+    Kind("pause_holder", 0, "SIGSTOP of the client that holds the write lock, then SIGCONT", longest=8.0),
+    Kind("isolate_holder", 1, "the node of the client that holds the write lock cut off from all others"),
 )
 BY_NAME: Final = {kind.name: kind for kind in KINDS}
 

@@ -33,6 +33,9 @@ class Node:
     def resume(self):
         self.is_paused = False
 
+    def status(self):
+        return {"write_lock": {"holder": {"node": "d", "program": "c4", "seconds": 1.0}}}
+
     def output(self, lines):
         return self.said
 
@@ -62,6 +65,8 @@ class Cluster:
 
 class Recorder:
     """Replaces network, disks, machines and clients, and notes their present faults. Healing must leave none."""
+
+    take_locks = True
 
     def __init__(self):
         self.pairs = frozenset()  # the links that are cut
@@ -114,9 +119,9 @@ class Recorder:
         self.killed += 1
         return f"c{self.killed}"
 
-    def pause_one(self, rng):
-        self.paused.add("c9")
-        return "c9"
+    def pause_one(self, rng, program):
+        self.paused.add(name := program or "c9")
+        return name
 
     def resume(self, name):
         self.paused.discard(name)
@@ -187,6 +192,12 @@ def test_every_fault_does_something_and_healing_ends_it(world, now, kind):
     nemesis.tick()
     nemesis.heal_all()
     assert is_whole(cluster, recorder)
+
+
+@pytest.mark.parametrize(("kind", "victim"), [("pause_holder", "c4"), ("isolate_holder", "d")])
+def test_a_fault_strikes_the_holder_that_the_leader_names(world, kind, victim):
+    _, _, nemesis = world
+    assert nemesis.strike(fault(kind, 5.0)).victims == (victim,)
 
 
 def test_a_node_that_ends_by_itself_is_told_and_started_again(world, now):

@@ -143,6 +143,7 @@ BROKEN = [
         [*marker("c1-1", "c1-2"), JOB.format(1, "c1-1")],
         "1 jobs were taken or never made, and are there",
     ),
+    ([call(1, "transfer", *TRANSFER), call(2, "audit", "r account 1=")], TRANSFERRED, "G-single-realtime"),
     ([call(1, "hit"), call(2, "hit", end=None)], [], "counter of hits is at 0; 1 were acknowledged, 1 are of unknown"),
     ([call(1, "hit")], ["UPDATE torture_hit SET count = 2"], "counter of hits is at 2"),
     ([call(1, "audit", "r account 1=", took=61.0)], [], "audit  took 61.0 s"),

@@ -9,6 +9,7 @@ from typing import Any, Protocol
 from raftlog.runtime import clock
 from raftlog.testing.processes import ProcessCluster
 from tests.torture import orm_verify, verify
+from tests.torture.nemesis import Strike
 from tests.torture.records import Records
 from tests.torture.report import Report
 
@@ -30,7 +31,9 @@ class Workload(Protocol):
         """A leader has been elected."""
         ...
 
-    def judge(self, report: Report, records: Records, databases: dict[str, Path], directory: Path) -> list[str]:
+    def judge(
+        self, report: Report, records: Records, databases: dict[str, Path], directory: Path, strikes: list[Strike]
+    ) -> list[str]:
         """Fill in the report; returns violations."""
         ...
 
@@ -57,7 +60,9 @@ class Commands:
     def after_start(self, cluster: ProcessCluster) -> None:
         return
 
-    def judge(self, report: Report, records: Records, databases: dict[str, Path], directory: Path) -> list[str]:
+    def judge(
+        self, report: Report, records: Records, databases: dict[str, Path], directory: Path, strikes: list[Strike]
+    ) -> list[str]:
         first = next(iter(databases.values()))
         ledger = verify.check_ledger(records.calls, first)
         histories = verify.check_histories(records.calls, first, clock.monotonic())
@@ -93,8 +98,10 @@ class Orm:
         first.manage("shell", "--verbosity=0", "--command", filling, timeout=SETUP_TIMEOUT)
         cluster.wait_all_applied(SETUP_TIMEOUT)
 
-    def judge(self, report: Report, records: Records, databases: dict[str, Path], directory: Path) -> list[str]:
-        judgement = orm_verify.judge(records.calls, next(iter(databases.values())), clock.monotonic())
+    def judge(
+        self, report: Report, records: Records, databases: dict[str, Path], directory: Path, strikes: list[Strike]
+    ) -> list[str]:
+        judgement = orm_verify.judge(records.calls, next(iter(databases.values())), clock.monotonic(), strikes)
         differences = orm_verify.compare_fingerprints(databases)
         take_ledger(report, judgement.ledger)
         report.databases_equal = report.databases_equal and not differences
@@ -102,6 +109,7 @@ class Orm:
         report.history_operations, report.history_keys = judgement.serializable.transactions, 0
         report.dependencies = judgement.serializable.edges
         report.conflicts, report.longest_call = judgement.conflicts, round(judgement.longest, 3)
+        report.checked = judgement.checked
         report.without_effect -= judgement.conflicts
         return [*judgement.problems, *differences]
 

@@ -24,3 +24,5 @@ if DATABASES["default"]["ENGINE"] == STOCK:
         "transaction_mode": "IMMEDIATE",
         "init_command": "PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL;",
     }
+else:
+    DATABASES["default"]["CONN_MAX_AGE"] = None  # close_old_connections() must not need a new connection to be fresh
