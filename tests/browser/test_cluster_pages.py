@@ -10,6 +10,7 @@ from websockets.sync.client import connect
 
 from tests import services
 from tests.browser.pages import Site, Tab
+from tests.processes.shelf.holder import Application
 
 pytestmark = pytest.mark.processes
 
@@ -51,6 +52,23 @@ def all_up(site):
 def open_tab(browser, node, user="admin", **options):
     context = browser.new_context(viewport={"width": 1200, "height": 900}, **options)
     return Tab(context.new_page(), node.http_address, user)
+
+
+def test_the_holder_of_the_write_lock_and_its_waiters_come_and_go_without_reload(browser, all_up, tmp_path):
+    tab = open_tab(browser, all_up["c"])
+    with Application(all_up["a"]) as holder, Application(all_up["b"]) as waiter:
+        tab.open("cluster")
+        tab.wait_until_live()
+        assert holder.run("BEGIN IMMEDIATE") == []
+        waiter.begin(timeout=120)
+        tab.wait_for_text(".rl-sentence", waiter.name)
+        held, _, waiting = tab.text(".rl-sentence").partition("Waiting: ")
+        assert holder.name in held
+        assert "(node a) has held the write lock for" in held
+        assert waiter.name in waiting
+        tab.page.screenshot(path=str(tmp_path / "write-lock.png"))
+    tab.page.wait_for_function("() => !document.querySelector('.rl-sentence').textContent.includes('write lock')")
+    tab.page.context.close()
 
 
 def test_an_election_is_seen_on_the_page_without_reload(browser, all_up, tmp_path):

@@ -1,16 +1,21 @@
-"""Three real nodes, app processes of their own: hot rows make progress, nothing starves, nothing is lost."""
+"""Three real nodes, app processes of their own: hot rows make progress, and a lock lasts as long as its holder."""
 
 import json
+import signal
 import subprocess
 import sys
 import threading
 import urllib.error
 import urllib.request
+from contextlib import ExitStack
 
 import pytest
 
+from raftlog.runtime.write_lock_queue import LEASE, YIELD_AFTER
 from raftlog.testing.processes import ProcessCluster
+from tests.processes.shelf.holder import Application
 from tests.processes.test_orm import contents
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes
 
@@ -92,3 +97,75 @@ def test_views_on_three_nodes_increment_one_row(cluster, view):
     assert sorted(answers) == [(200, before + number) for number in range(1, 49)]
     cluster.wait_all_applied(timeout=60)
     assert hits(cluster["b"]) == before + 48
+
+
+READ = "SELECT hits FROM shelf_book WHERE title = 'hot'"
+WRITE = "UPDATE shelf_book SET hits = hits + 1 WHERE title = 'hot'"
+
+
+def write(application):
+    """Wait for the lock that begin() has asked for, and write."""
+    assert application.answer() == []
+    assert application.run(WRITE) == []
+
+
+@pytest.fixture
+def application(cluster):
+    with ExitStack() as stack:
+        yield lambda node_id: stack.enter_context(Application(cluster[node_id]))
+
+
+def test_a_holder_keeps_its_lock_while_it_computes_or_idles_and_status_names_it(cluster, application):
+    holder, waiter, *readers = map(application, "ababc")
+    leader = cluster[cluster.wait_for_leader(timeout=60)]
+    [[before]] = holder.run(READ)
+    holder.begin(timeout=60)
+    write(holder)
+    waiter.begin(timeout=120)
+    wait_until(lambda: leader.status()["write_lock"]["waiting"], "the waiter is in the queue")
+    holder.send(f"compute {LEASE + 2}")
+
+    text = " ".join(cluster["c"].manage("raft", "status").split())
+    held, _, waiting = text.partition("Waiting: ")
+    assert holder.name in held
+    assert "(node a) has held the write lock for" in held
+    assert waiter.name in waiting
+    write_lock = json.loads(cluster["c"].manage("raft", "status", "--json"))["write_lock"]
+    for listed, each, node_id in zip(
+        [write_lock["holder"], *write_lock["waiting"]], [holder, waiter], "ab", strict=True
+    ):
+        assert each.name in listed["program"]
+        assert listed["node"] == node_id
+
+    def has_waited_long():
+        assert [reader.run(READ) for reader in readers] == [[[before]]] * 3
+        (waiting,) = leader.status()["write_lock"]["waiting"]
+        return waiting["seconds"] > max(leader.settings.proposal_timeout, YIELD_AFTER) + 0.5
+
+    wait_until(has_waited_long, "the waiter has outlasted every other time limit")
+    assert holder.answer() is True
+    assert [holder.run(WRITE), holder.run("COMMIT")] == [[], []]
+    write(waiter)
+    assert waiter.run("COMMIT") == []
+    assert waiter.run(READ) == [[before + 3]]
+
+
+def test_a_holder_that_is_killed_or_stopped_loses_its_lock(application):
+    killed, stopped, last = map(application, "abc")
+    [[before]] = stopped.run(READ)
+    killed.begin(timeout=60)
+    write(killed)
+    killed.process.kill()
+    killed.process.wait()
+    stopped.begin(timeout=int(LEASE) - 1)  # too short for a lock that only lapses
+    write(stopped)
+
+    stopped.process.send_signal(signal.SIGSTOP)
+    last.begin(timeout=20)
+    write(last)
+    assert last.run("COMMIT") == []
+    stopped.process.send_signal(signal.SIGCONT)
+    assert stopped.run(READ) == "WriteLockLost"
+    assert stopped.run("ROLLBACK") == []
+    assert stopped.run("BEGIN") == []
+    assert stopped.run(READ) == [[before + 1]]
