@@ -14,9 +14,10 @@ import msgspec
 from raftlog.runtime import clock
 from raftlog.testing.processes import LAUNCHER, NodeProcess, ProcessCluster
 from tests.torture.asking import NodeAddress, Work
-from tests.torture.orm_client import OrmWork
+from tests.torture.orm_client import LINGER, OrmWork
 
 STOP_TIMEOUT = 60.0  # seconds, more than Work.give_up, because a call may last that long
+HOLDER_WITHIN = 3.0  # seconds that a fault waits for a holder of the write lock
 
 
 class Clients:
@@ -27,7 +28,7 @@ class Clients:
     ) -> None:
         """With `orm`, each client is an application with the ORM beside one node. Otherwise it proposes commands."""
         self._cluster = cluster
-        self._orm = self.take_locks = orm
+        self._orm = orm
         self.directory = directory
         self._count = count
         self._threads = threads
@@ -83,10 +84,22 @@ class Clients:
         )
         return "tests.torture.client", work
 
-    def pause_one(self, rng: random.Random, program: str = "") -> str:
-        """Pause the client that `raft status` calls `program`, or else any, with SIGSTOP. Returns its name."""
-        named = [name for name, process in self._running.items() if f"(process {process.pid})" in program]
-        name = rng.choice(named or sorted(self._running))
+    def find_holder(self) -> tuple[str, str]:
+        """Ask the next holder of the write lock to linger. Returns it and its node, or ("", "") if there is none."""
+        request, until = self.directory / LINGER, clock.monotonic() + HOLDER_WITHIN
+        request.touch()
+        while self._orm and request.exists() and clock.monotonic() < until:
+            clock.sleep(0.005)
+        request.unlink(missing_ok=True)
+        for answer in self.directory.glob(f"*.{LINGER}"):
+            answer.unlink()
+            if answer.stem in self._running:
+                return answer.stem, self._beside[answer.stem]
+        return "", ""
+
+    def pause_one(self, rng: random.Random, name: str = "") -> str:
+        """Pause this client, or else any, with SIGSTOP. Returns its name."""
+        name = name or rng.choice(sorted(self._running))
         self._running[name].send_signal(signal.SIGSTOP)
         return name
 

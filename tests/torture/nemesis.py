@@ -9,7 +9,7 @@ import math
 import random
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from raftlog.runtime import clock
 from raftlog.testing.processes import NodeProcess, ProcessCluster, leader_of
@@ -29,9 +29,6 @@ TURNING: Final = {
 }
 # Faults of client processes, not of nodes.
 CLIENT_FAULTS: Final = ("kill_client", "pause_client", "pause_holder")
-# How long a fault waits for a holder of the write lock, and how long that must have held it. Seconds.
-HOLDER_WITHIN: Final = 2.0
-HELD_FOR: Final = 0.03
 # By how many seconds a clock may be wrong.
 CLOCK_ERRORS: Final = (-3600.0, -600.0, 600.0, 3600.0, 10 * 365 * 86400.0)
 # How long a node may go on with an fsync that fails, while the cluster takes writes. Seconds.
@@ -123,7 +120,7 @@ class Nemesis:
         if kind in CLIENT_FAULTS:
             return ()
         if kind == "isolate_holder":
-            return (self._slow_holder().get("node", names[0]),)
+            return (self._clients.find_holder()[1] or names[0],)
         if BY_NAME[kind].at_leader:
             leader = leader_of(self._cluster.statuses())
             return (leader or names[0],)
@@ -142,17 +139,6 @@ class Nemesis:
             return tuple(names)
         return (names[0],)
 
-    def _slow_holder(self) -> dict[str, Any]:
-        """Wait for a holder of the write lock that will probably still have it when the fault strikes. {}: none."""
-        leader = leader_of(self._cluster.statuses()) if self._clients.take_locks else None
-        until = clock.monotonic() + HOLDER_WITHIN
-        while leader and clock.monotonic() < until and (status := self._cluster[leader].status()):
-            holder: dict[str, Any] | None = status["write_lock"]["holder"]
-            if holder and holder["seconds"] >= HELD_FOR:
-                return holder
-            clock.sleep(0.01)
-        return {}
-
     def _whole_first(self, rng: random.Random) -> list[str]:
         """All nodes in random order. Nodes without a fault come first."""
         ailing = {victim for strike in self.active for victim in strike.victims}
@@ -167,8 +153,8 @@ class Nemesis:
         strike.victims = (self._clients.kill_one(rng),)
 
     def _start_pause_client(self, strike: Strike, rng: random.Random) -> None:
-        holder = self._slow_holder() if strike.kind == "pause_holder" else {}
-        strike.victims = (self._clients.pause_one(rng, holder.get("program", "")),)
+        holder = self._clients.find_holder()[0] if strike.kind == "pause_holder" else ""
+        strike.victims = (self._clients.pause_one(rng, holder),)
         strike.started_at, strike.ends_at = (now := clock.monotonic()), now + strike.ends_at - strike.started_at
 
     def _start_pause(self, strike: Strike, rng: random.Random) -> None:

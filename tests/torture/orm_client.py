@@ -23,6 +23,7 @@ from tests.torture.worker_threads import client_main, run_threads
 
 ASK_TIMEOUT: Final = 2.0  # seconds to wait for an unknown outcome
 CONFLICT: Final = "conflict"  # the output of an Ended if another transaction was first
+LINGER: Final = "linger"  # a file beside the records, which asks for a slow holder of the write lock
 
 # (action, weight): what threads do
 MIX: Final = (
@@ -144,11 +145,20 @@ class Worker:
                 if is_immediate:
                     self.recorder.write(Noted(called.number, records.LOCKED, clock.monotonic()))
                 function(attempt)
+                if is_immediate:
+                    self._linger_if_asked()
                 self.recorder.write(Prepared(called.number, attempt.steps))
                 if is_immediate:
                     self.recorder.write(Noted(called.number, records.COMMITTING, clock.monotonic()))
         finally:
             connection.transaction_mode = None  # type: ignore[attr-defined]
+
+    def _linger_if_asked(self) -> None:
+        """Keep the lock until a fault has had time to strike. The holder that renames the request answers it."""
+        record = Path(self.work.record)
+        with suppress(FileNotFoundError):
+            record.with_name(LINGER).rename(record.with_suffix(f".{LINGER}"))
+            clock.sleep(self.rng.uniform(0.2, 2.5))
 
     def _alone(self, action: str, function: Callable[[Called], Any], way: str = "") -> None:
         """Run statements outside of atomic(). Each of them is a transaction."""

@@ -33,9 +33,6 @@ class Node:
     def resume(self):
         self.is_paused = False
 
-    def status(self):
-        return {"write_lock": {"holder": {"node": "d", "program": "c4", "seconds": 1.0}}}
-
     def output(self, lines):
         return self.said
 
@@ -65,8 +62,6 @@ class Cluster:
 
 class Recorder:
     """Replaces network, disks, machines and clients, and notes their present faults. Healing must leave none."""
-
-    take_locks = True
 
     def __init__(self):
         self.pairs = frozenset()  # the links that are cut
@@ -119,8 +114,11 @@ class Recorder:
         self.killed += 1
         return f"c{self.killed}"
 
-    def pause_one(self, rng, program):
-        self.paused.add(name := program or "c9")
+    def find_holder(self):
+        return "c4", "d"
+
+    def pause_one(self, rng, holder):
+        self.paused.add(name := holder or "c9")
         return name
 
     def resume(self, name):
@@ -195,7 +193,7 @@ def test_every_fault_does_something_and_healing_ends_it(world, now, kind):
 
 
 @pytest.mark.parametrize(("kind", "victim"), [("pause_holder", "c4"), ("isolate_holder", "d")])
-def test_a_fault_strikes_the_holder_that_the_leader_names(world, kind, victim):
+def test_a_fault_strikes_the_holder_of_the_write_lock(world, kind, victim):
     _, _, nemesis = world
     assert nemesis.strike(fault(kind, 5.0)).victims == (victim,)
 
