@@ -42,7 +42,7 @@ from raftlog.conf import load_settings
 from raftlog.state_machine.sqlite.config import guard_shadows
 from raftlog.state_machine.transactions.certify import ApplyResult, Refused, check_unchanged_since
 from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
-from raftlog.state_machine.transactions.write_set import FOREIGN_KEYS_OFF, StepBuilder, WriteSet
+from raftlog.state_machine.transactions.write_set import FOREIGN_KEYS_OFF, SOLE_WRITER, StepBuilder, WriteSet
 
 # Seconds that an optimistic transaction waits for the host's write lock, before it queues for the cluster's.
 OPTIMISTIC_WAIT: Final = 0.5
@@ -368,6 +368,8 @@ class Transaction(BaseTransaction):
             reads = self.read_set.settle(targets_only=self.snapshot_isolation)
             write_set = self.write_set(builder, reads, 0 if enforced else FOREIGN_KEYS_OFF)
         write_set.drawn = drawn
+        if self._locked_at_once and (held := self.cluster.held) and not held.claim.is_schema_lock:
+            write_set.flags |= SOLE_WRITER
         return write_set
 
     def _dry_run(self, write_set: WriteSet) -> None:

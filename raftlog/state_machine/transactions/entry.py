@@ -40,6 +40,7 @@ from raftlog.state_machine.transactions.versions import (
 from raftlog.state_machine.transactions.write_set import (
     FAST_INSERT,
     INSERT,
+    SOLE_WRITER,
     UPDATE,
     Altered,
     Captured,
@@ -129,6 +130,8 @@ class TransactionEntry(ABC):
         recent = self.versions.positions()
         if max(recent.last_data, recent.last_schema) <= base:
             return  # nothing has changed since its base
+        if write_set.flags & SOLE_WRITER:  # rule: cluster's write lock
+            raise Refused(ApplyStatus.CONFLICT, f"others have written since entry {base}")
         if self.is_schema:
             raise Refused(ApplyStatus.CONFLICT, f"rows or schema changed after entry {base}, on which it is based")
         rows = [(write_set.tables[number][0], tuple(key)) for number, *key in write_set.read_rows]

@@ -28,6 +28,7 @@ HASH_BYTES: Final = 16
 FOREIGN_KEYS_OFF: Final = 1  # ran under PRAGMA foreign_keys = OFF: no foreign key is checked
 SNAPSHOT: Final = 2  # ran under snapshot isolation; informational only
 FAST_INSERT: Final = 4  # did not run before, so its rows have no keys yet and may be refused (rule: insert fast path)
+SOLE_WRITER: Final = 8  # had the cluster's write lock from BEGIN on, so no rows may have changed since its base
 
 _encode = msgspec.msgpack.Encoder().encode
 

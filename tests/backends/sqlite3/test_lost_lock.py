@@ -1,0 +1,26 @@
+"""A holder that has lost the cluster's write lock without noticing cannot commit (rule: cluster's write lock)."""
+
+from contextlib import closing
+from unittest.mock import Mock
+
+import pytest
+
+from raftlog import WriteLockLost
+from tests.backends.cluster import Cluster
+
+
+def test_two_holders_do_not_both_commit_even_if_their_rows_differ(tmp_path, django_db_blocker):
+    with django_db_blocker.unblock(), closing(Cluster(tmp_path, 2)) as cluster:
+        cut_off, other = cluster.hosts
+        cut_off.run("CREATE TABLE t (a integer PRIMARY KEY)")
+        cut_off.run("CREATE TABLE u (a integer PRIMARY KEY)")
+        other.catch_up()
+        for host, table in ((cut_off, "t"), (other, "u")):
+            host.take_write_lock = lambda *arguments, **kind: Mock(loss="", claim=Mock(is_schema_lock=False, yields=False))
+            host.run("BEGIN IMMEDIATE")
+            host.run(f"INSERT INTO {table} VALUES (1)")
+        other.run("COMMIT")
+        with pytest.raises(WriteLockLost):
+            cut_off.run("COMMIT")
+        assert cut_off.run("SELECT a FROM t") == []
+        cluster.assert_equal()
