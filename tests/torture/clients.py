@@ -70,6 +70,7 @@ class Clients:
         record = str(self.directory / f"{name}.jsonl")
         if self._orm:
             orm_work = OrmWork(name, self._seed, node.node_id, record, threads=self._threads)
+            orm_work.only_skew = "RAFTLOG_TORTURE_MUTATION" in node.environment
             return "tests.torture.orm_client", orm_work
         work = Work(
             client=name,

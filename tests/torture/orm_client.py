@@ -54,6 +54,8 @@ class OrmWork(msgspec.Struct):
     node: str
     record: str
     threads: int = 3
+    # Whether to run only what certification alone keeps correct, so that a short run finds a bug in it.
+    only_skew: bool = False
     think: float = 0.02
     # The clients use new slots and names after so many seconds, so that lists stay short.
     rotation: float = 3.0
@@ -75,7 +77,9 @@ class Worker:
 
         while not stopping():
             action = self._draw(MIX)
-            if action in ("hit", "register"):
+            if self.work.only_skew:
+                self._transaction(self.rng.choice(("draw", "book")), OPTIMISTIC)
+            elif action in ("hit", "register"):
                 self._alone(action, getattr(self, f"_{action}"))
             elif action == "insert":
                 self._alone(action, self._insert, self.rng.choice(INSERTS))

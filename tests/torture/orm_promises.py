@@ -23,8 +23,9 @@ from tests.torture.records import Call
 SHOWN: Final = 5  # examples of one kind of mistake
 MAX_AGE: Final = 1.0  # seconds by which a read may be behind, unless it is the first of a unit of work
 # How a transaction may fail after BEGIN IMMEDIATE, even without a fault.
-LOCK_ERRORS: Final = ("DatabaseLocked", "WriteLockLost", "TransactionNotProposed", "TransactionOutcomeUnknown")
-CONFLICTS: Final = ("TransactionConflict", "UniqueConflict")
+LOCK_ERRORS: Final = ("DatabaseLocked", "TransactionNotProposed", "TransactionOutcomeUnknown")
+# These need a fault. A conflict at COMMIT is raised as WriteLockLost.
+CONFLICTS: Final = ("WriteLockLost", "TransactionConflict", "UniqueConflict")
 
 
 @dataclass
@@ -138,7 +139,7 @@ def _held_until(call: Call) -> float:
 
 
 def lock_errors(calls: Sequence[Call], faults: Sequence[tuple[float, float]]) -> Checked:
-    """After BEGIN IMMEDIATE, a conflict needs a fault. `faults` lists when each began and ended."""
+    """After BEGIN IMMEDIATE, a conflict or a lost lock needs a fault. `faults` lists when each began and ended."""
     checked = Checked()
     for call in calls:
         if call.called.argument != IMMEDIATE or (ended := call.ended) is None:

@@ -44,7 +44,7 @@ KEPT = [
     [*MANY, read(range(6, 26), 3)],
     [insert(2, 1, 3), insert(1, 2, 4)],
     [hold(1, 1, 2), hold(2, 2.1, 3)],
-    [hold(1, 1, 5, error="WriteLockLost"), hold(2, 2, 3)],
+    [hold(1, 1, 5, error="TransactionNotProposed"), hold(2, 2, 3)],
 ]
 BROKEN = [
     ([insert(1, 1, 2), read([], 2.1)], "fresh reads", "missed marker 1, acknowledged 0.100 s before"),
@@ -55,6 +55,7 @@ BROKEN = [
     ([hold(1, 1, 5), hold(2, 2, 3)], "one holder of the lock", "3.000 s before hold c1-1"),
     ([hold(1, 1, 9), hold(2, 2, 3), hold(3, 4, 5)], "one holder of the lock", "broken 2 times"),
     ([hold(1, 1, 2, error="TransactionConflict")], "errors under the lock", "without a fault"),
+    ([hold(1, 1, 2, error="WriteLockLost")], "errors under the lock", "without a fault"),
     ([hold(1, 1, 2, error="ReadNotConfirmed")], "errors under the lock", "failed with ReadNotConfirmed"),
 ]
 
