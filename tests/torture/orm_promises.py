@@ -9,7 +9,6 @@ Rules: fresh reads, keys in order, cluster's write lock.
 from __future__ import annotations
 
 import bisect
-import itertools
 import math
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping, Sequence
@@ -67,7 +66,9 @@ def fresh_reads(calls: Sequence[Call]) -> Checked:
     acknowledged = {key: insert.acknowledged_at for insert in inserts_of(calls) for key in insert.keys}
     keys = sorted(acknowledged)
     # For each position in `keys`: the key from there on that was acknowledged first.
-    earliest = list(itertools.accumulate(reversed(keys), lambda a, b: min(a, b, key=acknowledged.__getitem__)))[::-1]
+    earliest = keys.copy()
+    for position in reversed(range(len(keys) - 1)):
+        earliest[position] = min(earliest[position : position + 2], key=acknowledged.__getitem__)
     checked = Checked()
     for call in calls:
         if call.called.action != "read" or call.ended is None or call.end != records.APPLIED:
@@ -90,7 +91,10 @@ def keys_in_order(calls: Sequence[Call], stored: Mapping[int, str]) -> Checked:
     """An insert must get higher keys than all that were acknowledged before it began. `stored`: key -> reference."""
     inserts = sorted(inserts_of(calls), key=lambda insert: insert.acknowledged_at)
     moments = [insert.acknowledged_at for insert in inserts]
-    highest = list(itertools.accumulate(inserts, lambda a, b: max(a, b, key=lambda insert: max(insert.keys))))
+    # For each position in `inserts`: the one with the highest key up to there.
+    highest = inserts.copy()
+    for position in range(1, len(inserts)):
+        highest[position] = max(highest[position - 1 : position + 1], key=lambda insert: max(insert.keys))
     checked = Checked()
     for insert in inserts:
         call = insert.call

@@ -16,7 +16,9 @@ def test_two_holders_do_not_both_commit_even_if_their_rows_differ(tmp_path, djan
         cut_off.run("CREATE TABLE u (a integer PRIMARY KEY)")
         other.catch_up()
         for host, table in ((cut_off, "t"), (other, "u")):
-            host.take_write_lock = lambda *arguments, **kind: Mock(loss="", claim=Mock(is_schema_lock=False, yields=False))
+            host.take_write_lock = lambda *arguments, **kind: Mock(
+                loss="", claim=Mock(is_schema_lock=False, yields=False)
+            )
             host.run("BEGIN IMMEDIATE")
             host.run(f"INSERT INTO {table} VALUES (1)")
         other.run("COMMIT")
