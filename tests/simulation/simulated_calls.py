@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Final
 from raftlog.consensus.configuration import Configuration
 from raftlog.consensus.messages import AppendEntries, InstallSnapshot, ReadIndexRequest, RequestVote, TimeoutNow
 from raftlog.exceptions import ConfigurationChangeRefused, NotLeader
+from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.deferred import run
-from raftlog.runtime.ports import Done, ForwardProposals, PeerMessage, WriteLockReleased, WriteLockRequest
+from raftlog.runtime.ports import ClaimsReport, Done, DrawRequest, ForwardProposals, PeerMessage
 from raftlog.runtime.reads import ReadDone
-from raftlog.runtime.write_lock import WriteLockDone
 from tests.simulation.safety import Violation
-from tests.simulation.simulated_state import SimulatedState
+from tests.simulation.simulated_state import SimulatedSender, SimulatedState
 
 if TYPE_CHECKING:
     from tests.simulation.simulation import Simulation
@@ -26,8 +26,8 @@ REQUESTS: Final = (
     ReadIndexRequest,
     TimeoutNow,
     ForwardProposals,
-    WriteLockRequest,
-    WriteLockReleased,
+    ClaimsReport,
+    DrawRequest,
 )
 
 
@@ -38,6 +38,8 @@ class NodeCalls:
     node_id: str
     is_up: bool
     state: SimulatedState
+    senders: dict[str, SimulatedSender]
+    connections_lost = 0
 
     def local_now(self) -> float:
         raise NotImplementedError
@@ -57,19 +59,9 @@ class NodeCalls:
     def read(self, timeout: float, done: ReadDone) -> None:
         self._when_free(lambda: self.state.read(self.local_now() + timeout, done))
 
-    def take_write_lock(self, key: bytes, is_schema_lock: bool, timeout: float, done: WriteLockDone) -> None:
-        def take(raft: object, now: float) -> None:
-            self.state.write_locks.take(key, is_schema_lock, now + timeout, done, now)
-
-        self._when_free(lambda: self.state.call_locked(take))
-
-    def renew_write_lock(self, key: bytes, is_schema_lock: bool) -> None:
-        self._when_free(
-            lambda: self.state.call_locked(lambda raft, now: self.state.write_locks.renew(key, is_schema_lock, now))
-        )
-
-    def release_write_lock(self, key: bytes) -> None:
-        self._when_free(lambda: self.state.call_locked(lambda raft, now: self.state.write_locks.release(key)))
+    def serve(self, request: Callable[[ConsensusState], None]) -> None:
+        """Any other request of a process on this host."""
+        self._when_free(lambda: request(self.state))
 
     # Peers
 
@@ -83,16 +75,20 @@ class NodeCalls:
             self.state.handle_requests(request.sender, [request], reply)
 
     def connection_lost(self, peer: str) -> None:
-        """As Peer._lose and Service.peer_disconnected."""
+        """As Peer._lose and RaftServer.peer_disconnected."""
         if self.is_up:
             self._when_free(lambda: self._connection_lost(peer))
 
     def _connection_lost(self, peer: str) -> None:
         state = self.state
+        self.connections_lost += 1
+        if peer in self.senders:
+            self.senders[peer].connected = False
         with state.monitor:
             now = state.monitor.monotonic()
             state.raft.peer_reset(peer)
-            state.proposals.peer_lost(peer, now)
+            state.connection_lost(peer, now)
+            state.proposals.write_locks.node_lost(peer, now)
             if state.raft.leader_id == peer:
                 state.raft.suspect_leader(peer, now)
             afterwards = state.settle(now, wake=(peer,))

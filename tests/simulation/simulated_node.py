@@ -93,7 +93,6 @@ class SimulatedNode(NodeCalls):
         self.raft: Raft
         self.state: SimulatedState
         self.storage: Storage
-        self.senders: dict[str, SimulatedSender]
         # The work that waits until the node is free, and whether the event that does it is scheduled.
         self._inbox: deque[Callable[[], None]] = deque()
         self._inbox_scheduled = False
@@ -313,6 +312,7 @@ class SimulatedNode(NodeCalls):
 
     def _receive(self, message: PeerMessage) -> None:
         state = self.state
+        self.senders[message.sender].connected = self.simulation.has_write_locks  # a new leader awaits its report
         is_request = isinstance(message, REQUESTS)
         if state.must_wait([message]) or (is_request and state.log_writer_busy and self._waits(message.sender)):
             self._waiting_for_writer.append(message)
@@ -369,11 +369,11 @@ class SimulatedNode(NodeCalls):
             send(message, waited)
         else:
             return True
+        for request in self.state.requests_for(peer, now) if self.simulation.has_write_locks else ():
+            send(request, waited)
         forward = self.state.proposals.take_forward(peer)
         if forward is not None:
             send(forward, waited)
-        for request in self.state.write_locks.take_messages(peer):
-            send(request, waited)
         return bool(self.state.proposals.to_forward) and peer == raft.leader_id
 
     def _fetch(self, fetch: FetchEntries) -> AppendEntries | None:

@@ -67,6 +67,8 @@ class SimulatedSender:
     def __init__(self, raft: Raft, peer: str) -> None:
         self.peer = peer
         self.is_due = False
+        # True from the peer's first message until the connection is lost. Messages are sent regardless.
+        self.connected = False
         self._raft = raft
 
     def take(self, now: float) -> DeferredCalls:

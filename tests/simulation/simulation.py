@@ -30,9 +30,17 @@ from tests.simulation.disk import UNLIMITED
 from tests.simulation.faults import OPERATIONS, PlannedFault, names_of, plan_faults
 from tests.simulation.network import SimulatedNetwork
 from tests.simulation.old_disks import is_kept_from
-from tests.simulation.profile import INFINITY, Profile, draw_features, draw_profile, keep_to_leases
+from tests.simulation.profile import (
+    INFINITY,
+    Profile,
+    draw_application_faults,
+    draw_features,
+    draw_profile,
+    keep_to_leases,
+)
 from tests.simulation.safety import Safety, Violation
 from tests.simulation.simulated_node import SimulatedNode
+from tests.simulation.sql import faults as application_faults  # noqa: F401  it fills the registry
 from tests.simulation.workload import make_workload
 
 LIVENESS_BOUND: Final = 20.0  # virtual seconds after everything was healed
@@ -101,9 +109,12 @@ class Simulation:
         self.profile: Profile = draw_profile(self.rng("profile"), names_of(""))
         if options.workload == "kv":
             draw_features(self.rng("features"), self.profile)
+        else:
+            draw_application_faults(self.rng("features"), self.profile)
         if options.leases:
             keep_to_leases(self.rng("leases"), self.profile)
         self.has_snapshots = "snapshots" in self.profile.features
+        self.has_write_locks = options.workload == "sql"  # otherwise, reports of no claims would only use up events
         self.has_repair = "repair" in self.profile.features
         self.node_ids = [f"n{number}" for number in range(1, options.nodes + 1)]
         self.first_members = Configuration(

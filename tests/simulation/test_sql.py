@@ -56,9 +56,11 @@ def test_databases_work_while_they_are_attacked():
         report = simulate(Options(seed, 3, workload="sql"))
         assert not report.violation
         counters += report.counters
-    endings = ("applied", "read", "rolled back", "conflict", "integrity")
-    kinds = ("transactions", "commands", "schema changes", "reservations")
-    events = ("turns granted", "power failures", "kills", "applications killed", "given up")
+    endings = ("applied", "read", "rolled back", "conflict", "integrity", "locked", "lock lost", "paused")
+    kinds = ("transactions", "commands", "schema changes")
+    events = ("power failures", "kills", "applications killed", "fault: stop-application", "fault: depose-leader")
+    events += ("claims held", "renewals held", "renewals lost", "entries of undisturbed holders")
+    events += ("keys drawn", "fast inserts", "reads past entries without rows")
     happened = {*(f"transactions {ending}" for ending in endings), *(f"proposed: {kind}" for kind in kinds), *events}
     for what in happened | {"commands applied", "commands integrity"}:
         assert counters[what] > 0, what

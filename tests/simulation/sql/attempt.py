@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any
 
 
@@ -16,7 +17,9 @@ class Ending(enum.Enum):
     ROLLED_BACK = "rolled back"  # by the application, or by an error in a statement
     CONFLICT = "conflict"
     INTEGRITY = "integrity"
-    NOT_PROPOSED = "not proposed"
+    LOCKED = "locked"
+    LOCK_LOST = "lock lost"
+    NOT_PROPOSED = "not proposed"  # or a read was not confirmed
     UNKNOWN = "unknown"
 
 
@@ -27,6 +30,9 @@ class Call:
     sql: str
     parameters: tuple[Any, ...] = ()
     result: Any = None
+    # The table in which it inserts a row and returns its auto-increment key, unless that was rolled back.
+    inserts_into: str = ""
+    began_at: float = 0.0  # see Simulation.moment()
 
 
 @dataclass(slots=True)
@@ -41,8 +47,11 @@ class Attempt:
     base: int = -1
     ending: Ending = Ending.OPEN
     error: str = ""
-    # The automatic keys that the transaction used: (table, key).
-    keys: list[tuple[str, int]] = field(default_factory=list)
+    # The host's applied index when the transaction first drew keys from the leader, if it did.
+    drew_at: float = inf
+    # When it began, and when the application learned that it was applied. See Simulation.moment().
+    began_at: float = 0.0
+    acknowledged_at: float = inf
     # The keys of the payloads that were proposed for the transaction.
     entries: list[bytes] = field(default_factory=list)
     # A command, which has no calls.

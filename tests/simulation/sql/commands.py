@@ -34,6 +34,10 @@ def open_account(ctx: CommandContext, *, name: str) -> int:
     return int(rows[0][0])
 
 
+def add_ticket(ctx: CommandContext, *, token: str) -> int:
+    return int(database.execute("INSERT INTO ticket (v) VALUES (%s) RETURNING id", token)[0][0])
+
+
 def add_account(ctx: CommandContext, *, key: int, name: str | None) -> None:
     database.execute("INSERT INTO account (id, name, n) VALUES (%s, %s, 0)", key, name)
 
@@ -63,9 +67,11 @@ def refuse(ctx: CommandContext, *, row: int) -> None:
 
 def make_registry() -> Registry:
     registry = Registry()
-    for function in (bump, open_account, add_account, close_account, add_item, move_item, rename, refuse):
+    for function in (bump, open_account, add_ticket, add_account, close_account, add_item, move_item, rename, refuse):
         registry.add(Command(function, name=function.__name__, raises=[Refusal]))
     return registry
 
 
 REGISTRY: Final = make_registry()
+# The commands that return an auto-increment key, and its table.
+INSERT_INTO: Final = {"open_account": "account", "add_ticket": "ticket"}

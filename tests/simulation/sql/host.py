@@ -11,19 +11,18 @@ import os
 import random
 import sqlite3
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from django.db import connections
 
 from raftlog.backends.sqlite3 import kept
-from raftlog.client.key_blocks import KeyBlocks
 from raftlog.client.node_log import use_log
 from tests.simulation.sql.engine.base import write_locks
+from tests.simulation.sql.log import HostLog
 from tests.simulation.sql.write_lock import HostWriteLock
 
 if TYPE_CHECKING:
     from tests.simulation.sql.client import SqlClient
-    from tests.simulation.sql.log import HostLog
     from tests.simulation.sql.workload import SqlWorkload
 
 ENGINE: Final = "tests.simulation.sql.engine"
@@ -32,15 +31,14 @@ ENGINE: Final = "tests.simulation.sql.engine"
 class Host:
     """One machine, until its disk is lost. The simulation's own thread calls its methods."""
 
-    def __init__(self, workload: SqlWorkload, alias: str, path: Path, log: HostLog) -> None:
+    def __init__(self, workload: SqlWorkload, alias: str, path: Path) -> None:
         self.alias = alias
         self.clients: list[SqlClient] = []  # the workload adds them
         self.write_lock = write_locks[alias] = HostWriteLock(workload.simulation.after)
-        self.log = log
         self._path = str(path)
         self._wal = f"{path}-wal"
-        use_log(alias, log)
-        declare(alias, self._path)
+        use_log(alias, HostLog())
+        declare(alias, self._path, workload.profile.lock_timeout)
         connection = sqlite3.connect(path, isolation_level=None)
         connection.execute("PRAGMA page_size = 1024")
         connection.execute("PRAGMA journal_mode = WAL").fetchall()
@@ -66,8 +64,11 @@ class Host:
         for client in self.clients:
             client.die()
         kept.close_all()  # an ended process keeps no connections
-        self.log.key_blocks = KeyBlocks()
         self.write_lock.reset()
+
+    def node_ended(self) -> None:
+        for client in self.clients:
+            client.process.connection.node_ended()
 
     def lose_power(self, rng: random.Random) -> None:
         """The processes end, the database loses some of its last transactions. The node's connection is closed."""
@@ -89,13 +90,14 @@ class Host:
         forget(self.alias)
 
 
-def declare(alias: str, name: str) -> None:
-    options: dict[str, Any] = {"init_command": "PRAGMA synchronous = OFF; PRAGMA wal_autocheckpoint = 0", "timeout": 0}
+def declare(alias: str, name: str, timeout: float = 0.0) -> None:
+    options = {"init_command": "PRAGMA synchronous = OFF; PRAGMA wal_autocheckpoint = 0", "timeout": timeout}
     connections.databases[alias] = {
         **connections.databases["default"],
         "ENGINE": ENGINE,
         "NAME": name,
         "OPTIONS": options,
+        "CONN_MAX_AGE": None,
     }
 
 

@@ -71,29 +71,6 @@ def _capture_kept_after_rollback() -> list[Patch]:
     return [(Transaction, "_rollback_to", rollback_to)]
 
 
-@mutation("key-block-used-again", "after a crash a process goes on with its old blocks", workload="sql")
-def _key_block_used_again() -> list[Patch]:
-    configure_django()
-    from raftlog.client.key_blocks import KeyBlocks
-    from tests.simulation.sql.host import Host
-
-    reserved: dict[int, list[Any]] = {}
-
-    def add(self: KeyBlocks, *block: Any) -> None:
-        reserved.setdefault(id(self), []).append(block)
-        original_add(self, *block)
-
-    def kill_applications(self: Host) -> None:
-        blocks = reserved.pop(id(self.log.key_blocks), [])
-        original_kill(self)
-        for block in blocks:
-            assert self.log.key_blocks is not None
-            self.log.key_blocks.add(*block)
-
-    original_add, original_kill = KeyBlocks.add, Host.kill_applications
-    return [(KeyBlocks, "add", add), (Host, "kill_applications", kill_applications)]
-
-
 @mutation("stale-triggers", "triggers stay as they are when the schema has changed", workload="sql")
 def _stale_triggers() -> list[Patch]:
     configure_django()

@@ -84,6 +84,7 @@ class SqlMachine:
         if self._inner is not None:
             self._inner.close()
             self._inner = None
+        self._host.node_ended()
 
     def lose_power(self, rng: random.Random) -> None:
         self.kill()

@@ -3,19 +3,27 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
-from django.db import IntegrityError, OperationalError, connections, transaction
-from django.db.backends.base.base import BaseDatabaseWrapper
+from django.apps.registry import Apps
+from django.db import IntegrityError, OperationalError, connections, models, transaction
 
 from raftlog.backends.transaction import State
-from raftlog.client.exceptions import TransactionConflict, TransactionNotProposed, TransactionOutcomeUnknown
+from raftlog.client.exceptions import (
+    DatabaseLocked,
+    ReadNotConfirmed,
+    TransactionConflict,
+    TransactionNotProposed,
+    TransactionOutcomeUnknown,
+    WriteLockLost,
+)
 from raftlog.client.idempotent import once
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.commands.idempotency import row_id
+from tests.simulation.safety import Violation
 from tests.simulation.sql.attempt import Attempt, Call, Ending
-from tests.simulation.sql.worker import here
 
 if TYPE_CHECKING:
     from tests.simulation.sql.client import SqlClient
@@ -24,15 +32,26 @@ if TYPE_CHECKING:
 # Errors that a statement may raise because the schema has changed.
 SCHEMA_ERRORS: Final = ("no such", "duplicate column", "already exists", "already another", "has no column")
 
-
+# Virtual seconds: the one second that is promised, on the slowest clock that a fault makes.
+MAX_AGE: Final = 1.0 / 0.7
+LONG_PAUSES: Final = (
+    0.4,
+    1.0,
+    4.0,
+)  # seconds: beyond the host's hold limit, or the lease of a lock
 INSERT_KEY: Final = "INSERT INTO raftlog_idempotencykey VALUES (%s, %s, %s, %s, %s, %s, %s)"
 
 
-class Pause:
-    """A request to wait for so many virtual seconds."""
+class Ticket(models.Model):
+    v = models.TextField()
 
-    def __init__(self, seconds: float) -> None:
-        self.seconds = seconds
+    class Meta:
+        apps = Apps()  # not a model of the project in which the simulation runs
+        app_label = "simulation"
+        db_table = "ticket"
+
+    def __str__(self) -> str:
+        return str(self.v)
 
 
 class RolledBack(Exception):
@@ -46,8 +65,10 @@ class Program:
         self.client = client
         self.rng = rng
         self.alias = client.host.alias
-        self.connection: BaseDatabaseWrapper = connections[self.alias]
-        self.attempt = Attempt(client.label)
+        self.connection: Any = connections[self.alias]
+        self.attempt = Attempt(client.label, began_at=client.simulation.moment())
+        # The entry that all its statements must see.
+        self._must_see = client.workload.newest_change()
         # Both count what this program has used, to make the next name and the next token.
         self._savepoints = 0
         self._tokens = 0
@@ -57,10 +78,31 @@ class Program:
     def alone(self, step: Callable[[Program], None]) -> Attempt:
         """Run the step's statements, each outside of a transaction."""
         self.attempt.alone = True
+        if self.rng.random() < 0.1:
+            self.connection.close()
+        else:
+            self.connection.close_if_unusable_or_obsolete()  # as around a request or a task
         return self._end(lambda: self._guarded(step))
 
+    def in_loop(self, step: Callable[[Program], None]) -> Attempt:
+        """Run reads that begin no unit of work, as a worker's endless loop does."""
+        self.attempt.alone = True
+
+        def run() -> None:
+            for seconds in self.rng.choices(((0.0,), (0.0, 0.3, 1.0, 1.0)), (4, 1))[0]:
+                self.client.process.sleep(seconds)
+                self._must_see = self.client.workload.newest_change(before=MAX_AGE)
+                step(self)
+
+        return self._end(run)
+
     def together(
-        self, steps: list[Callable[[Program], None]], *, remake: bool = False, used: Used | None = None
+        self,
+        steps: list[Callable[[Program], None]],
+        *,
+        remake: bool = False,
+        immediate: bool = False,
+        used: Used | None = None,
     ) -> Attempt:
         """Run all steps in one transaction, which may be rolled back at its end. With a key it runs only once."""
         if used is not None:
@@ -68,6 +110,8 @@ class Program:
         changes_mind = self.rng.random() < 0.04
 
         def run() -> None:
+            self.connection.ensure_connection()
+            self.connection.transaction_mode = "IMMEDIATE" if immediate else None
             around = self._editor() if remake else transaction.atomic(using=self.alias)
             with around:
                 for step in steps:
@@ -82,7 +126,7 @@ class Program:
     def _once(self, steps: list[Callable[[Program], None]], used: Used) -> None:
         self.client.simulation.count("transactions with a key")
         attempt = self.attempt
-        attempt.key = used.key
+        attempt.key, self.connection.transaction_mode = used.key, None
         with once(used.name, used.key, self.alias) as request:
             was_repeat = request.is_repeat
             self.execute(f"SELECT count(*) FROM raftlog_idempotencykey WHERE id = '{row_id('', used.key)}'")
@@ -111,11 +155,16 @@ class Program:
         try:
             run()
             attempt.ending = Ending.APPLIED if attempt.entries else Ending.READ
+            attempt.acknowledged_at = self.client.simulation.moment()
+        except WriteLockLost as error:
+            self._ended(Ending.LOCK_LOST, error)
+        except DatabaseLocked as error:
+            self._ended(Ending.LOCKED, error)
         except TransactionConflict as error:
             self._ended(Ending.CONFLICT, error)
         except TransactionOutcomeUnknown as error:
             self._ended(Ending.UNKNOWN, error)
-        except TransactionNotProposed as error:
+        except (TransactionNotProposed, ReadNotConfirmed) as error:
             self._ended(Ending.NOT_PROPOSED, error)
         except IntegrityError as error:
             self._ended(Ending.INTEGRITY, error)
@@ -131,12 +180,16 @@ class Program:
         self.attempt.ending, self.attempt.error = ending, f"{type(error).__name__}: {error}"
 
     def _note_base(self) -> None:
-        local: Any = self.connection.connection.transaction
-        if local.state is State.WRITING:
-            self.attempt.base = local.base
-        else:
-            with local.internal():
-                self.attempt.base = local.applier.applied_index if local.database.tables_exist() else 0
+        if self.connection.connection.transaction.state is not State.DEAD:
+            self.attempt.base = self._seen()
+
+    def _seen(self) -> int:
+        """The applied index of the state that the last statement saw."""
+        local = self.connection.connection.transaction
+        if local.state in (State.WRITING, State.PAUSED):
+            return int(local.base)
+        with local.internal():
+            return int(local.applier.applied_index) if local.database.tables_exist() else 0
 
     def _guarded(self, step: Callable[[Program], None]) -> None:
         """A statement that the data refuse has changed nothing: the transaction goes on."""
@@ -152,22 +205,63 @@ class Program:
 
     # Parts of steps
 
-    def execute(self, sql: str, *parameters: Any) -> list[Any]:
-        call = Call(sql, parameters)
-        self.attempt.calls.append(call)
-        with self.connection.cursor() as cursor:
-            try:
-                cursor.execute(sql, parameters or None)
-            except IntegrityError as error:
-                if not isinstance(error, TransactionConflict):
-                    call.result = ("error", "IntegrityError")
-                raise
+    def execute(self, sql: str, *parameters: Any, inserts_into: str = "") -> list[Any]:
+        with (
+            self._recorded(Call(sql, parameters, inserts_into=inserts_into)) as call,
+            self.connection.cursor() as cursor,
+        ):
+            cursor.execute(sql, parameters or None)
             if cursor.description is None:
                 call.result = ("count", cursor.rowcount)
                 return []
             rows: list[Any] = cursor.fetchall()
             call.result = ("rows", repr(rows))
             return rows
+
+    @contextmanager
+    def _recorded(self, call: Call) -> Iterator[Call]:
+        """Wrap a statement, and check that it was right to give an answer."""
+        call.began_at, loss = self.client.simulation.moment(), self.client.process.connection.loss
+        self.attempt.calls.append(call)
+        try:
+            yield call
+        except IntegrityError as error:
+            if not isinstance(error, TransactionConflict):
+                call.result = ("error", "IntegrityError")
+                if call.inserts_into == "ticket":
+                    raise Violation("no key is used twice", f"{error}:\n{self.attempt.text()}") from error
+            raise
+        finally:
+            if call.result is not None:
+                self._check_answer(loss)
+
+    def _check_answer(self, loss: str) -> None:
+        if loss:
+            raise Violation("a lost lock is reported", f"a statement ran after {loss}:\n{self.attempt.text()}")
+        if (seen := self._seen()) < self._must_see:
+            text = f"a statement saw entry {seen}, although {self._must_see} was applied before:\n{self.attempt.text()}"
+            raise Violation("no stale read", text)
+        self.client.simulation.counters["reads past entries without rows"] += seen < self.client.known_commit()
+
+    def insert(self, table: str, rest: str, *parameters: Any) -> None:
+        """Insert a row with an auto-increment key, as the ORM does. `rest` has a first parameter for that key."""
+        began_at = self.client.simulation.moment()
+        (key,) = self.connection.automatic_keys(table, 1) or (None,)
+        inserts_into = "" if "ON CONFLICT" in rest else table
+        rows = self.execute(f"INSERT INTO {table} {rest} RETURNING id", key, *parameters, inserts_into=inserts_into)
+        call = self.attempt.calls[-1]
+        # Plain SQLite's counter also counts the upserts that added no row, so the serial run is given the key.
+        call.began_at, call.parameters = began_at, (key or (rows[0][0] if rows else None), *parameters)
+
+    def create_ticket(self) -> None:
+        def note(execute: Callable[..., Any], sql: str, parameters: Any, *rest: Any) -> Any:
+            call.sql, call.parameters = sql, tuple(parameters)
+            return execute(sql, parameters, *rest)
+
+        with self._recorded(Call("", inserts_into="ticket")) as call, self.connection.execute_wrapper(note):
+            ticket = Ticket(v=self.token())
+            ticket.save(using=self.alias)
+            call.result = ("rows", repr([(ticket.pk,)]))
 
     def replay(self, sql: str) -> None:
         """Run a statement in the schema editor. Its entry has the statement, and not the rows of a copied table."""
@@ -179,7 +273,7 @@ class Program:
         self._savepoints += 1
         name = f"s{self._savepoints}"
         calls = self.attempt.calls
-        undo = self.rng.random() < 0.5
+        first, undo = len(calls), self.rng.random() < 0.5
         calls.append(Call(f"SAVEPOINT {name}"))
         try:
             with transaction.atomic(using=self.alias):
@@ -191,23 +285,10 @@ class Program:
         except TransactionConflict:
             raise
         except (RolledBack, IntegrityError):
+            for call in calls[first:]:
+                call.inserts_into = ""
             calls.append(Call(f"ROLLBACK TO {name}"))
         calls.append(Call(f"RELEASE {name}"))
-
-    def automatic_key(self, table: str) -> int:
-        """The next automatic key, taken as the compiler of an INSERT does."""
-        connection: Any = self.connection
-        keys = connection.automatic_keys(table, 1)
-        if keys is None:
-            (found,) = self.execute(f"SELECT coalesce(max(id), 0) + 1 FROM {table}")
-            return int(found[0])
-        self.attempt.keys.append((table, keys[0]))
-        return int(keys[0])
-
-    def reserve_key(self, table: str) -> None:
-        """Reserve a key, as the compiler does before a statement outside of a transaction."""
-        connection: Any = self.connection
-        connection.reserve_automatic_keys(table, 1)
 
     def token(self) -> str:
         self._tokens += 1
@@ -215,4 +296,8 @@ class Program:
 
     def pause(self, probability: float) -> None:
         if self.rng.random() < probability:
-            here.worker.park(Pause(self.rng.expovariate(1 / 0.02)))
+            is_long = self.rng.random() < self.client.workload.profile.long_pauses
+            is_long &= not self.client.simulation.is_ending
+            self.client.process.sleep(self.rng.choice(LONG_PAUSES) if is_long else self.rng.expovariate(1 / 0.02))
+            if (raw := self.connection.connection) is not None and raw.transaction.state is State.PAUSED:
+                self.client.simulation.count("transactions paused")

@@ -6,6 +6,7 @@ again, at their places in the log, and expects the same answers.
 
 from __future__ import annotations
 
+import ast
 import sqlite3
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
@@ -26,6 +27,7 @@ from tests.simulation.sql import commands
 from tests.simulation.sql.attempt import Attempt, Call, Ending
 from tests.simulation.sql.engine.base import write_locks
 from tests.simulation.sql.host import declare, forget
+from tests.simulation.sql.key_order import KeyOrder
 from tests.simulation.sql.machine import ImpatientStateMachine, contents, difference, executor, in_words
 from tests.simulation.sql.program import INSERT_KEY
 from tests.simulation.sql.write_lock import HostWriteLock
@@ -73,8 +75,7 @@ class _Check:
         # Indices of entries that changed something.
         self.effective: set[int] = set()
         self.applied: dict[bytes, int] = {}  # the key of a payload -> its entry
-        self.keys: dict[tuple[str, int], str] = {}  # (table, automatic key) -> who has used it
-        self.reserved: dict[str, list[tuple[int, int]]] = {}  # table -> the blocks of its keys
+        self.key_order = KeyOrder()
         self.based_on: dict[int, list[Attempt]] = {}  # entry -> the attempts that saw the state after it
         for attempt in workload.attempts:
             if attempt.base >= 0:
@@ -92,6 +93,7 @@ class _Check:
             if not attempt.key:
                 self.check_ending(attempt)
         self.check_keys()
+        self.key_order.check()
         self.compare(end)
         self.connection.close()
 
@@ -112,22 +114,16 @@ class _Check:
             self.check_refusal(entry.index, apply_result, attempt)
             return
         self.effective.add(entry.index)
-        if key in attempt.entries:  # other entries of an attempt only reserve keys
-            self.rerun(attempt, f"entry {entry.index}", keep=True)
-            self.count_keys(attempt, entry.index)
+        self.workload.simulation.counters["fast inserts"] += bool(apply_result.first_key)
+        self.rerun(attempt, f"entry {entry.index}", keep=True)
 
     def check_refusal(self, index: int, apply_result: ApplyResult, attempt: Attempt) -> None:
         """5. A transaction is refused only if an entry that it could not know of had an effect."""
-        if attempt.base >= 0 and not any(attempt.base < other < index for other in self.effective):
+        base = min(attempt.base, attempt.drew_at)
+        if base >= 0 and not any(base < other < index for other in self.effective):
             got = f"{apply_result.kind.name} ({apply_result.reason})"
             text = f"entry {index} got {got}, and none came between:\n{attempt.text()}"
             raise Violation("refused for a reason", text)
-
-    def count_keys(self, attempt: Attempt, index: int) -> None:
-        for key in attempt.keys:
-            who = self.keys.setdefault(key, f"entry {index}")
-            if who != f"entry {index}":
-                raise Violation("no key is used twice", f"key {key[1]} of {key[0]}: {who} and entry {index}")
 
     def look_back(self, attempt: Attempt) -> None:
         """4. Each transaction saw one state. This check undoes its changes."""
@@ -146,6 +142,9 @@ class _Check:
             if call.result is not None and answer != call.result:
                 text = f"at {where}, {call.sql} {call.parameters} gives {answer}:\n{attempt.text()}"
                 raise Violation("serializable", text)
+            if keep and call.inserts_into and answer[0] == "rows":
+                ((key,),) = ast.literal_eval(answer[1])
+                self.key_order.add(call.inserts_into, key, call.began_at, attempt)
         if before and before != _replicated(contents(self.connection)):
             raise Violation("no update lost", f"it made changes and no entry:\n{attempt.text()}")
         refusal = self.commit() if keep or attempt.ending is Ending.INTEGRITY else ""
@@ -183,11 +182,11 @@ class _Check:
         commands.database.execute = self.plain_executor()
         self.connection.execute("BEGIN")
         if attempt.command == "open_account" and has_succeeded:
-            # Plain SQLite has reserved no blocks, so that its counter has another value.
+            # Plain SQLite's counter also counts the upserts that added no row.
             self.connection.execute("DELETE FROM sqlite_sequence WHERE name = 'account'")
             self.connection.execute("INSERT INTO sqlite_sequence VALUES ('account', ?)", (result - 1,))
-            attempt.keys = [("account", result)]
-            self.count_keys(attempt, entry.index)
+        if attempt.command in commands.INSERT_INTO and has_succeeded:
+            self.key_order.add(commands.INSERT_INTO[attempt.command], result, attempt.began_at, attempt)
         error = ""
         answer = None
         try:
@@ -258,6 +257,6 @@ def key_row(attempt: Attempt, entry: Entry, outcome: Outcome) -> tuple[Any, ...]
 
 
 def _replicated(found: dict[str, Any]) -> dict[str, Any]:
-    """The replicated tables only. Counters are left out, because reservations have moved them."""
+    """The replicated tables only. Counters are left out, because an upsert that adds no row moves only SQLite's."""
     rows = {name: rows for name, rows in found.items() if name and is_replicated(name)}
     return {**rows, "": [each for each in found[""] if is_replicated(each[1])]}

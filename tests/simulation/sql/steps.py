@@ -20,6 +20,7 @@ SCHEMA: Final = (
     "CREATE TABLE pair (x integer, y text, v, PRIMARY KEY (x, y)) WITHOUT ROWID",
     "CREATE TABLE counter (id integer PRIMARY KEY, n integer NOT NULL, chain text NOT NULL)",
     "CREATE TABLE plain (a, b)",
+    "CREATE TABLE ticket (id integer PRIMARY KEY AUTOINCREMENT, v text NOT NULL)",
     "INSERT INTO counter VALUES (1, 0, ''), (2, 0, ''), (3, 0, '')",
 )
 # The table of raftlog.models.IdempotencyKey, as its migration makes it.
@@ -90,15 +91,12 @@ def sum_then_write(t: Program) -> None:
 
 
 def add_account(t: Program) -> None:
-    key = t.automatic_key("account")
-    t.execute("INSERT INTO account (id, name, n) VALUES (%s, %s, %s)", key, name(t), t.rng.randrange(9))
+    t.insert("account", "(id, name, n) VALUES (%s, %s, %s)", name(t), t.rng.randrange(9))
 
 
 def upsert_account(t: Program) -> None:
-    key = t.automatic_key("account")
-    sql = "INSERT INTO account (id, name, n) VALUES (%s, %s, 1) ON CONFLICT (name) DO "
-    sql += t.rng.choice(("UPDATE SET n = n + 1", "NOTHING"))
-    t.execute(sql, key, name(t))
+    action = t.rng.choice(("UPDATE SET n = n + 1", "NOTHING"))
+    t.insert("account", f"(id, name, n) VALUES (%s, %s, 1) ON CONFLICT (name) DO {action}", name(t))
 
 
 def name_account_by_hand(t: Program) -> None:
@@ -139,15 +137,13 @@ def bump_all(t: Program) -> None:
 def add_item(t: Program) -> None:
     found = t.execute("SELECT id FROM account ORDER BY id")
     if found:
-        key = t.automatic_key("item")
-        account = t.rng.choice(found)[0]
-        t.execute("INSERT INTO item (id, account_id, v) VALUES (%s, %s, %s)", key, account, t.token())
+        t.insert("item", "(id, account_id, v) VALUES (%s, %s, %s)", t.rng.choice(found)[0], t.token())
 
 
 def add_item_before_its_account(t: Program) -> None:
     """Add an item to a missing account. In some transactions the account follows, and in the others it never comes."""
     account = named_key(t)
-    t.execute("INSERT INTO item (id, account_id, v) VALUES (%s, %s, 'early')", t.automatic_key("item"), account)
+    t.insert("item", "(id, account_id, v) VALUES (%s, %s, 'early')", account)
     if t.rng.random() < 0.7:
         t.execute("INSERT INTO account (id, name, n) VALUES (%s, NULL, 1) ON CONFLICT DO NOTHING", account)
 
@@ -158,6 +154,23 @@ def move_items(t: Program) -> None:
 
 def delete_items(t: Program) -> None:
     t.execute("DELETE FROM item WHERE account_id IN (SELECT id FROM account WHERE name = %s)", name(t))
+
+
+# Tickets: only auto-increment keys, which come in every way that raftlog has
+
+
+def create_ticket(t: Program) -> None:
+    """The ORM takes the fast path, draws the key from the leader, or leaves it to SQLite."""
+    t.create_ticket()
+
+
+def insert_ticket(t: Program) -> None:
+    t.execute("INSERT INTO ticket (v) VALUES (%s) RETURNING id", t.token(), inserts_into="ticket")
+
+
+def delete_tickets(t: Program) -> None:
+    """Only the counter then remembers the highest key, and no unique index stops a key from being used again."""
+    t.execute("DELETE FROM ticket")
 
 
 # Folders: immediate references, with actions
@@ -259,12 +272,16 @@ STEPS: Final[tuple[tuple[Step, int], ...]] = (
     (copy_pairs, 1),
     (update_plain, 2),
     (delete_plain, 1),
+    (create_ticket, 6),
+    (insert_ticket, 2),
+    (delete_tickets, 1),
     (read_all, 3),
     (read_joined, 2),
     (in_savepoint, 7),
 )
 # Single statements, run again by themselves while they conflict.
 ALONE: Final = (increment, bump_all, replace_pair, move_pairs, delete_folder, add_folder, delete_items, move_items)
+TICKETS: Final = (create_ticket, create_ticket, create_ticket, create_ticket, insert_ticket, delete_tickets)
 _FUNCTIONS: Final = [step for step, _ in STEPS]
 _WEIGHTS: Final = [weight for _, weight in STEPS]
 

@@ -1,8 +1,7 @@
 """A thread of an application, in virtual time: it runs only while the simulation waits for it.
 
-The code under test blocks in a commit, or for the write lock. Then its thread leaves a request and stops. An event of
-the simulation answers the request, and the thread goes on. Only one thread runs at a time, so the run stays
-deterministic.
+Where the code under test would block, its thread parks and says what it waits for. Its process resumes it when that has
+happened (process.py). Only one thread runs at a time, so the run stays deterministic.
 """
 
 from __future__ import annotations
@@ -21,23 +20,20 @@ class Died(BaseException):
 class Worker:
     """One thread. All methods but park() belong to the simulation's own thread."""
 
-    def __init__(self, main: Callable[[Worker], None]) -> None:
+    def __init__(self, main: Callable[[], None]) -> None:
         self._main = main
         # Two locks. Each side waits for one, which the other side releases.
         self._may_run = _closed()
         self._has_parked = _closed()
-        # The value that resume() hands to the thread, and the request that the thread has handed to park().
-        self._answer: Any = None
-        self._request: Any = None
+        self._request: Any = None  # what the thread has handed to park()
         self._is_dying = False  # kill() sets it; park() then raises Died
         self._error: BaseException | None = None  # an uncaught error of the thread, which resume() raises
         self.has_ended = False
         self._thread = threading.Thread(target=self._run, name="simulated-application", daemon=True)
         self._thread.start()
 
-    def resume(self, answer: Any = None) -> Any:
+    def resume(self) -> Any:
         """Let the thread run until it parks again. Returns its request, or raises its uncaught error."""
-        self._answer = answer
         self._may_run.release()
         self._has_parked.acquire()
         if self._error is not None:
@@ -52,8 +48,8 @@ class Worker:
             self.resume()
             self._thread.join()
 
-    def park(self, request: Any) -> Any:
-        """Wait for the answer to a request. Only the worker's own thread calls this. Raises Died."""
+    def park(self, request: Any) -> None:
+        """Wait for resume(). Only the worker's own thread calls this. Raises Died."""
         if self._is_dying:
             raise Died
         self._request = request
@@ -61,14 +57,13 @@ class Worker:
         self._may_run.acquire()
         if self._is_dying:
             raise Died
-        return self._answer
 
     def _run(self) -> None:
         here.worker = self
         self._may_run.acquire()
         try:
             if not self._is_dying:
-                self._main(self)
+                self._main()
         except Died:
             self._request = None
         except BaseException as error:  # noqa: BLE001  (raised again in the simulation's thread)

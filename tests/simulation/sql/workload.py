@@ -5,42 +5,49 @@ These promises are checked, besides those of safety.py:
 1. Databases at the same index are equal.
 2. Every node gives an entry the same verdict. It is also the verdict of a node that applies the log entry by entry.
 3. The applied transactions are run again on a plain SQLite database, one by one in the order of the log. They see the
-   same
-   rows and make the same changes.
+   same rows and make the same changes.
 4. Each transaction saw one state: that of the entry on which it is based.
 5. A transaction is refused only if an entry that it could not know of had an effect.
 6. An acknowledged entry is in the log exactly once. A refused one had no effect. Under one idempotency key one entry
-   has an
-   effect, and all callers get its result.
-7. No automatic key is used twice.
-8. No application sees "database is locked", or another error that the documentation does not name.
+   has an effect, and all callers get its result.
+7. Auto-increment keys are in order, and none is used twice (key_order.py).
+8. No application sees an error that the documentation does not name.
+9. No read is stale. The statements of a transaction, a new connection or a new unit of work see every change that any
+   host had applied when that began, which includes every acknowledged one. Any other read is at most a second behind.
+10. The write lock has one holder (holders.py).
 
-The first two are checked whenever a node has applied an entry, the others at the end (serial.py).
+1, 2 and 8 to 10 are checked during the run, and the others at its end (serial.py).
 """
 
 from __future__ import annotations
 
+import bisect
 import contextlib
 import os
 import random
 import shutil
 import tempfile
 from dataclasses import dataclass
+from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from raftlog.consensus.entries import CLIENT_KINDS, KEY, EntryBatch
-from raftlog.runtime.ports import Outcome
+from raftlog.backends.sqlite3 import pause
+from raftlog.consensus.entries import CLIENT_KINDS, KEY, OPEN_SESSION, EntryBatch
+from raftlog.runtime.ports import APPLIED, Outcome
 from raftlog.state_machine.batch import Entry
 from tests.checkers.history import History
+from tests.simulation.mutation import patched
 from tests.simulation.safety import Violation
 from tests.simulation.sql.attempt import Attempt, Ending
 from tests.simulation.sql.client import SqlClient
+from tests.simulation.sql.holders import Holders
 from tests.simulation.sql.host import Host
 from tests.simulation.sql.keys import draw_keys
-from tests.simulation.sql.log import HostLog
 from tests.simulation.sql.machine import SqlMachine, difference, in_words
+from tests.simulation.sql.process import in_virtual_time
 from tests.simulation.sql.serial import check_serial
+from tests.simulation.sql.write_lock import Watchdog
 
 if TYPE_CHECKING:
     from tests.simulation.simulated_node import SimulatedNode
@@ -57,11 +64,15 @@ class SqlProfile:
     clients_per_host: int
     command_share: float
     schema_share: float
+    read_share: float
+    ticket_share: float
     # The share of programs that may take the cluster's write lock before they write.
     write_lock_share: float
     # The share of programs before which all applications of the host are killed.
     application_kills: float
     checkpoint_every: int  # batches
+    long_pauses: float  # the share of the pauses within transactions that are long
+    lock_timeout: float  # seconds: OPTIONS["timeout"]
 
 
 def draw_sql_profile(rng: random.Random) -> SqlProfile:
@@ -69,9 +80,13 @@ def draw_sql_profile(rng: random.Random) -> SqlProfile:
         clients_per_host=rng.choice((1, 2, 2, 3)),
         command_share=rng.choice((0.1, 0.25, 0.5)),
         schema_share=rng.choice((0.0, 0.05, 0.2)),
+        read_share=rng.choice((0.05, 0.2, 0.7)),
+        ticket_share=rng.choice((0.0, 0.2, 0.8)),
         write_lock_share=rng.choice((0.0, 0.1, 0.6)),
         application_kills=rng.choice((0.0, 0.01, 0.05)),
         checkpoint_every=rng.choice((4, 16, 64)),
+        long_pauses=rng.choice((0.0, 0.03, 0.15)),
+        lock_timeout=rng.choice((0.3, 5.0)),
     )
 
 
@@ -97,6 +112,12 @@ class SqlWorkload:
         self._machines: dict[str, SqlMachine] = {}
         where = MEMORY if os.path.isdir(MEMORY) else None
         self._folder = Path(tempfile.mkdtemp(prefix="raftlog-simulation-", dir=where))
+        # The virtual time at which each change was first applied, and its entry.
+        self._changes: list[tuple[float, int]] = [(-inf, 0)]
+        self.holders = Holders(self)
+        self._patches = contextlib.ExitStack()
+        for patch in (in_virtual_time(), patched(pause, "watchdog", Watchdog()), self.holders.watching()):
+            self._patches.enter_context(patch)
 
     def machine(self, node: SimulatedNode) -> Machine:
         number = len(self._hosts)
@@ -104,7 +125,7 @@ class SqlWorkload:
         if old is not None:
             old.close()
         alias = f"simulated_{number}_{node.node_id}"
-        host = Host(self, alias, self._folder / f"{number}.sqlite3", HostLog())
+        host = Host(self, alias, self._folder / f"{number}.sqlite3")
         self._hosts.append(host)
         self._host_of[node.node_id] = host
         machine = self._machines[node.node_id] = SqlMachine(self, host, self.simulation.rng(f"machine {number}"))
@@ -131,10 +152,19 @@ class SqlWorkload:
             payload = self.entries[index].payload
             if payload[0] in CLIENT_KINDS:
                 outcome = next(remaining)
-                known = self.outcomes.setdefault(index, outcome)
+                if index not in self.outcomes:
+                    self.outcomes[index] = outcome
+                    self.holders.entry_applied(index, payload)
+                known = self.outcomes[index]
                 if known != outcome or outcome.key != payload[KEY]:
                     text = f"entry {index}: {in_words(known)}; on another node: {in_words(outcome)}"
                     raise Violation("verdicts agree", text)
+                if outcome.status == APPLIED and payload[0] != OPEN_SESSION and index > self._changes[-1][1]:
+                    self._changes.append((self.simulation.now, index))
+
+    def newest_change(self, before: float = 0.0) -> int:
+        """The newest transaction or command that any host had applied `before` virtual seconds ago."""
+        return self._changes[bisect.bisect(self._changes, (self.simulation.now - before, inf)) - 1][1]
 
     def compare(self, index: int, what: str, who: str, state: dict[str, Any]) -> None:
         """Raises Violation if another database was different at the same index."""
@@ -160,6 +190,7 @@ class SqlWorkload:
 
     def close(self) -> None:
         with contextlib.ExitStack() as stack:
+            stack.push(self._patches)
             stack.callback(shutil.rmtree, self._folder)
             for node_id, host in self._host_of.items():
                 stack.callback(host.close)

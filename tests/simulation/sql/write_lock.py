@@ -1,11 +1,17 @@
-"""The host's write lock in virtual time. Real processes use a lock on a file."""
+"""The host's write lock and its watchdog in virtual time. Real processes use a lock on a file, and a thread."""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import Final
 
-from tests.simulation.sql.worker import here
+from raftlog.runtime import clock
+from tests.simulation.sql.process import current
+
+WATCHED_EVERY: Final = 0.25  # seconds; the real watchdog looks more often, which would use up a run's events
 
 
 class HostWriteLock:
@@ -69,20 +75,25 @@ class Claim:
         self._write_lock = write_lock
         # True for the connection that applies the log. It gets the lock before all others.
         self.goes_first = False
+        self.times_released = 0
 
     @property
     def held(self) -> bool:
         return self._write_lock.owner is self
 
-    def take(self, *, ahead: bool = False) -> None:
-        while not self.held:
-            if self._write_lock.owner is None:
-                self._write_lock.owner = self
-            else:
-                here.worker.park(WantsWriteLock(self._write_lock, ahead))
+    def take(self, timeout: float = inf, *, ahead: bool = False) -> bool:
+        deadline = clock.monotonic() + timeout
+        while self._write_lock.owner not in (None, self):
+            process, woken = current(), list[bool]()
+            self._write_lock.wait(partial(process.call, partial(woken.append, True)), ahead=ahead)
+            if not process.wait_until(woken.__len__, deadline - clock.monotonic()):
+                return False
+        self._write_lock.owner = self
+        return True
 
     def release(self) -> None:
         if self.held:
+            self.times_released += 1
             self._write_lock.owner = None
             self._write_lock.freed()
 
@@ -96,9 +107,14 @@ class Claim:
         self.release()
 
 
-class WantsWriteLock:
-    """A request to go on when the write lock may be free. With `ahead`, before all others that wait."""
+class Watchdog:
+    """Replaces the watchdog of backends.sqlite3.write_lock. It stops and ends with the holder's process."""
 
-    def __init__(self, write_lock: HostWriteLock, ahead: bool) -> None:
-        self.write_lock = write_lock
-        self.ahead = ahead
+    def watch(self, claim: Claim, limit: float, on_expired: Callable[[], bool]) -> None:
+        process, times_released = current(), claim.times_released
+
+        def look() -> None:
+            if claim.times_released == times_released and on_expired():
+                process.simulation.after(WATCHED_EVERY, partial(process.call, look))
+
+        process.simulation.after(limit, partial(process.call, look))
