@@ -191,7 +191,8 @@ class WriteLocks:
         if holder.term != self._raft.current_term:
             return
         for key, claimed in self.claims.items():
-            if key == holder.key:
+            # A delayed report can make the leader grant a lapsed lock again, after writes that its holder has not seen.
+            if key == holder.key and claimed.claim.granted_at in (0, holder.index):
                 if not claimed.index and not claimed.claim.granted_at:
                     claimed.deadline = max(claimed.locked_at, now + claimed.patience)
                 claimed.index, claimed.blocker, claimed.is_fresh = holder.index, "", holder.is_fresh
@@ -199,7 +200,7 @@ class WriteLocks:
             elif holder.sent_at < claimed.since:
                 continue
             elif claimed.claim.granted_at:
-                claimed.is_lost, claimed.blocker = True, holder.description
+                claimed.is_lost, claimed.blocker = True, holder.description if key != holder.key else ""
             elif holder.key:
                 claimed.index, claimed.blocker, claimed.deadline = 0, holder.description, now + claimed.patience
 

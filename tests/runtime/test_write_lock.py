@@ -130,6 +130,21 @@ def test_the_time_without_a_leader_does_not_count_as_waiting_for_a_holder(raft):
     assert answer.status is LOCKED
 
 
+# Claims
+
+
+@pytest.mark.parametrize(("index", "status"), [(7, HELD), (9, LOST)])
+def test_a_holder_does_not_mistake_a_second_grant_for_its_own(raft, index, status):
+    """A report from before the grant at entry 7 reaches the leader after the lock has lapsed."""
+    raft.follow("a", 2)
+    raft.commit_index = 0
+    write_locks = WriteLocks(raft, WriteLockQueue())
+    write_locks.claim(claim(MINE, granted_at=7), print, bool, 5.0)
+    write_locks.receive_holder(WriteLockHolder(2, "a", "b", claim(MINE).key, index, "", 5.0, False), 5.1)
+    [(_, answer)] = write_locks.take_ready(5.1)
+    assert answer.status is status
+
+
 # Whole nodes with real threads
 
 
