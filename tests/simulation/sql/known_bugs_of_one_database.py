@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 from raftlog.consensus.entries import SCHEMA, TRANSACTION
@@ -29,9 +30,9 @@ def _loop_reads_unconfirmed() -> list[Patch]:
     return [(freshness, "MAX_AGE", 3600.0)]
 
 
-@mutation("grant-fresh-without-lease", "a deposed leader's grant counts as a confirmed read", workload="sql")
-def _grant_fresh_without_lease() -> list[Patch]:
-    return [(write_lock, "has_lease", lambda raft, now: True)]
+@mutation("grant-always-fresh", "a deposed leader's grant counts as a confirmed read", workload="sql")
+def _grant_always_fresh() -> list[Patch]:
+    return [(write_lock.WriteLocks, "_leads", lambda self, report, now: True)]
 
 
 @mutation("read-skips-rows", "a read waits for none of the entries that its host knows are committed", workload="sql")
@@ -55,18 +56,19 @@ def _keys_in_blocks() -> list[Patch]:
     configure_django()
     from msgspec.structs import replace
 
-    from raftlog.client.node_log import NodeLog
+    from raftlog.backends.sqlite3.keys import DrawnKeys
     from tests.simulation.sql.process import current
 
-    def draw_keys(self: NodeLog, draw: Any) -> Any:
-        block = vars(current()).setdefault(f"block of {draw.table}", [])
+    def draw(self: DrawnKeys, log: Any, request: Any, base: int) -> list[int]:
+        block = vars(current()).setdefault(f"block of {request.table}", [])
         if not block:
-            keys = original(self, replace(draw, count=8))
-            block += [keys._replace(first=keys.first + number) for number in range(8)]
-        return block.pop(0)
+            first, term = log.draw_keys(replace(request, count=4))
+            block += [(first + number, term, base) for number in range(4)]
+        key, term, base = block.pop(0)
+        return list(original(self, SimpleNamespace(draw_keys=lambda request: (key, term)), request, base))
 
-    original = NodeLog.draw_keys
-    return [(NodeLog, "draw_keys", draw_keys)]
+    original: Any = DrawnKeys.draw
+    return [(DrawnKeys, "draw", draw)]
 
 
 # The write lock

@@ -87,6 +87,7 @@ class NodeConnection:
 
     def _check_expiry(self) -> None:
         """A session expires only if log time began far behind, and a later leader has set it forward by a day."""
+        self._simulation.count("sessions expired")
         earliest, latest = self._simulation.log_times
         if latest - earliest <= SESSION_TTL:
             raise Violation("exactly once", f"{self._client.label} was told that its open session is unknown")
