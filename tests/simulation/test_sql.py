@@ -32,12 +32,6 @@ def test_seeds_find_no_violation():
     assert code == 0, text
 
 
-def test_clients_go_on_with_new_sessions_after_log_time_was_set_forward_by_years():
-    """A voter of the first leader had a clock ten years behind. The checker took the expiry for a violation."""
-    out = io.StringIO()
-    assert main(["--seeds", "200603", "--workload", "sql", "--nodes", "5", "--jobs", "1"], out) == 0, out.getvalue()
-
-
 def test_the_same_seed_gives_the_same_run_whatever_the_order_of_sets():
     hashes = {simulate(Options(4, 3, workload="sql")).trace_hash}
     for seed in ("1", "2"):

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
+import itertools
 from typing import Any
 
+from msgspec.structs import replace
+
 from raftlog.consensus.entries import SCHEMA, TRANSACTION
-from raftlog.runtime import reads, write_lock, write_lock_queue
+from raftlog.runtime import reads, sequences, write_lock, write_lock_queue
 from raftlog.runtime.ports import Claim
 from tests.simulation.mutation import Patch, mutation, patched
 from tests.simulation.workload import configure_django
@@ -51,24 +53,17 @@ def _keys_not_certified() -> list[Patch]:
     return [(entry, "check_keys_in_order", lambda *arguments: None)]
 
 
-@mutation("keys-in-blocks", "a process draws several keys at once, and keeps them for later", workload="sql")
-def _keys_in_blocks() -> list[Patch]:
-    configure_django()
-    from msgspec.structs import replace
+@mutation("sequence-counts-down", "the leader hands out unique keys in the wrong order", workload="sql")
+def _sequence_counts_down() -> list[Patch]:
+    def receive_request(self: Any, request: Any) -> Any:
+        if (response := original(self, request)) is None:
+            return None
+        first = 10_000 * response.term - next(drawn.setdefault(self, itertools.count()))
+        return replace(response, keys=response.keys._replace(first=first))
 
-    from raftlog.backends.sqlite3.keys import DrawnKeys
-    from tests.simulation.sql.process import current
-
-    def draw(self: DrawnKeys, log: Any, request: Any, base: int) -> list[int]:
-        block = vars(current()).setdefault(f"block of {request.table}", [])
-        if not block:
-            first, term = log.draw_keys(replace(request, count=4))
-            block += [(first + number, term, base) for number in range(4)]
-        key, term, base = block.pop(0)
-        return list(original(self, SimpleNamespace(draw_keys=lambda request: (key, term)), request, base))
-
-    original: Any = DrawnKeys.draw
-    return [(DrawnKeys, "draw", draw)]
+    drawn: dict[Any, Any] = {}
+    original = sequences.Sequences.receive_request
+    return [(sequences.Sequences, "receive_request", receive_request)]
 
 
 # The write lock
