@@ -26,6 +26,7 @@ from raftlog.backends.sqlite3.reading import TableReader
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.sqlite3.write_lock import WriteLock
 from raftlog.backends.transaction import State
+from raftlog.client.exceptions import DatabaseLocked, TransactionConflict, TransactionNotProposed
 from raftlog.client.node_log import log_for
 from raftlog.runtime import forks
 from raftlog.state_machine.sqlite_connection import SideConnection
@@ -43,6 +44,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     apply_port_class = ApplyPort
     # Whether to create a missing database file, which only the node does. open_apply_port() sets it permanently.
     _makes_file = False
+    _aborted_in = ""  # the last savepoint that could not be rolled back to
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -186,6 +188,22 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             yield
         finally:
             interceptor.replays_next = False
+
+    def _savepoint_rollback(self, sid: str) -> None:
+        """Leave an error of raftlog to the next statement or the commit.
+
+        atomic() swallows errors here and in the RELEASE that follows, and then rolls back the outer block silently.
+        """
+        try:
+            super()._savepoint_rollback(sid)  # type: ignore[misc]
+        except (TransactionConflict, DatabaseLocked, TransactionNotProposed) as error:
+            with self.local_transaction.lock:
+                self.local_transaction.die(error)
+            self._aborted_in = sid
+
+    def _savepoint_commit(self, sid: str) -> None:
+        if sid != self._aborted_in or self.local_transaction.state is not State.DEAD:
+            super()._savepoint_commit(sid)  # type: ignore[misc]
 
     def _set_autocommit(self, autocommit: bool) -> None:
         transaction: Transaction = self.connection.transaction

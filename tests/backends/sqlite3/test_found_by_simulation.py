@@ -179,3 +179,14 @@ def test_a_replace_is_captured_whole_after_a_rollback_has_brought_old_triggers_b
             transaction.set_rollback(True, using=host.name)
         host.run("REPLACE INTO pair VALUES (1, 'a', 3)")
     assert host.run("SELECT v FROM pair") == [(3,)]
+
+
+def test_a_transaction_that_is_aborted_in_a_savepoint_does_not_end_silently(cluster):
+    """Django swallows an error of ROLLBACK TO, and would then roll the outer block back without raising anything."""
+    host = cluster.hosts[0]
+    connection = host.connection
+    with pytest.raises(TransactionConflict, match="while paused"), transaction.atomic(using=connection.alias):  # noqa: PT012
+        host.run("UPDATE parent SET rank = 2")
+        with contextlib.suppress(KeyError), transaction.atomic(using=connection.alias):
+            connection.local_transaction.die(TransactionConflict("a row changed while paused"))
+            raise KeyError
