@@ -89,6 +89,11 @@ class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
     def __exit__(self, *exc_info: Any) -> None:
         try:
             super().__exit__(*exc_info)
+        except BaseException as error:
+            # The stock editor stays in its atomic block if its check of the foreign keys fails, as after a lost lock.
+            if self.atomic_migration and self.atomic in self.connection.atomic_blocks:
+                self.atomic.__exit__(type(error), error, error.__traceback__)
+            raise
         finally:
             # The stock editor skips this if its commit fails, and here any commit can conflict.
             self.connection.enable_constraint_checking()

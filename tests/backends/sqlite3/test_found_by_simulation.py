@@ -190,3 +190,11 @@ def test_a_transaction_that_is_aborted_in_a_savepoint_does_not_end_silently(clus
         with contextlib.suppress(KeyError), transaction.atomic(using=connection.alias):
             connection.local_transaction.die(TransactionConflict("a row changed while paused"))
             raise KeyError
+
+
+def test_a_schema_editor_whose_transaction_is_aborted_leaves_its_atomic_block(cluster):
+    """Django's editor checks the foreign keys before it leaves the block, which fails as well."""
+    connection = cluster.hosts[0].connection
+    with pytest.raises(TransactionConflict), connection.schema_editor():
+        connection.local_transaction.die(TransactionConflict("the lock was lost"))
+    assert not connection.in_atomic_block
