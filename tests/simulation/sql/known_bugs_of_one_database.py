@@ -63,7 +63,8 @@ def _sequence_counts_down() -> list[Patch]:
 
     drawn: dict[Any, Any] = {}
     original = sequences.Sequences.receive_request
-    return [(sequences.Sequences, "receive_request", receive_request)]
+    # Certification would otherwise refuse many of them, which another check reports first.
+    return [(sequences.Sequences, "receive_request", receive_request), *_keys_not_certified()]
 
 
 # The write lock
