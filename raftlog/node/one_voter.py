@@ -99,7 +99,7 @@ class HostProposer:
         with self._changed:
             node = self._node
             if node is not None:
-                self._admit(payloads)
+                self._outstanding += len(payloads)
             elif self._supervisor is not None:
                 self._queue.append(Queued(payloads, clock.monotonic() + timeout, done))
                 return
@@ -423,20 +423,15 @@ class HostProposer:
         self._used_at = now = clock.monotonic()
         for payloads, deadline, done, _ in queue:
             if payloads:
-                self._admit(payloads)
+                self._outstanding += len(payloads)
                 node.service.propose(payloads, max(deadline - now, 0.001), self._counted(done))
             else:
                 done([])
 
-    def _admit(self, payloads: list[bytes]) -> None:
-        """Count payloads as outstanding, and end any write lock that was taken for them. Requires `_changed`."""
-        self._outstanding += len(payloads)
-        if self._write_locks:
-            for payload in payloads:
-                self._write_locks.discard(payload[KEY])
-
     def _counted(self, done: Done) -> Done:
         def counted(outcomes: list[Outcome]) -> None:
+            with self._changed:  # an entry ends its write lock, which may have been renewed until now
+                self._write_locks.difference_update(outcome.key for outcome in outcomes)
             self._answered(len(outcomes))
             done(outcomes)
 

@@ -116,6 +116,16 @@ def test_a_process_stays_the_node_while_it_has_the_clusters_write_lock(make, set
     wait_until(lambda: is_free(settings))
 
 
+def test_a_lock_that_is_renewed_while_its_entry_is_under_way_ends_with_that_entry(make, settings):
+    proposer, outcomes = make(), Answer()
+    assert proposer.claim_write_lock(Claim(KEY, "first", 20.0, 20.0)).status is ClaimStatus.HELD
+    with proposer._changed:  # the outcome waits for this
+        proposer.propose([client_payload(OPEN_SESSION, KEY[:16], int.from_bytes(KEY[16:]), 0, b"")], 20.0, outcomes.set)
+        proposer._service_for(KEY, 20.0)  # as a renewal does
+    assert outcomes.wait(20)
+    wait_until(lambda: is_free(settings))
+
+
 def test_a_proposal_is_not_proposed_if_another_process_stays_the_node(make, settings):
     node = Node(settings)
     node.start()  # the node has no socket, so that no process can be its client

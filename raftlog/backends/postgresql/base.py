@@ -26,6 +26,7 @@ from raftlog.backends.postgresql.interceptor import StatementInterceptor
 from raftlog.backends.postgresql.reading import TableReader
 from raftlog.backends.postgresql.setup import start_session
 from raftlog.backends.postgresql.unblocker import Unblocker
+from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.node_log import log_for
 
 
@@ -89,6 +90,11 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         if self.connection is not None and self.connection.closed and not self.in_atomic_block:
             self.close()
         super().ensure_connection()
+
+    def _savepoint_rollback(self, sid: str) -> None:
+        """Leave a conflict to the next statement or the commit. atomic() would swallow it, and roll back silently."""
+        with contextlib.suppress(TransactionConflict):
+            super()._savepoint_rollback(sid)  # type: ignore[misc]
 
     def apply_port(self) -> ApplyPort:
         port: ApplyPort = super().apply_port()

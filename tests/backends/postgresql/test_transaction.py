@@ -434,3 +434,16 @@ def test_many_threads_increment_one_row(django_db_blocker):
             database.assert_equal()
         finally:
             database.close()
+
+
+def test_a_transaction_that_is_cancelled_while_it_rolls_back_to_a_savepoint_does_not_end_silently(cluster, monkeypatch):
+    host = cluster.hosts[0]
+
+    def cancelled(call):
+        raise psycopg.errors.QueryCanceled("canceling statement due to user request")
+
+    with pytest.raises(TransactionConflict, match="cancelled"), transaction.atomic(host.alias):  # noqa: PT012
+        host.run("INSERT INTO worded VALUES ('a', 1)")
+        with transaction.atomic(host.alias):
+            monkeypatch.setattr(host.interceptor, "_try", cancelled)
+            transaction.set_rollback(True, host.alias)

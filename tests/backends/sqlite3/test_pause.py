@@ -3,6 +3,7 @@
 Rule: host's write lock.
 """
 
+from raftlog.backends.sqlite3.write_lock import watchdog
 import pytest
 from django.db import transaction
 
@@ -25,7 +26,10 @@ def short_limit(monkeypatch):
 
 
 def be_paused(host):
-    wait_until(lambda: host.connection.local_transaction.state is State.PAUSED)
+    """Let the limit pass now, and wait for the watchdog."""
+    local = host.connection.local_transaction
+    watchdog.watch(local.write_lock, 0.0, local.pausing._limit.passed)
+    wait_until(lambda: local.state is State.PAUSED)
 
 
 def elsewhere(host, sql):
@@ -34,7 +38,6 @@ def elsewhere(host, sql):
         host.run(sql)
 
 
-@pytest.mark.usefixtures("short_limit")
 @pytest.mark.parametrize("goes_on", [False, True])
 def test_a_paused_transaction_lets_its_host_apply_and_keeps_its_changes_and_savepoints(cluster, goes_on):
     one, two, _ = cluster.hosts
@@ -53,7 +56,6 @@ def test_a_paused_transaction_lets_its_host_apply_and_keeps_its_changes_and_save
     assert things(two).count() == 2 - goes_on
 
 
-@pytest.mark.usefixtures("short_limit")
 @pytest.mark.parametrize(
     ("mine", "meanwhile"),
     [
@@ -79,7 +81,6 @@ def test_a_conflict_during_a_pause_is_raised_and_noted(cluster, mine, meanwhile)
     cluster.assert_equal()
 
 
-@pytest.mark.usefixtures("short_limit")
 @pytest.mark.skipif(not can_switch_triggers_off(), reason="this Python cannot switch triggers off, and refuses them")
 def test_what_a_trigger_did_before_a_pause_is_not_done_twice(cluster):
     host = cluster.hosts[0]
