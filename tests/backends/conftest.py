@@ -123,6 +123,12 @@ class Database:
         del connections.databases[ALIAS]
 
 
+@pytest.fixture(autouse=True)
+def no_pause_by_chance(monkeypatch):
+    """On a busy machine, any transaction can be slow enough to be paused. test_pause.py sets its own limit."""
+    monkeypatch.setattr("raftlog.backends.sqlite3.pause.HOLD_LIMIT", 600.0)
+
+
 @pytest.fixture
 def make_database(tmp_path, django_db_blocker):
     made = []

@@ -17,6 +17,7 @@ from raftlog.consensus.state import HardState
 from raftlog.exceptions import DatabaseNotAdopted, IdentityMismatch
 from raftlog.management.raft import init
 from raftlog.node.node import Node
+from raftlog.runtime.staleness import local_reads
 from raftlog.snapshots.unreplicated import look
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata.position import check_position
@@ -78,7 +79,8 @@ def test_an_adopted_database_is_the_state_at_entry_one(databases, settings):
         writer.add(commands.add_item, name="four")
         machine.apply(batch(writer.payloads, 2))
         machine.close()
-        assert sorted(Item.objects.values_list("name", flat=True)) == ["four", "one", "two"]
+        with local_reads():  # no node runs
+            assert sorted(Item.objects.values_list("name", flat=True)) == ["four", "one", "two"]
         connection.close()
         assert "up to entry 1" in earlier_log(settings, 4)
         with pytest.raises(BackupError, match="is already replicated"):
@@ -163,7 +165,8 @@ def test_a_node_does_not_replace_a_database_that_its_log_never_held(databases, s
     with default_database(ours):
         with pytest.raises(DatabaseNotAdopted, match=r"with 2 rows\).*raft repair --database.* raft init --adopt$"):
             Node(settings).start()
-        assert Item.objects.count() == 2
+        with local_reads():
+            assert Item.objects.count() == 2
         assert look("default").applied_index == 0
 
 

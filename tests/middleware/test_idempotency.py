@@ -351,13 +351,13 @@ class AnsweringLog(InlineLog):
         super().__init__()
         self.answers = list(answers)
 
-    def commit(self, write_set, body, applier):
+    def commit(self, write_set, body, applier, lock):
         answer = self.answers.pop(0) if self.answers else None
         if isinstance(answer, Exception):
             if isinstance(answer, TransactionOutcomeUnknown):
-                super().commit(write_set, body, applier)
+                super().commit(write_set, body, applier, lock)
             raise answer
-        return answer or super().commit(write_set, body, applier)
+        return answer or super().commit(write_set, body, applier, lock)
 
 
 def answer_commits_with(*answers):
