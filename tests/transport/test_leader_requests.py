@@ -26,7 +26,7 @@ def arguments(key=ONE, timeout=1.0):
 
 @pytest.fixture
 def state():
-    state = Mock()
+    state = Mock(stopping=False)
     state.write_locks.claims = {}
     state.claim_write_lock.side_effect = lambda claim, done, is_busy: state.write_locks.claims.update({claim.key: 1})
     state.release_write_lock.side_effect = state.write_locks.claims.pop
@@ -55,7 +55,9 @@ def test_a_client_at_its_limit_of_requests_can_renew_and_release_a_write_lock(st
     """Otherwise the lock would end too early, or hold the whole cluster up."""
     answers = []
     deferred = LeaderRequests(state).deferred() | {"never": lambda client, arguments, done: None}
-    service = ClientService(Inbound(Mock(), identity("b"), deferred_requests=deferred), "client", Mock(), Mock())
+    service = ClientService(
+        Inbound(Mock(state=state), identity("b"), deferred_requests=deferred), "client", Mock(), Mock()
+    )
     service.put = answers.append
     names = ["never"] * MAX_REQUESTS + ["take_write_lock", "renew_write_lock", "release_write_lock"]
     requests = [Request(number, name, arguments()) for number, name in enumerate(names)]

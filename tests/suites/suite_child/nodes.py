@@ -34,14 +34,14 @@ class CountingLog(NodeLog):
         super().__init__()
         self._copies = copies
 
-    def commit(self, write_set, body, applier):
+    def commit(self, write_set, body, applier, lock):
         self._copies.entries += 1
         self._copies.rows += write_set.row_count
-        return super().commit(write_set, body, applier)
+        return super().commit(write_set, body, applier, lock)
 
-    def reserve(self, table, count):
+    def reserve(self, reserve):
         self._copies.entries += 1
-        return super().reserve(table, count)
+        return super().reserve(reserve)
 
 
 class Copies:
