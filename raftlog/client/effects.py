@@ -44,6 +44,7 @@ class Effects:
 
     def __exit__(self, *_: object) -> None:
         _effects.reset(self._token)
+        self._can_restart = lambda: False  # an asyncio task that the work has started may outlive it
 
     @property
     def can_retry(self) -> bool:

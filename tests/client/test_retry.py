@@ -1,5 +1,6 @@
 """A function or request runs again after a conflict, unless that would repeat a final effect (rule: retries)."""
 
+import contextvars
 from contextlib import nullcontext
 from pathlib import Path
 from unittest.mock import Mock
@@ -422,6 +423,14 @@ def test_begin_immediate_takes_the_write_lock_even_if_the_work_would_be_retried(
         assert events == ["write lock"]
         database.run("COMMIT")
     assert events == ["write lock", "end"]
+
+
+def test_a_task_that_outlives_its_request_is_not_optimistic(database, write_locks):
+    events = write_locks()
+    with Effects():
+        context = contextvars.copy_context()
+    context.run(transaction.atomic(ALIAS)(database.run), UPDATE)
+    assert events == ["write lock", "commit", "end"]
 
 
 def test_work_whose_input_cannot_be_read_again_is_not_optimistic(database, write_locks):

@@ -217,6 +217,8 @@ class Transaction(BaseTransaction):
             if self._wait(self.write_lock.take, min(timeout, OPTIMISTIC_WAIT)):
                 return
             self._wait(self.cluster.take)
+            if self.state is State.BEGUN:
+                self.wait_until_fresh(writes=True)
         timeout = max(timeout, self.log.timeout)  # the node may be applying entries
         if not self._wait(self.write_lock.take, timeout, ahead=True):
             raise locked("another connection on this host is writing", timeout)
