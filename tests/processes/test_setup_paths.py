@@ -32,7 +32,8 @@ from django.core.management import call_command
 call_command("migrate", verbosity=0)
 Group.objects.bulk_create(Group(name=f"{name} {{n}}") for n in range({count}))
 """
-ORDER = "from django.contrib.auth.models import Group; Group.objects.create(name='order')"
+# Unlike create(), this puts the key into the entry, where it collides with a row that was loaded behind raftlog's back.
+ORDER = "from django.contrib.auth.models import Group; Group.objects.get_or_create(name='order')"
 STEP = re.compile(r"^  on ([a-z]):$|^    (?:# (stop the node)|python manage\.py (.*))$", re.MULTILINE)
 NUMBER = re.compile(r"Type that number, (\d+),")
 

@@ -109,13 +109,16 @@ def code_taken_back(operator):
 def holder_is_stopped(operator):
     node = operator.cluster["c"]
     hold = """
+import raftlog
 from django.db import transaction
 from benchmarks.site.models import Item
-with transaction.atomic():
-    Item.objects.create(name="held").refresh_from_db()  # a new row alone needs no lock
-    print("holds it", flush=True)
-    input()
-print("done")
+try:
+    with transaction.atomic():
+        Item.objects.create(name="held")
+        print("holds it", flush=True)
+        input()
+except raftlog.WriteLockLost:
+    print("lost")
 """
     holder = subprocess.Popen(
         [*node.command, *SHELL, hold], env=node.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
@@ -129,4 +132,4 @@ print("done")
         words = f"held by process {holder.pid} for"
         operator.cluster.wait_for(lambda _: words in node.output(200), TIMEOUT, "the node logs it")
         yield
-        assert holder.communicate("\n", timeout=TIMEOUT)[0] == "done\n"
+        assert holder.communicate("\n", timeout=TIMEOUT)[0] == "lost\n"
