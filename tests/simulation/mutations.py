@@ -45,7 +45,7 @@ def recorded() -> dict[str, dict[str, Any]]:
 
 
 def first_seed(name: str, max_seeds: int = MAX_SEEDS) -> dict[str, Any] | None:
-    """The first seed whose simulation finds the mutation, of 5 nodes, else of 3, else of 5 in longer runs; None: none.
+    """The first seed whose simulation finds the mutation, of 5 nodes, else of 3, else in longer runs; None: none.
 
     On SQLite, 3 nodes only: what happens there happens between few as well.
     """
@@ -53,7 +53,7 @@ def first_seed(name: str, max_seeds: int = MAX_SEEDS) -> dict[str, Any] | None:
 
     workload = MUTATIONS[name].workload
     with mutated(name):
-        for nodes, events in ((5, 2000), (3, 2000), (5, LONG)) if workload == "kv" else ((3, 2000),):
+        for nodes, events in ((5, 2000), (3, 2000), (5, LONG), (3, LONG)) if workload == "kv" else ((3, 2000),):
             for seed in range(max_seeds):
                 options = Options(seed, nodes, events, workload=workload, leases=MUTATIONS[name].leases)
                 report = simulate(options)
