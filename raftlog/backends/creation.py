@@ -18,9 +18,8 @@ from django.db.backends.base.creation import BaseDatabaseCreation
 from django.utils.module_loading import import_string
 
 from raftlog.client.node_log import log_replaced
-from raftlog.client.propose import limits, proposing_to, set_proposer_factory
+from raftlog.client.propose import NodeOffLimits, limits, proposing_to, set_proposer_factory
 from raftlog.client.transaction_log import InlineLog
-from raftlog.exceptions import NodeUnavailable
 
 # Alias of a test database -> the cleanup that ends its isolation.
 _isolated: dict[str, ExitStack] = {}
@@ -31,7 +30,7 @@ def is_test_database(alias: str) -> bool:
 
 
 def refuse_node() -> NoReturn:
-    raise NodeUnavailable(
+    raise NodeOffLimits(
         "A test process cannot use this host's node, because that would change the real database. Write from a test "
         "that has database access. With one of Django's own engines, use raft_inline or RaftInlineTestCase."
     )

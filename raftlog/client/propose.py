@@ -39,6 +39,10 @@ MAX_TIMEOUT: Final = 86_400  # seconds
 Result = TypeVar("Result")
 
 
+class NodeOffLimits(NodeUnavailable):
+    """Raised by the proposer factory of a test process, which must not use this host's node."""
+
+
 class InlineProposer(Proposer, Protocol):
     """For tests: a proposer that applies each entry in the calling thread before propose() returns."""
 

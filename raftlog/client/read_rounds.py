@@ -199,6 +199,8 @@ def confirm(max_age: float, timeout: float, *, is_chosen: bool) -> float:
         rounds = current_rounds()
         return rounds.confirm(max_age, timeout).as_of
     except ReadNotConfirmed as error:
+        if isinstance(error.__cause__, propose.NodeOffLimits):
+            return clock.monotonic()  # a test module that reads at import gets the local rows
         effects.note_failure(error)
         if is_chosen and rounds is not None:
             raise rounds.too_stale(max_age, error) from error

@@ -43,7 +43,7 @@ def test_a_paused_transaction_lets_its_host_apply_and_keeps_its_changes_and_save
     one, two, _ = cluster.hosts
     with Effects(), transaction.atomic(one.name):
         things(one).create(name="kept")
-        savepoint = transaction.savepoint(one.name)
+        savepoint = one.connection.savepoint()
         things(one).create(name="undone" if goes_on else "also kept")
         be_paused(one)
         elsewhere(two, "INSERT INTO plain VALUES (1, 1)")
@@ -51,7 +51,7 @@ def test_a_paused_transaction_lets_its_host_apply_and_keeps_its_changes_and_save
         if goes_on:
             assert things(one).count() == 2
             assert one.connection.local_transaction.cluster.is_settled  # it is not paused again
-            transaction.savepoint_rollback(savepoint, one.name)
+            one.connection.savepoint_rollback(savepoint)
     cluster.assert_equal()
     assert things(two).count() == 2 - goes_on
 

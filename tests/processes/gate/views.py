@@ -9,6 +9,7 @@ from raftlog.client.exceptions import conflict
 from raftlog.client.node_log import log_for
 from raftlog.client.session import ClientSession
 from raftlog.state_machine.transactions.certify import ApplyStatus
+from raftlog.state_machine.transactions.write_set import Reserve
 from tests.processes.gate.commands import add_row
 
 
@@ -18,7 +19,7 @@ def run(sql, *parameters):
 
 
 def reserve(name):
-    apply_result = log_for("default").reserve("ungated", 1)
+    apply_result = log_for("default").reserve(Reserve("ungated", 1))
     if apply_result.kind is not ApplyStatus.APPLIED:
         raise conflict(apply_result)
 
