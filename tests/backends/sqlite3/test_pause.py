@@ -3,10 +3,10 @@
 Rule: host's write lock.
 """
 
-from raftlog.backends.sqlite3.write_lock import watchdog
 import pytest
 from django.db import transaction
 
+from raftlog.backends.sqlite3.write_lock import watchdog
 from raftlog.backends.transaction import State
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict

@@ -187,7 +187,7 @@ class NodeConnection:
         return is_open
 
     def _at_node(self, action: Callable[[ConsensusState], None]) -> None:
-        self._simulation.after(0.0, lambda: self._node.is_up and self._node.serve(action))
+        self._simulation.after(0.0, lambda: self._node.serve(action) if self._node.is_up else None)
 
     def node_ended(self) -> None:
         """The node has forgotten all calls. Those that were still on their way have an event of their own."""

@@ -39,12 +39,12 @@ class Process:
         self.client = client
         self.simulation = client.simulation
         self.rng = random.Random(client.rng.getrandbits(64))
-        self.timeout = self.rng.choice(PROPOSAL_TIMEOUTS)
+        self.timeout: float = self.rng.choice(PROPOSAL_TIMEOUTS)
         self.is_dead = False
         self.stopped_until = 0.0  # virtual time
         self.connection = NodeConnection(self)
-        self.rounds = read_rounds.ReadRounds(self.connection)  # type: ignore[arg-type]  # all that it uses
-        self.write_locks = _WriteLocks(self)
+        self.rounds = read_rounds.ReadRounds(self.connection)
+        self.write_locks: ClusterWriteLocks = _WriteLocks(self)
         self._session: session.ClientSession | None = None
         self._conflicted_at: dict[Hashable, float] = {}
         # Each parked thread -> what it waits for, and until which virtual time.
@@ -88,7 +88,7 @@ class Process:
     def _switched_in(self) -> Iterator[None]:
         shared = propose._process
         before = shared.factory, shared.session, retry._conflicted_at
-        shared.factory, shared.session = lambda: self.connection, self._session  # type: ignore[assignment,return-value]
+        shared.factory, shared.session = lambda: self.connection, self._session
         Process.running, retry._conflicted_at = self, self._conflicted_at
         try:
             yield
@@ -161,15 +161,16 @@ def in_virtual_time() -> Iterator[None]:
         current().wait_until(lambda: answer.result is not None, timeout)
         return answer.result
 
+    patches: list[tuple[object, str, object]] = [
+        (clock, "monotonic", monotonic),
+        (clock, "sleep", lambda seconds: current().sleep(seconds)),
+        (Answer, "wait", wait),
+        (read_rounds, "_rounds_of", lambda connection: current().rounds),
+        (session, "uuid", SimpleNamespace(uuid4=lambda: uuid.UUID(bytes=current().rng.randbytes(16)))),
+        (session, "this_program", lambda: PROGRAM),
+        (session, "_own_sessions", set()),
+    ]
     with ExitStack() as stack:
-        for patch in (
-            (clock, "monotonic", monotonic),
-            (clock, "sleep", lambda seconds: current().sleep(seconds)),
-            (Answer, "wait", wait),
-            (read_rounds, "_rounds_of", lambda connection: current().rounds),
-            (session, "uuid", SimpleNamespace(uuid4=lambda: uuid.UUID(bytes=current().rng.randbytes(16)))),
-            (session, "this_program", lambda: PROGRAM),
-            (session, "_own_sessions", set()),
-        ):
+        for patch in patches:
             stack.enter_context(patched(*patch))
         yield
