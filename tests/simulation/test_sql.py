@@ -45,19 +45,22 @@ def test_the_same_seed_gives_the_same_run_whatever_the_order_of_sets():
 
 def test_databases_work_while_they_are_attacked():
     """All invariants hold for an idle cluster, too. So this test counts the work."""
-    counters = Counter()
-    for seed in (0, 2, 7, 9, 17, 18, 19):
-        report = simulate(Options(seed, 3, workload="sql"))
-        assert not report.violation
-        counters += report.counters
     endings = ("applied", "read", "rolled back", "conflict", "integrity", "locked", "lock lost", "paused")
     kinds = ("transactions", "commands", "schema changes")
     events = ("power failures", "kills", "applications killed", "fault: stop-application", "fault: depose-leader")
     events += ("claims held", "renewals held", "renewals lost", "entries of undisturbed holders")
     events += ("keys drawn", "fast inserts", "reads past entries without rows")
     happened = {*(f"transactions {ending}" for ending in endings), *(f"proposed: {kind}" for kind in kinds), *events}
-    for what in happened | {"commands applied", "commands integrity"}:
-        assert counters[what] > 0, what
+    missing = happened | {"commands applied", "commands integrity"}
+    counters = Counter()
+    for seed in range(40):  # which seeds show the rarer events changes with every change to the backend
+        report = simulate(Options(seed, 3, workload="sql"))
+        assert not report.violation
+        counters += report.counters
+        missing -= counters.keys()
+        if not missing:
+            break
+    assert not missing
     assert counters["transactions applied"] > 100
 
 
