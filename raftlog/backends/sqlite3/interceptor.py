@@ -43,7 +43,9 @@ class StatementInterceptor:
         kind = info.kind
         cursor.clear()
         with transaction.lock:
-            if kind is not Kind.COMMIT and kind is not Kind.ROLLBACK:
+            # A schema editor runs a PRAGMA after its commit. A lock that is lost by then has undone nothing.
+            needs_no_lock = kind is Kind.OTHER and transaction.state is State.IDLE
+            if kind is not Kind.COMMIT and kind is not Kind.ROLLBACK and not needs_no_lock:
                 transaction.before_statement()
             if kind is Kind.WRITE and (keys := self.fast_insert.add(sql, parameters)):
                 cursor.inserted(keys)

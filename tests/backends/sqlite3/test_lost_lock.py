@@ -26,3 +26,16 @@ def test_two_holders_do_not_both_commit_even_if_their_rows_differ(tmp_path, djan
             cut_off.run("COMMIT")
         assert cut_off.run("SELECT a FROM t") == []
         cluster.assert_equal()
+
+
+def test_a_schema_editor_that_loses_the_lock_after_its_commit_succeeds(tmp_path, django_db_blocker):
+    """The editor switches foreign keys on again after its commit, while it still counts as the holder."""
+    with django_db_blocker.unblock(), closing(Cluster(tmp_path, 1)) as cluster:
+        (host,) = cluster.hosts
+        held = Mock(loss="", claim=Mock(is_schema_lock=True, yields=False))
+        host.take_write_lock = lambda *arguments, **kind: held
+        with host.connection.schema_editor() as editor:
+            editor.execute("CREATE TABLE t (a integer PRIMARY KEY)")
+            host.connection.on_commit(lambda: held.check.configure_mock(side_effect=WriteLockLost("lost")))
+        assert host.run("PRAGMA foreign_keys") == [(1,)]
+        assert host.run("SELECT a FROM t") == []
