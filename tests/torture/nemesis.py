@@ -284,7 +284,7 @@ class Nemesis:
             if node.is_running or node.node_id in self._down:
                 continue
             code = node.process.returncode if node.process else None
-            if self._has(node.node_id, "disk_full") and "DiskFull" in node.output(3):
+            if self._has(node.node_id, "disk_full") and "is not running: DiskFull" in node.output(6):
                 self._down.add(node.node_id)  # the node cannot start on a full disk: start it again when there is room
                 continue
             if node.node_id not in self._must_stop:

@@ -34,7 +34,7 @@ class Node:
         self.is_paused = False
 
     def output(self, lines):
-        return self.said
+        return "\n".join(self.said.splitlines()[-lines:])
 
     def end(self, code, said=""):
         self.is_running, self.process.returncode, self.said = False, code, said
@@ -227,7 +227,7 @@ def test_a_node_whose_fsync_fails_must_stop_and_not_with_exit_code_0(world, now)
 def test_a_node_that_cannot_start_on_a_full_disk_is_started_when_there_is_room(world, now):
     cluster, recorder, nemesis = world
     nemesis.strike(fault("disk_full_leader", 5.0))
-    cluster["a"].end(1, "CommandError: DiskFull: no room")
+    cluster["a"].end(1, "CommandError: a is not running: DiskFull: no room\n  Fix the cause\n  on a:\n    raft run")
     advance(nemesis, now, 1.0)
     assert not cluster["a"].is_running
     nemesis.heal_all()
