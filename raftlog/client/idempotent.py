@@ -220,13 +220,15 @@ def once(name: IdempotencyName, fingerprint: Any, alias: str) -> Iterator[Reques
         )
     request = Request(name, fingerprint, alias)
     is_outermost = not is_inside_transaction(connections[alias])
+    has_begun = False  # a context manager cannot skip its block
     try:
         with transaction.atomic(using=alias):
             request._find()
+            has_begun = True
             yield request
             request._close()
     except TransactionConflict:
-        if not is_outermost or not request._find():
+        if not (has_begun and is_outermost and request._find()):
             raise
     request._settle()
     if is_outermost and not request.is_repeat and request._keyed.digest[0] < 256 // idempotency.FORGET_EVERY:

@@ -1,6 +1,7 @@
 """`raftlog.idempotent` runs a transaction once for each key, on all hosts together."""
 
 import contextvars
+from unittest.mock import Mock
 
 import pytest
 from django.core.management import call_command
@@ -280,3 +281,12 @@ def test_migrate_makes_the_table_of_idempotency_keys(make_database):
     call_command("migrate", "raftlog", database=database.connection.alias, verbosity=0)
     assert IdempotencyKey._meta.db_table in connections[database.connection.alias].introspection.table_names()
     database.assert_equal()
+
+
+def test_a_conflict_before_the_block_is_raised_even_if_the_key_was_used(hosts, monkeypatch):
+    """A retry holds the write lock from its beginning, so its first read can report that the lock was lost."""
+    add(hosts)
+    monkeypatch.setattr(idempotent_module, "log_time", Mock(side_effect=[raftlog.WriteLockLost("cut off"), 1, 1]))
+    with pytest.raises(raftlog.WriteLockLost, match="cut off"):
+        add(hosts)
+    assert add(hosts).is_repeat
