@@ -31,7 +31,7 @@ MAX_RECENT: Final = 120
 _CHECKPOINT: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog_tables (name text PRIMARY KEY, changed bigint NOT NULL, schema_changed bigint "
     "NOT NULL, all_rows bigint NOT NULL, fingerprint {bytes} NOT NULL, key_term bigint NOT NULL, other_keys bigint "
-    "NOT NULL){options}",
+    "NOT NULL, unhashed bigint NOT NULL){options}",
     "CREATE TABLE IF NOT EXISTS raftlog_buckets (bucket integer PRIMARY KEY, changed bigint NOT NULL)",
 )
 
@@ -47,6 +47,9 @@ class TableVersions(NamedTuple):
     # `other_keys` has inserted keys from elsewhere.
     key_term: int = 0
     other_keys: int = 0
+    # The entry that changed rows without hashing them, or 0 if `fingerprint` covers all rows. Otherwise it is only the
+    # sum of the changes after that entry, until the background scan has established the rest.
+    unhashed: int = 0
 
 
 NO_VERSIONS: Final = TableVersions(0, 0, 0, EMPTY)
@@ -98,9 +101,8 @@ class BaseVersions(ABC):
             self._cursor.execute(statement.format(**DIALECTS[self.vendor]))
         sql = f"UPDATE {self.own}raftlog_appliedindex SET versions = {self.placeholder} WHERE versions IS NULL"
         if self._cursor.execute(sql, [_encode(Recent())]).rowcount:
-            self._store(
-                "raftlog_tables", [(name, 0, 0, 0, of, 0, 0) for name, of in fingerprints().items() if of != EMPTY]
-            )
+            found = [(name, *TableVersions(0, 0, 0, of)) for name, of in fingerprints().items() if of != EMPTY]
+            self._store("raftlog_tables", found)
 
     # Queries
 
@@ -144,6 +146,12 @@ class BaseVersions(ABC):
             index, schema_changed, index if all_rows else earlier, add(fingerprint, difference), *keys
         )
         self.open().tables[name] = versions
+
+    def leave_unhashed(self, name: str, index: int) -> None:
+        """Record that entry `index` changed rows of table `name` without hashing them (rule: fingerprints)."""
+        self.set_table(
+            name, self.table(name)._replace(changed=index, all_rows=index, fingerprint=EMPTY, unhashed=index)
+        )
 
     def savepoint(self) -> Recent:
         """Return a copy of the recent versions, for restore() to use if the entry is undone."""
