@@ -12,7 +12,7 @@ A schema change holds the lock across any number of transactions. This is called
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -82,6 +82,13 @@ class TransactionWriteLock:
         with suppress(*[DatabaseLocked] if self._yields and not is_schema_lock else []):
             self._own = self._take(is_schema_lock=is_schema_lock)
         self._was_asked = True
+
+    def lock_tables(self, names: Iterable[str]) -> None:
+        """Take a lock that does not yield until the transaction ends. It covers at least these tables."""
+        if self._own is not None and self._own.claim.yields:
+            self.release()
+        self._was_asked = self._own is not None
+        self.take(is_schema_lock=True)
 
     def take_to_commit(self, holder: str) -> None:
         """Queue for the lock, because the leader has refused the transaction's entry in favour of `holder`."""

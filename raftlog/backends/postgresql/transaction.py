@@ -279,6 +279,14 @@ class Transaction(BaseTransaction):
             # After a fork without hooks, Python 3.13 mistakes a thread that was never joined for one of the child's.
             self.unblocker.join(1.0)
 
+    def lock_tables(self, names: Iterable[str]) -> None:
+        """Keep others from writing to these tables until the transaction ends, and see all their earlier writes."""
+        if self.applies:
+            return
+        self.cluster.lock_tables(names)
+        if self.state is State.OPEN and not self.capture.has_changes:
+            self.renew_snapshot()
+
     def renew_snapshot(self) -> None:
         """Restart on the latest state, after taking the cluster's write lock and before writing anything.
 
