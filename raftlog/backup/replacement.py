@@ -18,6 +18,7 @@ from raftlog.snapshots.file import Progress
 from raftlog.snapshots.incoming import DIRECTORY, About, Incoming, RateLimit
 from raftlog.snapshots.make import dry_run_snapshot
 from raftlog.snapshots.pull import POLL, TIMEOUT
+from raftlog.snapshots.space import require_space
 
 
 def fetch_replacement(settings: Settings, peers: Mapping[str, str], minimum_index: int, on_progress: Progress) -> None:
@@ -27,7 +28,7 @@ def fetch_replacement(settings: Settings, peers: Mapping[str, str], minimum_inde
     for peer, address in peers.items():
         try:
             _fetch(settings, address, incoming, minimum_index, on_progress)
-            incoming.complete()
+            incoming.complete(on_progress)
             dry_run_snapshot(settings.database, incoming.snapshot, on_progress, is_live=False)
         except (RaftlogError, OSError) as error:
             problems.append(f"{peer}: {error}")
@@ -41,9 +42,11 @@ def _fetch(settings: Settings, address: str, incoming: Incoming, minimum_index: 
     wanted = {"minimum_index": minimum_index, "snapshot": incoming.about.snapshot, "by": settings.node_id}
     with closing(connect(settings, address)) as peer:
         while not (answer := peer.request("snapshot_open", wanted, timeout=TIMEOUT))["snapshot"]:
+            on_progress(answer["done"], answer["total"])
             clock.sleep(POLL)
         about = About(answer["snapshot"], answer["index"], answer["bytes"])
         incoming.begin(about)
+        require_space("receiving a snapshot", [(incoming.snapshot, about.bytes - incoming.received)])
         named = {"snapshot": about.snapshot, "by": settings.node_id}
         limit = RateLimit(settings.snapshot_bytes_per_second, clock.monotonic())
         while (received := incoming.received) < about.bytes:

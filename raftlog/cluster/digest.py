@@ -72,10 +72,10 @@ class MemberDigest:
         return self.ask(name.replace("fingerprint", "digest"), arguments)
 
     def poll(self) -> None:
-        if not self.is_over:
-            self.status = self.ask("digest_status")
-            if self.status["state"] in (FAILED, ENDED):
-                self.error = self.status["error"] or "hashing stopped before it was done. Compare again"
+        """Also call this once the member is done, because it releases its snapshot when it is no longer asked."""
+        self.status = self.ask("digest_status")
+        if self.status["state"] in (FAILED, ENDED):
+            self.error = self.status["error"] or "hashing stopped before it was done. Compare again"
 
     def note_hashes(self, indices: set[int]) -> None:
         for index in indices:

@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import contextlib
 import socket
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from raftlog.cluster.ask import ask, fetch_status
+from raftlog.cluster.catching_up import CatchingUp, OnProgress
 from raftlog.cluster.status import in_directory
 from raftlog.conf import Settings, parse_address
 from raftlog.consensus.configuration import Configuration, configuration_as_data, configuration_from_data
 from raftlog.exceptions import ConfigurationChangeRefused, NodeUnavailable, RaftlogError
 from raftlog.runtime import clock
+from raftlog.transport.client_messages import RequestFailed
 
 POLL_INTERVAL: Final = 0.1  # seconds between polls of a change in progress
+SLOWER: Final = 3  # times as long while a node pulls a snapshot
+FOLLOW_OR_CANCEL: Final = "Follow it with `manage.py raft members`, or cancel it with `raft members --abandon`."
 
 
 class ChangeUnconfirmed(RaftlogError):
@@ -94,11 +99,14 @@ class Cluster:
         """Like member(), but also accept a member that an earlier run of the same command has already removed."""
         return self.status["former_members"].get(node_id) or self.member(node_id)
 
-    def settle(self, timeout: float) -> None:
+    def settle(self, timeout: float, on_progress: OnProgress) -> None:
         """Wait until no change is in progress. The leader completes a change even if its command was killed."""
-        deadline = clock.monotonic() + timeout
+        joining, nodes = self.configuration, CatchingUp(on_progress)
+        addresses = {n: joining.servers[n].address for n in joining.goal_voters if not joining.is_voter(n)}
         while self.configuration.goal_voters or not self.status["configuration_committed"]:
-            self._poll(deadline, timeout)
+            self._poll(nodes, addresses, timeout)
+        while nodes.behind(self.status["configuration_index"]) and set(addresses) <= set(self.members):
+            self._poll(nodes, addresses, timeout)
 
     def request(self, name: str, arguments: Mapping[str, Any]) -> Any:
         """Send a request to the leader."""
@@ -137,37 +145,70 @@ class Cluster:
         arguments = {"target": configuration_as_data(target), "based_on": self.status["configuration_index"]}
         self.request("change_members", arguments)
 
-    def follow(self, target: Configuration, timeout: float, on_progress: Callable[[int, int, str], None]) -> None:
-        """Return once `target` is in effect and committed.
+    def require_space(self, target: Configuration) -> None:
+        """Raise if a new member of `target` has no room for the database, or the leader has none for a snapshot."""
+        if "snapshots" not in self.status:  # the cluster has no database
+            return
+        for node_id, address in self._newcomers(target).items():
+            applied = fetch_status(self.settings, address, timeout=self._patience)["last_applied"]
+            needs_snapshot = applied < self.status["first_index"] - 1
+            if needs_snapshot or not applied:
+                size = self._check(self.leader_id, self._address, "snapshot_size", {"is_needed": needs_snapshot})
+                self._check(node_id, address, "snapshot_fits", size)
 
-        While a new voter catches up, `on_progress` receives its last index, the leader's last index, and its ID.
+    def _check(self, node_id: str, address: str | None, name: str, arguments: dict[str, Any]) -> Any:
+        try:
+            return ask(self.settings, name, arguments, target=address, timeout=self._patience)
+        except RequestFailed as error:
+            raise ConfigurationChangeRefused(f"Nothing was changed. On {node_id}, {error.text}.") from error
+
+    def _newcomers(self, target: Configuration) -> dict[str, str]:
+        known = {(node_id, server.incarnation) for node_id, server in self.configuration.servers.items()}
+        return {n: server.address for n, server in target.servers.items() if (n, server.incarnation) not in known}
+
+    def complete(self, target: Configuration, timeout: float, on_progress: OnProgress) -> None:
+        """Make the change, and wait until it is committed and its new members and voters have the database.
+
+        `timeout` limits the seconds without progress.
         """
-        deadline = clock.monotonic() + timeout
+        promoted = {n: target.servers[n].address for n in target.voters if not self.configuration.is_voter(n)}
+        addresses, nodes = self._newcomers(target) | promoted, CatchingUp(on_progress)
+        self.change_to(target)
         self.refresh()
-        while not self._is_done(target):
-            joining = set(self.configuration.goal_voters) - set(self.configuration.voters)
-            if joining:
-                lag, node_id = max((self.members[node_id]["lag"] or 0, node_id) for node_id in joining)
-                on_progress(self.status["last_index"] - lag, self.status["last_index"], node_id)
-            self._poll(deadline, timeout)
+        self._hear(nodes, addresses)
+        while not self._is_done(target, nodes) or nodes.behind(self.status["configuration_index"]):
+            self._poll(nodes, addresses, timeout)
 
-    def _poll(self, deadline: float, timeout: float) -> None:
-        if clock.monotonic() >= deadline:
-            raise ChangeUnconfirmed(
-                f"The change is still in progress after {timeout:g} s: {describe(self.configuration)}. "
-                "Follow it with `manage.py raft members`, or cancel it with `raft members --abandon`."
+    def _hear(self, nodes: CatchingUp, addresses: dict[str, str]) -> None:
+        for node_id, address in addresses.items():
+            with contextlib.suppress(RaftlogError, OSError):
+                nodes.note(node_id, fetch_status(self.settings, address))
+        nodes.show(self.status["last_index"])
+
+    def _poll(self, nodes: CatchingUp, addresses: dict[str, str], timeout: float) -> None:
+        if clock.monotonic() >= nodes.moved_at + timeout:
+            is_made = self.status["configuration_committed"] and not self.configuration.goal_voters
+            state, advice = (
+                (f"The change was made, but {', '.join(addresses)} has not caught up", "See `manage.py raft status`.")
+                if is_made
+                else ("The change is still in progress", FOLLOW_OR_CANCEL)
             )
-        clock.sleep(POLL_INTERVAL)
+            raise ChangeUnconfirmed(
+                f"{state} after {timeout:g} s without progress: {describe(self.configuration)}."
+                f"{nodes.problems()} {advice}"
+            )
+        clock.sleep(POLL_INTERVAL * (SLOWER if nodes.is_pulling else 1))
         self.refresh()
+        self._hear(nodes, addresses)
 
-    def _is_done(self, target: Configuration) -> bool:
+    def _is_done(self, target: Configuration, nodes: CatchingUp) -> bool:
         configuration = self.configuration
         if configuration == target:
             return bool(self.status["configuration_committed"])
         if not configuration.goal_voters:
             raise ConfigurationChangeRefused(
-                f"The change was abandoned or superseded; the cluster now has {describe(configuration)}. The output of "
-                f"`raft run` on {self.leader_id} gives the reason."
+                f"The change was abandoned or superseded; the cluster now has {describe(configuration)}."
+                f"{nodes.problems()} The output of `raft run` on {self.leader_id} gives the reason."
             )
         return False
 

@@ -66,8 +66,8 @@ def on_install_snapshot_response(state: ServerState, message: InstallSnapshotRes
     if progress is None:
         return
     if progress.state is ProgressState.SNAPSHOT:
-        transfer = Transfer(message.snapshot_index, message.received_bytes, message.total_bytes)
-        if transfer != progress.transfer:  # any change is progress
+        transfer = Transfer(message.snapshot_index, message.received_bytes, message.total_bytes, message.is_busy)
+        if transfer != progress.transfer or transfer.is_busy:  # any change is progress
             progress.transfer, progress.moved_at = transfer, now
         # An answer to an older offer may name an older base, which this log no longer holds.
         if message.match_index >= state.log.base.index:
@@ -137,6 +137,7 @@ def _answer(state: ServerState, message: InstallSnapshot, match_index: int) -> N
             snapshot_index=state.transfer.snapshot_index,
             received_bytes=state.transfer.received_bytes,
             total_bytes=state.transfer.total_bytes,
+            is_busy=state.transfer.is_busy,
             may_lead=may_lead(state),
             recovery_id=state.recovery_id,
             clock=own_clock(state),

@@ -46,6 +46,8 @@ class Transfer(NamedTuple):
     snapshot_index: int = 0
     received_bytes: int = 0
     total_bytes: int = 0  # 0: not known yet
+    # Whether a step is running that has no bytes to count, such as a sync or an integrity check. It counts as progress.
+    is_busy: bool = False
 
 
 NO_TRANSFER = Transfer()

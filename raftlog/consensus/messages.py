@@ -121,10 +121,11 @@ class InstallSnapshotResponse(Message, frozen=True, tag="isr"):
     # For display, as in AppendEntriesResponse.
     applied_index: int
     # Index of the snapshot that it pulls (0: none), bytes received, and the snapshot's size (0: not known). The leader
-    # keeps its log for this follower as long as any of them changes.
+    # keeps its log for this follower as long as any of them changes, or `is_busy` is set (see Transfer).
     snapshot_index: int = 0
     received_bytes: int = 0
     total_bytes: int = 0
+    is_busy: bool = False
     # As in AppendEntriesResponse.
     may_lead: bool = True
     recovery_id: int = 0

@@ -13,13 +13,33 @@ from typing import Any, Final, TextIO
 
 from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderResult
 from rich.padding import Padding
-from rich.progress import BarColumn, DownloadColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
+from rich.progress import (
+    BarColumn,
+    DownloadColumn,
+    MofNCompleteColumn,
+    Progress,
+    ProgressColumn,
+    TaskProgressColumn,
+    TextColumn,
+    TimeElapsedColumn,
+    TimeRemainingColumn,
+)
 from rich.table import Table
 from rich.text import Text
 
 from raftlog.cluster.conditions import STOP
+from raftlog.runtime import clock
 
 UNLIMITED_WIDTH: Final = 1_000  # columns; enough to measure any table at its natural width
+# Minimum seconds between two lines of progress outside a terminal.
+NEW_STEP_INTERVAL: Final = 2.0
+SAME_STEP_INTERVAL: Final = 10.0
+
+# What a progress bar shows beside it.
+Counts = tuple[Callable[[], ProgressColumn], ...]
+BYTES: Final[Counts] = (DownloadColumn, TimeRemainingColumn)
+ITEMS: Final[Counts] = (MofNCompleteColumn,)
+PERCENT: Final[Counts] = (TaskProgressColumn, TimeElapsedColumn)
 
 
 class Output:
@@ -56,13 +76,29 @@ class Output:
         self.errors.write(text)
 
     @contextlib.contextmanager
-    def progress(self, what: str, *, in_bytes: bool = True) -> Iterator[Callable[..., None]]:
-        """Show a progress bar on a terminal. Yields a callback that takes (done, total) and an optional new label."""
-        counts = (DownloadColumn(), TimeRemainingColumn()) if in_bytes else (MofNCompleteColumn(),)
-        columns = (TextColumn("{task.description}"), BarColumn(), *counts)
-        with Progress(*columns, console=self.console, disable=not self.is_terminal, transient=True) as progress:
+    def progress(self, what: str, *, counts: Counts = BYTES) -> Iterator[Callable[..., None]]:
+        """Yield a callback that takes (done, total) and an optional new label.
+
+        A terminal shows a progress bar. Elsewhere, work that takes long prints a line from time to time.
+        """
+        if not self.is_terminal:
+            yield self._progress_lines(what)
+            return
+        columns = (TextColumn("{task.description}"), BarColumn(), *(column() for column in counts))
+        with Progress(*columns, console=self.console, transient=True) as progress:
             task = progress.add_task(what, total=None)
             yield lambda done, total, text=what: progress.update(task, completed=done, total=total, description=text)
+
+    def _progress_lines(self, what: str) -> Callable[..., None]:
+        printed, printed_at = None, clock.monotonic()
+
+        def on_progress(done: int, total: int | None, text: str = what) -> None:
+            nonlocal printed, printed_at
+            if clock.monotonic() >= printed_at + (SAME_STEP_INTERVAL if text == printed else NEW_STEP_INTERVAL):
+                printed, printed_at = text, clock.monotonic()
+                self.line(f"{text}: {100 * done // total} %" if total else f"{text}: {done:,}" if done else text)
+
+        return on_progress
 
     def result(self, value: Any) -> None:
         """Print the complete result as JSON."""

@@ -15,7 +15,7 @@ from raftlog.snapshots import incoming
 from raftlog.snapshots import serve as serving
 from raftlog.snapshots.compact import Compactor, LogFile
 from raftlog.snapshots.heal import Healing, refuse_lost
-from raftlog.snapshots.make import estimated_bytes, install_into, make_durable, make_snapshot
+from raftlog.snapshots.make import estimated_size, install_into, make_durable, make_snapshot, space_to_install
 from raftlog.snapshots.pull import Ask, Puller
 from raftlog.snapshots.serve import SnapshotServer
 from raftlog.snapshots.tally import Tally
@@ -64,11 +64,12 @@ class Snapshots(Component):
             settings.data_dir / serving.DIRECTORY,
             partial(make_snapshot, machine.alias),
             partial(snapshots.describe, state),
-            partial(estimated_bytes, machine.alias),
+            partial(estimated_size, machine.alias),
             self.tally,
         )
         directory = settings.data_dir / incoming.DIRECTORY
-        self.puller = Puller(state, self.healing, ask, directory, settings.snapshot_bytes_per_second, self.tally)
+        rate, space = settings.snapshot_bytes_per_second, partial(space_to_install, machine.alias)
+        self.puller = Puller(state, self.healing, ask, directory, rate, self.tally, space)
         self.compactor = Compactor(
             state, settings, partial(log_files, storage), partial(make_durable, machine.alias), self.stopping
         )
@@ -84,7 +85,7 @@ class Snapshots(Component):
         self.puller.stop()
 
     def requests(self) -> dict[str, Request]:
-        return requests_of(self.server)
+        return requests_of(self.server) | requests_of(self.puller)
 
     def status(self) -> dict[str, Any]:
         snapshots = {

@@ -102,7 +102,7 @@ def read_position(connection: Any, name: str, no_table: type[Exception]) -> Posi
 # Describes the copy made by a vendor module: the row count of each table, and the database version.
 Contents = tuple[dict[str, int], str]
 # (bytes done, total bytes)
-Progress = Callable[[int, int], None]
+Progress = Callable[[int, int], object]
 
 _file_system: Final = RealFileSystem()
 

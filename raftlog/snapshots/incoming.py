@@ -12,7 +12,14 @@ from typing import Final
 
 import msgspec
 
-from raftlog.snapshots.file import SnapshotHeader, read_header, rename_durably, verify_snapshot
+from raftlog.snapshots.file import (
+    Progress,
+    SnapshotHeader,
+    ignore_progress,
+    read_header,
+    rename_durably,
+    verify_snapshot,
+)
 from raftlog.storage.filesystem import RealFileSystem
 
 DIRECTORY: Final = "incoming"
@@ -31,7 +38,7 @@ NOTHING: Final = About("", 0, 0)
 
 
 class Incoming:
-    """The DATA_DIR/incoming directory. Used by a single thread. Any method may raise OSError."""
+    """The DATA_DIR/incoming directory. Only one thread changes it. Any method may raise OSError."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -45,12 +52,15 @@ class Incoming:
 
     @property
     def received(self) -> int:
-        return self._part.stat().st_size if self._part.exists() else 0
+        try:
+            return self._part.stat().st_size
+        except FileNotFoundError:
+            return 0
 
     def begin(self, about: About) -> None:
         """Resume `part` if it belongs to this snapshot, and start over otherwise."""
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if about != self.about or self.received > about.bytes:
+        if about != self.about or self.received > about.bytes or self.snapshot.exists():
             self.drop()
             self._about.write_bytes(msgspec.json.encode(about))
             self.about = about
@@ -59,10 +69,10 @@ class Incoming:
         with self._part.open("ab") as file:
             file.write(data)
 
-    def complete(self) -> SnapshotHeader:
+    def complete(self, on_progress: Progress = ignore_progress) -> SnapshotHeader:
         """Verify and sync the fully received file. If it is corrupt, remove it and raise SnapshotError."""
         try:
-            header = verify_snapshot(self._part)
+            header = verify_snapshot(self._part, on_progress)
         except BaseException:
             self.drop()
             raise

@@ -32,6 +32,7 @@ from raftlog.snapshots.file import (
 )
 from raftlog.snapshots.hooks import check_hooks, load_hooks, pack_all, unpack_all
 from raftlog.snapshots.signing import signing_keys
+from raftlog.snapshots.space import Need, Size
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata.applied import SCHEMA_VERSION
 
@@ -174,9 +175,15 @@ def make_durable(alias: str) -> int:
     return int(_vendor(alias).make_durable(alias))
 
 
-def estimated_bytes(alias: str) -> int:
+def estimated_size(alias: str) -> Size:
     """Estimate the size of a snapshot of `DATABASES[alias]`. Thread-safe. Raises SnapshotError, OSError."""
-    return int(_vendor(alias).estimated_bytes(alias))
+    size: Size = _vendor(alias).estimated_size(alias)
+    return size
+
+
+def space_to_install(alias: str, size: Size) -> list[Need]:
+    """Return the space that install_snapshot() takes besides the snapshot's own file, as far as it can be known."""
+    return list(_vendor(alias).space_to_install(alias, size))
 
 
 def _vendor(alias: str) -> Any:

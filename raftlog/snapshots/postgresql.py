@@ -36,6 +36,7 @@ from psycopg.rows import tuple_row
 
 from raftlog.exceptions import SnapshotError
 from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader, read_position
+from raftlog.snapshots.space import Need, Size
 from raftlog.snapshots.sql_dump import load
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.transactions.table_schema import quoted
@@ -175,10 +176,15 @@ def dump(alias: str, target: Path) -> None:
         _pg_dump(connection, "--format=custom", *_from_to(alias, target))
 
 
-def estimated_bytes(alias: str) -> int:
+def estimated_size(alias: str) -> Size:
     """Return the size of the database. The dump is smaller because it is compressed and has no indexes."""
     with _session(alias, f"could not determine the size of DATABASES[{alias!r}]") as connection:
-        return int(_value(connection, _SIZE))
+        return Size(int(_value(connection, _SIZE)))
+
+
+def space_to_install(alias: str, size: Size) -> list[Need]:
+    """PostgreSQL does not report the free space of its server's disks."""
+    return []
 
 
 # The old content
@@ -297,7 +303,7 @@ def _parameters(alias: str) -> dict[str, Any]:
 
 
 def _pg_dump(
-    connection: psycopg.Connection[Any], *arguments: str, meanwhile: Callable[[], None] = lambda: None
+    connection: psycopg.Connection[Any], *arguments: str, meanwhile: Callable[[], object] = lambda: None
 ) -> None:
     """Run pg_dump to completion, calling `meanwhile` periodically. Raises SnapshotError."""
     if shutil.which("pg_dump") is None:

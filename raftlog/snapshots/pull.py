@@ -12,6 +12,9 @@ thread then does the following, outside the monitor:
 Received bytes survive lost connections, restarts and crashes. If a peer does not respond, the thread asks the next
 one, and starts over if that peer has a different snapshot.
 
+The leader waits for this node only while it reports progress. Making, checking and installing a snapshot include long
+steps that count no bytes, so the node reports that it is busy during those.
+
 Errors raised here suggest no fix because the puller retries automatically.
 """
 
@@ -24,14 +27,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from raftlog.consensus.log_base import SnapshotWanted, Transfer
+from raftlog.consensus.log_base import NO_TRANSFER, SnapshotWanted, Transfer
 from raftlog.exceptions import NodeUnavailable, SnapshotError, TransportError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import snapshots
+from raftlog.runtime.component import request
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.snapshots.file import SnapshotHeader
 from raftlog.snapshots.heal import Healing
 from raftlog.snapshots.incoming import About, Incoming, RateLimit
+from raftlog.snapshots.space import Need, Size, require_space
 from raftlog.snapshots.tally import DONE, FAILED, GIVEN_UP, Tally
 from raftlog.transport.client_messages import RequestFailed
 
@@ -42,6 +47,7 @@ PAUSE: Final = 1.0  # seconds to wait after every peer has failed
 REPORT: Final = 0.25  # seconds between reports to the leader
 TIMEOUT: Final = 10.0  # seconds to wait for a response
 ATTEMPTS: Final = 3  # per request, before trying another peer
+SLOWEST: Final = 1 << 20  # bytes per second; a peer that is slower at a step of making a snapshot counts as stuck
 
 
 # cluster.ask.Connections.ask(): (peer, name, arguments, timeout) -> answer.
@@ -60,8 +66,16 @@ class Puller:
     """Pulls the snapshots of one node. main() is the body of its thread. Any thread may call the other methods."""
 
     def __init__(
-        self, state: ConsensusState, healing: Healing, ask: Ask, directory: Path, bytes_per_second: float, tally: Tally
+        self,
+        state: ConsensusState,
+        healing: Healing,
+        ask: Ask,
+        directory: Path,
+        bytes_per_second: float,
+        tally: Tally,
+        space_to_install: Callable[[Size], list[Need]],
     ) -> None:
+        self._space_to_install = space_to_install
         self._state = state
         self._healing = healing
         self._ask = ask
@@ -83,11 +97,12 @@ class Puller:
 
     def status(self) -> dict[str, Any] | None:
         """Return the progress of the current pull, or None if no snapshot is needed."""
-        if not self._step:
+        if not (step := self._step):
             return None
-        index, received, total = self._transfer
+        index, received, total, is_busy = self._transfer
         return {
-            "step": self._step,
+            "step": step,
+            "is_busy": is_busy,
             "from": self._source,
             "index": index,
             "bytes": received,
@@ -101,11 +116,19 @@ class Puller:
         """Describe the current step for `raft status`, or return "" if there is none."""
         if not self._step:
             return ""
-        index, received, total = self._transfer
+        index, received, total, _ = self._transfer
         percent = f"{100 * received / total:.0f} % of {total / 1e6:.1f} MB, " if total else ""
         problem = f" ({self._problem})" if self._problem else ""
         rate = f"{self._speed / 1e6:.1f} MB/s"
-        return f"{self._step} {self._source}, at entry {index}: {percent}{rate}{problem}"
+        entry = f", at entry {index}" if index else ""
+        return f"{self._step} {self._source}{entry}: {percent}{rate}{problem}"
+
+    @request("snapshot_fits")
+    def check_space(self, arguments: dict[str, Any]) -> None:
+        """Raise SnapshotError if this host lacks the space to pull and install a snapshot of "bytes"."""
+        size = Size(int(arguments["bytes"]), bool(arguments.get("is_staged")))
+        needs = [(self._incoming.snapshot, size.bytes - self._incoming.received), *self._space_to_install(size)]
+        require_space("receiving and installing a snapshot", needs)
 
     def main(self, set_status: Callable[[str], None]) -> None:
         """Pull snapshots as needed until the node stops. Acquires the monitor."""
@@ -128,7 +151,8 @@ class Puller:
                 except (SnapshotError, OSError) as error:
                     self._has_failed(str(error))
 
-    def _set_step(self, step: str) -> None:
+    def _set_step(self, step: str, *, is_busy: bool = False) -> None:
+        self._report(Transfer(is_busy=is_busy), is_due=True)
         self._step = step
         self._set_status(f"{step} {self._source}".strip())
 
@@ -142,6 +166,7 @@ class Puller:
                 extra=fields,
             )
         self._problem = problem
+        self._report(NO_TRANSFER, is_due=True)
         self._pause(PAUSE)
 
     def _pause(self, seconds: float) -> None:
@@ -162,6 +187,7 @@ class Puller:
         level = logging.INFO if isinstance(reason, _Overtaken) else logging.WARNING
         logger.log(level, "%s: discarding the pulled snapshot: %s", self._node_id, reason, extra=fields)
         self._incoming.drop()
+        self._report(NO_TRANSFER, is_due=True)
 
     def _refuse_edits(self, *, rescan: bool = False) -> None:
         if edits := self._healing.edits(rescan=rescan):
@@ -172,7 +198,7 @@ class Puller:
 
     def _pull(self, wanted: SnapshotWanted) -> None:
         """Raises SnapshotError, OSError or _Overtaken if no peer supplies one, or local rows must not be replaced."""
-        self._set_step("reading the tables before they are replaced by a snapshot")
+        self._set_step("reading the tables before they are replaced by a snapshot", is_busy=not self._problem)
         self._refuse_edits()
         problems = []
         for peer in self._sources(wanted):
@@ -196,8 +222,8 @@ class Puller:
             about = self._open(peer, wanted)
             began = self._state.monitor.monotonic()  # excludes the time the peer took to create it
             self._receive(peer, about)
-            self._set_step("verifying the snapshot of")
-            header = self._incoming.complete()
+            self._set_step("verifying the snapshot of", is_busy=True)
+            header = self._incoming.complete(lambda done, total: self._report(Transfer(about.index, done, total, True)))
             outcome = DONE
         except (_Overtaken, _Stopping):
             outcome = GIVEN_UP
@@ -225,6 +251,7 @@ class Puller:
 
     def _open(self, peer: str, wanted: SnapshotWanted) -> About:
         self._set_step("waiting for a snapshot of")
+        monotonic, done, busy_until = self._state.monitor.monotonic, 0, 0.0
         while True:
             answer = self._request(
                 peer, "snapshot_open", minimum_index=wanted.minimum_index, snapshot=self._incoming.about.snapshot
@@ -232,8 +259,11 @@ class Puller:
             if answer["snapshot"]:
                 about = About(answer["snapshot"], answer["index"], answer["bytes"])
                 self._incoming.begin(about)
+                self.check_space(answer)
                 return about
-            self._report(Transfer(wanted.minimum_index, answer["done"], 0), is_due=True)
+            if answer["done"] != done:
+                done, busy_until = answer["done"], monotonic() + answer["total"] / SLOWEST
+            self._report(Transfer(0, done, answer["total"], monotonic() < busy_until), is_due=True)
             self._check_wanted(wanted.minimum_index)
             self._pause(POLL)
 
@@ -286,7 +316,7 @@ class Puller:
 
     def _install(self, header: SnapshotHeader) -> None:
         """Install the downloaded snapshot. Raises _Overtaken, SnapshotError."""
-        self._set_step("installing the snapshot of")
+        self._set_step("installing the snapshot of", is_busy=True)
         self._refuse_edits(rescan=True)
         try:
             self._continue_log_after(header)
@@ -298,10 +328,11 @@ class Puller:
             self._state.apply_work.notify()
         while not snapshot.is_over.wait(POLL):
             done, total = snapshot.progress
-            self._report(Transfer(header.index, done, total), is_due=True)
+            self._report(Transfer(header.index, done, total, True), is_due=True)
             self._pause(0)
         if snapshot.failure:
             raise SnapshotError(snapshot.failure)
+        self._report(NO_TRANSFER, is_due=True)
         self._incoming.drop()
 
     def _continue_log_after(self, header: SnapshotHeader) -> None:

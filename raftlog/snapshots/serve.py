@@ -20,6 +20,7 @@ from raftlog.runtime.component import request
 from raftlog.snapshots import tally
 from raftlog.snapshots.file import Progress, SnapshotHeader
 from raftlog.snapshots.make import Describe
+from raftlog.snapshots.space import Size, require_space
 from raftlog.snapshots.tally import Tally
 
 logger = logging.getLogger("raftlog.snapshots")
@@ -30,7 +31,6 @@ KEEP: Final = 600.0  # seconds to keep a snapshot after the last read, so that a
 LINGER: Final = 30.0  # the same, once every puller has closed the snapshot
 MAX_SNAPSHOTS: Final = 2  # at any one time, including the one being created
 WAIT: Final = 1.0  # seconds between checks for snapshots to create or remove
-MIN_FREE: Final = 64 << 20  # bytes of disk space that a snapshot must leave free
 
 
 # make.make_snapshot() for one database.
@@ -63,12 +63,12 @@ class SnapshotServer:
     Args:
         directory: a directory for the exclusive use of this object.
         make, describe: the functions that create a snapshot.
-        size: estimates the size of a snapshot in bytes.
+        size: estimates the size of a snapshot.
         tally: counts successes and failures.
     """
 
     def __init__(
-        self, directory: Path, make: MakeSnapshot, describe: Describe, size: Callable[[], int], tally: Tally
+        self, directory: Path, make: MakeSnapshot, describe: Describe, size: Callable[[], Size], tally: Tally
     ) -> None:
         self._directory = directory
         self._make_snapshot = make
@@ -94,6 +94,16 @@ class SnapshotServer:
             }
 
     # Requests
+
+    @request("snapshot_size")
+    def _check_size(self, arguments: dict[str, Any]) -> dict[str, Any]:
+        """Return the fields of Size. If a snapshot "is_needed", raise SnapshotError unless there is room for one."""
+        size = self._size()
+        with self._lock:
+            has_one = self._is_making or bool(self._snapshots)
+        if arguments["is_needed"] and not has_one:
+            require_space("making a snapshot", [(self._directory, size.bytes)])
+        return size._asdict()
 
     @request("snapshot_open")
     def _open(self, arguments: dict[str, Any]) -> dict[str, Any]:
@@ -208,11 +218,7 @@ class SnapshotServer:
         with self._lock:
             while len(self._snapshots) >= MAX_SNAPSHOTS:
                 self._remove(min(self._snapshots.values(), key=lambda snapshot: snapshot.index))
-        needed, free = self._size() + MIN_FREE, shutil.disk_usage(self._directory).free
-        if free < needed:
-            raise SnapshotError(
-                f"a snapshot needs about {needed} bytes in {self._directory}, but only {free} are free: free up space"
-            )
+        require_space("making a snapshot", [(self._directory, self._size().bytes)])
 
     def _remove_unread(self) -> None:
         """Called with _lock held."""

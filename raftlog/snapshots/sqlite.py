@@ -4,7 +4,8 @@ A snapshot is created in one read transaction on a separate connection. In WAL m
 WAL grows until it ends.
 
 To install one, a single transaction writes the pages into the existing file under the host's write lock. Transactions
-that are already open keep reading the old data. After a crash, the file holds either the old or the new data.
+that are already open keep reading the old data. After a crash, the file holds either the old or the new data. A new
+file, which no application may open yet, uses a rollback journal meanwhile, so that its pages are written only once.
 
 A snapshot is first converted in a file next to the database if it has a different page size, or if its indexes may
 hold values computed by another SQLite release.
@@ -36,6 +37,7 @@ from raftlog.snapshots.file import (
     read_position,
     rename_durably,
 )
+from raftlog.snapshots.space import Need, Size, require_space
 from raftlog.state_machine.computed import has_computed_keys
 from raftlog.state_machine.dispatch import REBUILD_ADVICE
 from raftlog.state_machine.port import port_of
@@ -59,6 +61,7 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
         source = stack.enter_context(_connect(name, "ro"))
         source.execute("BEGIN")
         started(read_position(source, name, sqlite3.OperationalError))
+        require_space("making a snapshot", [(path, _bytes(source))])
         # The file is synced as a whole when it is complete, and thrown away if it never is.
         with _connect(path, "rwc") as target:
             target.execute("PRAGMA journal_mode = OFF")
@@ -93,6 +96,9 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
         stack.enter_context(port_of(connections[alias]).host_write_lock())
         target = stack.enter_context(_connect(name, "rw"))
         target.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
+        if is_file and port_of(connections[alias]).is_filling():
+            with contextlib.suppress(sqlite3.OperationalError):  # another connection is open, so the WAL stays
+                target.execute("PRAGMA journal_mode = DELETE").fetchall()
         target.execute("PRAGMA synchronous = FULL")
         _copy(_with_pages_of(alias, target, source, path, stack), target, on_progress)
         if is_file:
@@ -156,11 +162,20 @@ def make_durable(alias: str) -> int:
         return int(index)
 
 
-def estimated_bytes(alias: str) -> int:
-    """The size of the database file and its WAL."""
+def estimated_size(alias: str) -> Size:
     name = _name(alias)
-    files = [Path(f"{name}{suffix}") for suffix in ("", "-wal")] if not name.startswith("file:") else []
-    return sum(file.stat().st_size for file in files if file.exists())
+    with _errors(f"could not determine the size of {name}"), _connect(name, "ro") as connection:
+        return Size(_bytes(connection), bool(_computing_tables(connection)))
+
+
+def space_to_install(alias: str, size: Size) -> list[Need]:
+    """The database file grows. Unless it is new, all pages pass through the WAL first."""
+    name = _name(alias)
+    if name.startswith("file:"):
+        return []
+    growth = max(0, size.bytes - (os.path.getsize(name) if os.path.exists(name) else 0))
+    uses_wal = not port_of(connections[alias]).is_filling()
+    return [(Path(name), growth + size.bytes * (uses_wal + size.is_staged))]
 
 
 # The change feed is local to this node.
@@ -175,6 +190,12 @@ def _copy(source: sqlite3.Connection, target: sqlite3.Connection, on_progress: P
         on_progress((total - remaining) * page_size, total * page_size)
 
     source.backup(target, pages=STEP_PAGES, progress=report)
+
+
+def _bytes(connection: sqlite3.Connection) -> int:
+    return int(
+        connection.execute("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size").fetchone()[0]
+    )
 
 
 def _damage(connection: sqlite3.Connection, check: str) -> str:
@@ -208,6 +229,7 @@ def _staged(alias: str, path: Path, staged: Path, on_progress: Progress) -> Iter
     try:
         make_database(str(staged))
         with _connect(path, "ro") as source, _connect(staged, "rw") as target:
+            require_space("restoring a snapshot", [(staged, _bytes(source))])
             target.execute("PRAGMA synchronous = OFF")
             _copy(source, target, on_progress)
         with contextlib.closing(connect(alias, staged, "rw")) as target:

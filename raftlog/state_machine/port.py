@@ -109,6 +109,10 @@ class BackendPort:
     def end_filling(self) -> None:
         """Applications may open the database."""
 
+    def is_filling(self) -> bool:
+        """Whether applications are still kept from opening the database."""
+        return False
+
     def host_write_lock(self) -> AbstractContextManager[None]:
         """Within this context no other connection on this host can write. This connection must be closed."""
         return contextlib.nullcontext()

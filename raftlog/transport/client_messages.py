@@ -51,7 +51,7 @@ class RequestFailed(RaftlogError):
     """The node could not answer the request `name`. `error` is the class name of the node's exception."""
 
     def __init__(self, name: str, error: str, text: str) -> None:
-        self.error = error
+        self.error, self.text = error, text
         super().__init__(f"the node could not answer {name!r}: {error}: {text}")
 
 

@@ -245,6 +245,20 @@ def test_a_member_that_has_failed_is_still_told_to_let_its_snapshot_go(monkeypat
     client.close.assert_called_once()
 
 
+def test_a_member_that_is_done_keeps_its_snapshot_while_a_slower_one_is_hashing(monkeypatch):
+    states = {"a": ["done"] * 3, "b": ["hashing", "hashing", "done"]}
+    monkeypatch.setattr("raftlog.cluster.digest.connect", Mock())
+    monkeypatch.setattr("raftlog.cluster.digest.POLL", 0)
+    status = {"leader_id": "a", "members": {name: {"voter": True, "address": ""} for name in states}}
+    digest = ClusterDigest(None, status, [], 1)
+    for member in digest.members:
+        member.ask = lambda name, *_, left=states[member.node_id]: (
+            {"state": left.pop(0), "index": 1} if name == "digest_status" else {"at": None}
+        )
+    digest.follow(lambda members: None)
+    assert states == {"a": [], "b": []}
+
+
 def test_a_table_that_is_not_there_does_not_pass_for_an_empty_one():
     snapshot = Mock(
         stale_indexes=lambda pause: {},

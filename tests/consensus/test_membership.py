@@ -419,6 +419,16 @@ def test_a_learner_that_pulls_a_snapshot_makes_progress_and_is_promoted():
     assert not cluster.rafts["a"].configuration.goal_voters
 
 
+def test_a_busy_learner_is_waited_for_as_long_as_it_answers():
+    cluster = joining(timeout=3.0)
+    cluster.do("d", lambda raft: setattr(raft, "transfer", Transfer(is_busy=True)))
+    cluster.run(8.0, step=0.05)
+    assert cluster.rafts["a"].configuration.goal_voters
+    cluster.crash("d")
+    cluster.run(4.0, step=0.05)
+    assert any(isinstance(event, ChangeAbandoned) for event in cluster.events["a"])
+
+
 def test_a_learner_whose_snapshot_does_not_move_is_given_up():
     cluster = joining(timeout=3.0)
     cluster.run(4.0, step=0.05)

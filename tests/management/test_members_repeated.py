@@ -32,7 +32,8 @@ class Leader:
         if next(self.requests) == self.kills_at:
             raise Killed
         if address:
-            return {"node_id": address[5], "cluster_id": "", "incarnation": NEW}
+            indices = dict.fromkeys(("last_applied", "commit_index", "stable_index"), 9)
+            return {"node_id": address[5], "cluster_id": "", "incarnation": NEW, "healthy": True, **indices}
         if self.coming:
             self.history.append(self.coming.pop(0))
         now = self.history[-1]

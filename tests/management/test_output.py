@@ -50,3 +50,12 @@ def test_brackets_in_a_table_are_no_markup():
     stream = io.StringIO()
     Output(stream).show(table(["error"], [["no file [/srv/a] in list[int]"]]))
     assert stream.getvalue().splitlines()[1] == "no file [/srv/a] in list[int]"
+
+
+def test_long_work_prints_a_line_from_time_to_time_outside_a_terminal(monkeypatch):
+    stream, now = io.StringIO(), 0
+    monkeypatch.setattr("raftlog.runtime.clock.monotonic", lambda: now)
+    with Output(stream).progress("copy") as on_progress:
+        for now in range(20):
+            on_progress(now, 20, *["verify"] * (now >= 15))
+    assert stream.getvalue().splitlines() == ["copy: 10 %", "copy: 60 %", "verify: 75 %"]

@@ -13,6 +13,7 @@ from raftlog.snapshots.file import SnapshotHeader, digest_content, read_header, 
 from raftlog.snapshots.heal import Healing
 from raftlog.snapshots.pull import Puller
 from raftlog.snapshots.serve import SnapshotServer
+from raftlog.snapshots.space import Size
 from raftlog.snapshots.tally import Tally
 from raftlog.transport.client_messages import RequestFailed
 from tests.runtime import cluster as runtime
@@ -138,10 +139,10 @@ class SnapshotCluster(runtime.Cluster):
             folder / "snapshots",
             machine.make_snapshot,
             lambda index, term: snapshots.describe(state, index, term),
-            lambda: 0,
+            lambda: Size(0),
             tally,
         )
-        puller = Puller(state, healing, self.asker(node_id), folder / "incoming", 1 << 30, tally)
+        puller = Puller(state, healing, self.asker(node_id), folder / "incoming", 1 << 30, tally, lambda size: [])
         self.snapshot_servers[node_id], self.pullers[node_id] = server, puller
         self.compactors[node_id] = Compactor(
             state,

@@ -335,3 +335,46 @@ def test_a_puller_asks_another_peer_if_the_file_of_the_first_is_damaged(cluster)
     cluster.wait(lambda: len(begun) > 1, "a second pull begins")
     assert begun[1] != begun[0]
     wait_healed(cluster, follower)
+
+
+def behind_the_log(cluster):
+    """Return a stopped follower that needs a snapshot."""
+    follower = cluster.followers()[0]
+    cluster.stop(follower)
+    cluster.write(20)
+    cluster.wait_equal()
+    cluster.compact(*cluster.servers)
+    return follower
+
+
+def test_a_step_of_making_that_counts_no_bytes_is_progress_for_a_time_that_grows_with_the_size(cluster, monkeypatch):
+    follower, leader, goes_on = behind_the_log(cluster), cluster.leader(), threading.Event()
+    make = cluster.snapshot_servers[leader]._make_snapshot
+    total = [1 << 40]
+
+    def make_slowly(path, describe, on_progress):
+        while not goes_on.wait(0.01):
+            on_progress(total[0] // 2, total[0])
+        return make(path, describe, on_progress)
+
+    monkeypatch.setattr(cluster.snapshot_servers[leader], "_make_snapshot", make_slowly)
+    cluster.start(follower)
+    progress = cluster.raft(leader).progress[follower]
+    cluster.wait(lambda: progress.transfer == (0, 1 << 39, 1 << 40, True), "the leader hears that it is busy")
+    total[0] = 2
+    cluster.wait(lambda: progress.transfer == (0, 1, 2, False), "a small snapshot counts as stuck")
+    goes_on.set()
+    wait_healed(cluster, follower)
+    cluster.wait(lambda: not cluster.raft(follower).transfer.is_busy, "it is no longer busy")
+
+
+def test_a_snapshot_is_not_pulled_without_the_space_to_install_it(cluster):
+    follower = cluster.followers()[0]
+    puller = cluster.pullers[follower]
+    puller._space_to_install = lambda size: [(cluster.folder, 1 << 60)]
+    lose_database(cluster, follower)
+    cluster.write(5)
+    cluster.wait(lambda: "needs about 1,152,921,504," in puller.describe(), "it says what it needs")
+    assert not cluster.chunks
+    puller._space_to_install = lambda size: []
+    wait_healed(cluster, follower)

@@ -10,6 +10,7 @@ from raftlog.runtime import clock
 from raftlog.runtime.component import requests_of
 from raftlog.snapshots import serve as serving
 from raftlog.snapshots.serve import NoSuchSnapshot, SnapshotServer
+from raftlog.snapshots.space import Size
 from raftlog.snapshots.tally import Tally
 from tests.snapshots.cluster import write_snapshot
 from tests.waiting import wait_until
@@ -39,7 +40,7 @@ class Host:
         return write_snapshot(path, [b"x"] * (100 + self.made), describe(self.index, 1))
 
     def tell(self):
-        return self.size
+        return Size(self.size)
 
     def ask(self, name, **arguments):
         return requests_of(self.server)[name]({"by": "b", **arguments})

@@ -5,10 +5,12 @@ import signal
 import sqlite3
 import threading
 import warnings
+from types import SimpleNamespace
 
 import pytest
 from django.db import connections, transaction
 
+from raftlog.backends.sqlite3 import kept
 from raftlog.backends.sqlite3.versions import Versions
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.consensus.log_base import LogBase
@@ -209,3 +211,29 @@ def test_a_file_that_is_named_by_a_uri_does_not_pass_for_durable(replicated, mon
     monkeypatch.setitem(settings, "NAME", f"file:{settings['NAME']}")
     with pytest.raises(SnapshotError, match=r"is the URI .* Give a path"):
         sqlite.make_durable(ALIAS)
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_the_pages_of_a_new_database_do_not_pass_through_its_wal(replicated, tmp_path, is_new):
+    replicated.run("INSERT INTO parent (name, rank) VALUES (hex(zeroblob(5000000)), 2)")
+    snapshot_of(replicated, tmp_path / "snapshot")
+    replicated.connection.close()
+    kept.close_all()
+    if is_new:
+        (tmp_path / "db.sqlite3-filling").touch()
+    wal, sizes = tmp_path / "db.sqlite3-wal", []
+    snapshots.install_snapshot(
+        ALIAS, tmp_path / "snapshot", lambda *_: sizes.append(wal.exists() and wal.stat().st_size)
+    )
+    assert (max(sizes) < 1_000_000) == is_new
+    [(_, needed)] = snapshots.space_to_install(ALIAS, snapshots.estimated_size(ALIAS))
+    assert (needed < 1_000_000) == is_new
+    (tmp_path / "db.sqlite3-filling").unlink(missing_ok=True)
+    assert replicated.run("PRAGMA journal_mode") == [("wal",)]
+
+
+def test_a_backup_that_would_fill_the_disk_is_refused(replicated, tmp_path, monkeypatch):
+    monkeypatch.setattr("shutil.disk_usage", lambda path: SimpleNamespace(free=1234))
+    with pytest.raises(SnapshotError, match=r"needs about 67,\d{3},\d{3} bytes .* only 1,234 are free"):
+        snapshot_of(replicated, tmp_path / "snapshot")
+    assert not list(tmp_path.glob("snapshot*"))

@@ -167,6 +167,9 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def end_filling(self) -> None:
         end_filling(self._path)
 
+    def is_filling(self) -> bool:
+        return not is_complete(self._path)
+
     @property
     def _path(self) -> str:
         return str(Path(str(self.settings_dict["NAME"])).absolute())

@@ -4,7 +4,8 @@ First start the new node with an empty data directory and database. In its setti
 where its peers reach it, MEMBERS lists the current members, and SECRET_KEYS matches theirs. It then waits to be added.
 
 Adding a node never costs the cluster its majority, because the node only counts once it has caught up. If it makes no
-progress for 30 seconds, the change is abandoned.
+progress for 30 seconds, the change is abandoned. Making, sending and installing a snapshot count as progress, and the
+command waits until the node has the database. It first checks that the leader and the new host have the disk space.
 
 Without arguments, every node in MEMBERS that is not yet a member is added in a single change.
 
@@ -42,7 +43,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> None:
     settings = load_settings()
-    cluster = settled_cluster(options)
+    cluster = settled_cluster(options, output)
     before = target = cluster.configuration
     added = pairs(options["nodes"]) or {
         node_id: address for node_id, address in settings.members.items() if node_id not in before.servers

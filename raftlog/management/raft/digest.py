@@ -24,7 +24,7 @@ from django.core.management.base import CommandParser
 from raftlog.cluster.digest import ClusterDigest, MemberDigest, difference_lines, find_members, report, sentence
 from raftlog.cluster.entries import plain
 from raftlog.conf import load_settings
-from raftlog.management.output import Output, table
+from raftlog.management.output import ITEMS, Output, table
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -36,7 +36,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     settings = load_settings()
     with ClusterDigest(settings, find_members(settings), options["tables"], options["timeout"]) as digest:
         digest.begin()
-        with output.progress("", in_bytes=False) as on_progress:
+        with output.progress("", counts=ITEMS) as on_progress:
             digest.follow(lambda members: on_progress(*progress_of(members)))
         found = report(digest)
     output.result(plain(found))

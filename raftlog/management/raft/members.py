@@ -25,7 +25,7 @@ from raftlog.cluster.members import Cluster, describe, tolerance
 from raftlog.conf import load_settings
 from raftlog.consensus.configuration import Configuration
 from raftlog.management.confirm import add_noinput_argument
-from raftlog.management.output import Output, table
+from raftlog.management.output import PERCENT, Output, table
 
 COLUMNS = ("node", "role", "leader", "priority", "may lead", "connected", "lag", "address")
 
@@ -36,25 +36,26 @@ def add_arguments(parser: CommandParser) -> None:
 
 def add_change_arguments(parser: CommandParser) -> None:
     """Add the options that apply_configurations() reads."""
-    parser.add_argument("--timeout", type=float, default=60.0, help="seconds to wait for the change (default: 60)")
+    parser.add_argument("--timeout", type=float, default=60.0, help="seconds to wait without progress (default: 60)")
     add_noinput_argument(parser)
 
 
-def settled_cluster(options: dict[str, Any]) -> Cluster:
+def settled_cluster(options: dict[str, Any], output: Output) -> Cluster:
     """Return the cluster once any change started by an interrupted command has finished."""
     cluster = Cluster(load_settings())
-    cluster.settle(options["timeout"])
+    with output.progress("completing an earlier change", counts=PERCENT) as on_progress:
+        cluster.settle(options["timeout"], on_progress)
     return cluster
 
 
 def apply_configurations(cluster: Cluster, steps: list[Configuration], options: dict[str, Any], output: Output) -> None:
     """Apply each configuration in turn and wait for it to commit, skipping one that is already in effect."""
-    with output.progress("entries", in_bytes=False) as on_progress:
+    cluster.require_space(steps[-1])
+    with output.progress("changing the members", counts=PERCENT) as on_progress:
         for step in steps:
             if step != cluster.configuration:
                 cluster.refuse_impossible(step)
-                cluster.change_to(step)
-                cluster.follow(step, options["timeout"], on_progress)
+                cluster.complete(step, options["timeout"], on_progress)
 
 
 def run(options: dict[str, Any], output: Output) -> None:

@@ -23,7 +23,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    cluster = settled_cluster(options)
+    cluster = settled_cluster(options, output)
     node_id, before = options["node_id"], cluster.configuration
     cluster.member(node_id)  # rejects an unknown ID
     target = before.with_server(node_id, before.servers[node_id], voter=not options["learner"])

@@ -26,7 +26,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    cluster = settled_cluster(options)
+    cluster = settled_cluster(options, output)
     before = target = cluster.configuration
     node_ids = sorted(set(options["node_ids"]))
     for node_id in node_ids:

@@ -32,7 +32,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    cluster = settled_cluster(options)
+    cluster = settled_cluster(options, output)
     old, new, address = options["node_id"], options["by"] or options["node_id"], options["address"]
     member, before = cluster.present_or_former_member(old), cluster.configuration
     server = Server(address, cluster.incarnation_at(address, new), member["priority"])

@@ -36,7 +36,7 @@ def run(options: dict[str, Any], output: Output) -> None:
             parse_address(changes["address"])
         except ValueError as error:
             raise CommandError(f"--address {changes['address']}: {error}. Use ws://host:port.") from error
-    cluster = settled_cluster(options)
+    cluster = settled_cluster(options, output)
     node_id = options["node_id"]
     member, before = cluster.member(node_id), cluster.configuration
     server = msgspec.structs.replace(before.servers[node_id], **changes)

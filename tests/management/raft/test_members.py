@@ -38,6 +38,6 @@ def test_update_writes_no_impossible_address_into_the_log(cluster):
     cluster.member = cluster.members.get
     with pytest.raises(CommandError, match=r"--address 10\.0\.0\.7:8000: it must begin with ws://"):
         call_command("raft", "update", "b", "--address", "10.0.0.7:8000", stdout=io.StringIO())
-    cluster.change_to.assert_not_called()
+    cluster.complete.assert_not_called()
     call_command("raft", "update", "b", "--address", "ws://10.0.0.7:8000", stdout=io.StringIO())
-    assert cluster.change_to.call_args.args[0].servers["b"].address == "ws://10.0.0.7:8000"
+    assert cluster.complete.call_args.args[0].servers["b"].address == "ws://10.0.0.7:8000"
