@@ -14,6 +14,7 @@ from raftlog.state_machine.metadata.changes import Group
 from raftlog.state_machine.port import TransactionPort
 from raftlog.state_machine.transactions.applier import BaseApplier
 from raftlog.state_machine.transactions.certify import Unexplained
+from raftlog.state_machine.transactions.fingerprint import Unhashed
 
 
 class BaseApplyPort(TransactionPort):
@@ -26,6 +27,12 @@ class BaseApplyPort(TransactionPort):
         applier: BaseApplier = self._transaction.applier
         effects, applier.effects = applier.effects, (b"", [])
         return effects
+
+    def take_unhashed(self) -> Unhashed:
+        versions = self._transaction.applier.versions
+        found: Unhashed = versions.unhashed
+        versions.unhashed = {}
+        return found
 
     def close_versions(self, index: int) -> bytes:
         with self._transaction.internal():

@@ -16,7 +16,7 @@ from typing import Any
 from raftlog.fingerprints.differences import COMPUTED, Row
 from raftlog.state_machine.transactions.table_schema import UnsupportedTable
 from raftlog.state_machine.transactions.version_buckets import buckets_of
-from raftlog.state_machine.transactions.versions import BaseVersions
+from raftlog.state_machine.transactions.versions import BaseVersions, TableVersions
 
 
 class BaseSnapshot(ABC):
@@ -25,6 +25,9 @@ class BaseSnapshot(ABC):
     def __init__(self, schema: Any, versions: BaseVersions) -> None:
         self._schema = schema
         self._versions = versions
+
+    def versions(self, table: str) -> TableVersions:
+        return self._versions.table(table)
 
     def columns(self, table: str) -> list[str]:
         return [*self.table_schema(table).columns, *self._computed_for(table)]

@@ -21,7 +21,7 @@ from raftlog.cluster.survivors import other_members
 from raftlog.conf import Settings
 from raftlog.consensus.log_base import LogBase
 from raftlog.exceptions import RaftlogError
-from raftlog.fingerprints.differences import CHUNK, TableReader, differing_tables
+from raftlog.fingerprints.differences import CHUNK, TableReader, remainders
 from raftlog.snapshots.unreplicated import Found
 from raftlog.state_machine.transactions.write_set import row_hash
 
@@ -66,10 +66,13 @@ def table_reader(alias: str) -> Iterator[TableReader]:
         yield reader
 
 
-def changed_by_others(alias: str, tables: Sequence[tuple[str, str]]) -> list[tuple[str, str]]:
-    """Return those of `tables` whose rows differ from what the log produced."""
+def changed_by_others(
+    alias: str, tables: Sequence[tuple[str, str]], *, unhashed: bool = False
+) -> list[tuple[str, str]]:
+    """Return those of `tables` whose rows differ from what the log produced and, if asked, those that cannot tell."""
     with table_reader(alias) as reader:
-        names = {name for name, _ in differing_tables(reader, lambda: None)}
+        found = remainders(reader, lambda: None)
+        names = {name for name, _, remainder in found if remainder.is_edit or (unhashed and remainder.since)}
     return [(schema, name) for schema, name in tables if names & {name, f"{schema}.{name}"}]
 
 

@@ -114,10 +114,11 @@ def _all(alias: str, tables: list[tuple[str, str]], why: str) -> Loss:
 
 
 def _changed(settings: Settings, member: Member | None, found: Found) -> Loss:
-    """Count the rows that were written outside the log."""
-    tables = changed_by_others(settings.database, found.tables)
+    """Count the rows that were written outside the log, or may have been because their table is unhashed."""
+    tables = changed_by_others(settings.database, found.tables, unhashed=True)
     if member is None:
-        return _all(settings.database, tables, "some of them were changed outside the log")
+        why = "some of them were changed outside the log, or have no checksum yet"
+        return _all(settings.database, tables, why)
     return _missing(settings.database, member, tables)
 
 

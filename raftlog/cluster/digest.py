@@ -2,7 +2,8 @@
 
 Each node hashes its tables as of the last entry it has applied. Two nodes at the same index are identical if their
 table sums are equal and their running hashes do not differ. Two nodes at different indexes are identical if both are
-still applying entries, only the log has changed their rows, and their running hashes at the lower index are equal.
+still applying entries, only the log has changed their rows, and their running hashes at the lower index are equal. An
+unhashed table must have the same remainder on both (fingerprints/scan.py).
 
 The reference is the node that matches the most voters. The others are compared with it row by row, and a row only
 counts as different if no entry after the lower of the two indexes has written it.
@@ -221,10 +222,14 @@ def are_identical(member: MemberDigest, other: MemberDigest) -> bool:
     if lower == higher:
         ours, theirs = ({name: t["sum"] for name, t in each.status["tables"].items()} for each in (member, other))
         return ours == theirs and hashes_equal is not False
+    remainders = []
     for each in (member, other):
-        if each.status["standing"] or any(t["sum"] != (t["kept"] or EMPTY) for t in each.status["tables"].values()):
+        tables = each.status["tables"]
+        hashed = (t for t in tables.values() if "remainder" not in t)
+        if each.status["standing"] or any(t["sum"] != (t["kept"] or EMPTY) for t in hashed):
             return False
-    return bool(hashes_equal)
+        remainders.append({name: t["remainder"] for name, t in tables.items() if "remainder" in t})
+    return bool(hashes_equal) and remainders[0] == remainders[1]
 
 
 def _are_equal(ours: tuple[int, bytes] | None, theirs: tuple[int, bytes] | None) -> bool | None:

@@ -19,6 +19,7 @@ from raftlog.exceptions import InvalidEntry
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.metadata.sessions import program_of
 from raftlog.state_machine.transactions.write_set import (
+    Checksum,
     Deletes,
     Inserts,
     Reserve,
@@ -112,6 +113,8 @@ def _write_set(write_set: WriteSet, columns_of: ColumnsOf, arguments: bool) -> d
             changes.append({"operation": "counter", "table": step.table, "value": step.value})
         elif isinstance(step, Reserve):
             changes.append({"operation": "reserve", "table": step.table, "count": step.count})
+        elif isinstance(step, Checksum):
+            changes.append({"operation": "checksum", "table": step.table})
     return {
         "base": write_set.base,
         "rows": write_set.row_count,

@@ -1,10 +1,8 @@
-"""Two threads that check this node's database against its own log and against its peers (rule: fingerprints).
+"""A thread that checks this node's database against its own log and against its peers (rule: fingerprints).
 
 Once a second, the *compare* thread asks each peer for its running hash and compares it with the local one at the same
 index. If they differ, it collects the hashes of all voters, and a node that disagrees with the majority has diverged.
 This thread also decides the outcome of entries that the apply thread is holding (state_machine/held.py).
-
-The *scan* thread compares tables with their checksums at startup, after an outside change, and every hour.
 
 A diverged node stops serving: it refuses linearizable reads and proposals, and does not lead. It reports the first
 entry and the rows that differ, and applies no further entries, even after a restart.
@@ -26,13 +24,9 @@ from django.db import connections
 from raftlog.exceptions import RaftlogError, SnapshotError
 from raftlog.fingerprints.differences import (
     ANSWERS,
-    BY_HAND,
     Diagnoser,
     Divergence,
-    ScanEnded,
     TableReader,
-    differing_tables,
-    pausing,
 )
 from raftlog.fingerprints.lost_writes import RESULTS, SaveLostWrites, answer_results, find_lost_writes
 from raftlog.log_fields import log_fields
@@ -40,7 +34,6 @@ from raftlog.runtime import clock
 from raftlog.runtime.component import Component, Request, request
 from raftlog.runtime.server import RaftServer
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.failures import is_damage
 from raftlog.state_machine.held import Held
 from raftlog.state_machine.metadata.running_hash import History
 from raftlog.state_machine.port import port_of
@@ -49,13 +42,7 @@ logger = logging.getLogger("raftlog.divergence")
 
 INTERVAL: Final = 1.0  # seconds between comparisons
 HELD_INTERVAL: Final = 0.05  # the same, while an entry is waiting for the result
-SCRUB_INTERVAL: Final = 3600.0  # seconds between routine scans
-FIRST_SCAN_DELAY: Final = 60.0  # seconds until the first scan on a node that has no peers
 DIAGNOSIS_TIME: Final = 3.0  # seconds allowed for finding the rows that differ
-# The ratio of a scan's idle time to its working time: after an outside change, and for routine scans.
-REST_AFTER_CHANGE: Final = 1.0
-REST_ROUTINE: Final = 9.0
-MAX_REST: Final = 0.5  # seconds
 
 REPAIR_ADVICE: Final = (
     "Stop the node, run `manage.py raft repair --database` on its host, and start it again to rebuild its database"
@@ -67,7 +54,7 @@ AskPeer = Callable[[str, str, dict[str, Any]], Any]
 
 
 class Comparison(Component):
-    """The node component that runs both threads. Other threads read the public fields without a lock."""
+    """The node component that runs the compare thread. Other threads read the public fields without a lock."""
 
     def __init__(
         self,
@@ -90,22 +77,18 @@ class Comparison(Component):
         self.save_lost_writes: SaveLostWrites = lambda indexes, rows, reason: None
         # (history, index, peer): this database differs from the majority's from that entry on. Set by _diverged().
         self._overruled: tuple[History, int, str] | None = None
-        self._saved: History | None = None  # of the database whose lost writes have been saved; set by find_edits()
-        # Table -> how one of its indexes is stale, according to the last routine scan. Written by the scan thread.
-        self._stale: dict[str, str] = {}
-        self._has_found_edit = False  # whether a scan has found an edit, even if its rows could not be identified
+        self._saved: History | None = None  # of the database whose lost writes have been saved
         self._failed_index = 0  # the last entry that _note_failure() has reported
         self._service = service
         self._machine = machine
         self._watch = machine.watch
         self._ask_peer = ask_peer
         self._on_divergence = on_divergence
-        # Guards `divergence`. Only the first finding counts, whether from either thread or from find_edits().
+        # Guards `divergence`. Only the first finding counts, whether from this thread or from a scan.
         self._declaring = threading.Lock()
         self.add_thread("compare", self._compare_main)
-        self.add_thread("scan", self._scan_main)
         self._watch.has_judge = True
-        self._watch.has_peers = lambda: not self._is_alone()
+        self._watch.has_peers = lambda: not self.is_alone()
         if self._watch.diverged:  # from before a restart
             service.state.stop_serving(self._watch.diverged)
 
@@ -116,11 +99,6 @@ class Comparison(Component):
         warnings = [f"{peer}: {text}" for peer, text in sorted(self.differing.items())]
         if self.undecided:
             warnings.append(self.undecided)
-        for table, text in sorted(self._stale.items()):
-            warnings.append(
-                f"an index of {table} differs from what this host now computes ({text}), so queries may miss rows. "
-                f"This can happen when SQLite or a function changes. {REPAIR_ADVICE}"
-            )
         problems = []
         if self.divergence is not None and not self._watch.diverged:
             problems.append(f"the database has diverged {self.divergence}")
@@ -314,52 +292,9 @@ class Comparison(Component):
             return None
         return answer
 
-    # The scan thread
+    # For the scan (scan.py)
 
-    def _scan_main(self, set_status: Callable[[str], None]) -> None:
-        """Run the thread's main loop."""
-        # `migrate` and `shell` briefly act as the node of a single-node cluster, and should not scan every row.
-        seen, next_scrub = 0, clock.monotonic() + (FIRST_SCAN_DELAY if self._is_alone() else 0.0)
-        while not self.stopping.is_set():
-            changes = self._watch.changes
-            is_due = changes != seen or clock.monotonic() >= next_scrub
-            if is_due and not self._watch.diverged and self._watch.history.last_index:
-                set_status("comparing tables with their sums")
-                rest = REST_AFTER_CHANGE if changes != seen else REST_ROUTINE
-                if self.scan(rest):
-                    seen, next_scrub = changes, clock.monotonic() + SCRUB_INTERVAL
-            set_status("waiting for a reason to compare tables")
-            self._watch.wait(INTERVAL)
-
-    def scan(self, rest: float, *, before_snapshot: bool = False) -> bool:
-        """Compare every table with its checksum, idling `rest` times as long as it works. Return True if completed."""
-        changed_at = self._watch.take_changed_at()
-        try:
-            if (reader := self.open_reader()) is not None:
-                with closing(reader):
-                    for table, index in differing_tables(reader, pausing(self.stopping, rest, MAX_REST)):
-                        self._handle_edit(table, changed_at or index)
-                    if rest == REST_ROUTINE:
-                        with reader.snapshot() as snapshot:
-                            self._stale = snapshot.stale_indexes(pausing(self.stopping, rest, MAX_REST))
-        except ScanEnded:
-            return False
-        except self._driver_error as error:
-            if before_snapshot and not is_damage(error):
-                raise SnapshotError(f"the scan for edits failed: {error}. If this persists: {REPAIR_ADVICE}") from error
-            self._log_unreadable("the tables could not be scanned; the node will retry", error)
-            return False
-        return True
-
-    def find_edits(self) -> str:
-        """Scan now and describe any rows that no entry wrote, or return "". Thread-safe. Raises SnapshotError."""
-        self._save_overruled_writes()
-        self.scan(rest=0.0, before_snapshot=True)
-        found = self.divergence
-        is_edited = found and (found.cause == BY_HAND or self._has_found_edit)
-        return f"rows that are not in any log would be lost: {found}" if is_edited else ""
-
-    def _save_overruled_writes(self) -> None:
+    def save_overruled_writes(self) -> None:
         """Save the writes that only this host applied, before a snapshot replaces them. Raises SnapshotError."""
         if (
             self._overruled is None
@@ -376,18 +311,17 @@ class Comparison(Component):
                 indexes, rows = find_lost_writes(history, index, reader, ask, self._service.read_entry)
             if indexes:
                 self.save_lost_writes(indexes, rows, f"this host applied entry {index}, which the majority rejected")
-        except (RaftlogError, OSError, self._driver_error) as error:
+        except (RaftlogError, OSError, self.driver_error) as error:
             raise SnapshotError(f"the writes that only this host has applied are not saved yet: {error}") from error
         self._saved = history
 
-    def _is_alone(self) -> bool:
+    def is_alone(self) -> bool:
         voters: frozenset[str] = self._service.state.raft.configuration.all_voters
         return voters == {self._node_id}
 
-    def _handle_edit(self, table: str, index: int) -> None:
+    def handle_edit(self, table: str, index: int) -> None:
         """Handle a table that differs from what the log produced. This node has diverged, whatever its peers hold."""
-        self._has_found_edit = True
-        self._declare(lambda diagnoser: diagnoser.changed_by_hand(table, index), stop_serving=not self._is_alone())
+        self._declare(lambda diagnoser: diagnoser.changed_by_hand(table, index), stop_serving=not self.is_alone())
 
     # After a divergence
 
@@ -436,11 +370,11 @@ class Comparison(Component):
             reader = self.open_reader()
             with closing(reader) if reader is not None else nullcontext():
                 return name(self._diagnoser(reader))
-        except self._driver_error as error:
-            self._log_unreadable("the rows that differ cannot be read", error)
+        except self.driver_error as error:
+            self.log_unreadable("the rows that differ cannot be read", error)
             return Divergence(self._node_id, self._watch.history.last_index, False, "unknown", "", 0, [], [], "")
 
-    def _log_unreadable(self, text: str, error: Exception) -> None:
+    def log_unreadable(self, text: str, error: Exception) -> None:
         fields = log_fields("scan_failed", node=self._node_id, reason=str(error))
         logger.warning(
             "%s: %s: %s. Check the database with `manage.py raft verify --database`",
@@ -451,6 +385,6 @@ class Comparison(Component):
         )
 
     @property
-    def _driver_error(self) -> type[Exception]:
+    def driver_error(self) -> type[Exception]:
         error: type[Exception] = connections[self._machine.alias].Database.Error  # type: ignore[attr-defined]
         return error

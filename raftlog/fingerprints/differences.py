@@ -11,7 +11,7 @@ Everything here runs on the caller's thread, with the caller's reader, and takes
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -26,8 +26,9 @@ from raftlog.runtime import clock
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.held import Held
 from raftlog.state_machine.metadata.running_hash import History, first_difference
-from raftlog.state_machine.transactions.fingerprint import EMPTY, as_sum, row_number, sum_of
+from raftlog.state_machine.transactions.fingerprint import EMPTY, Remainder, as_sum, row_number, sum_of
 from raftlog.state_machine.transactions.table_schema import TableSchema
+from raftlog.state_machine.transactions.versions import TableVersions
 from raftlog.state_machine.transactions.write_set import row_hash
 
 CHUNK: Final = 2_048  # rows that are hashed and compared at a time
@@ -51,7 +52,9 @@ class Snapshot(Protocol):
         """The last entry applied in this view. Raises a driver error if the database was never replicated."""
 
     def kept(self) -> dict[str, bytes]:
-        """Table -> the sum of its row hashes, as maintained by the apply thread."""
+        """Table -> the sum of its row hashes, as maintained by the apply thread. It is partial if unhashed."""
+
+    def versions(self, table: str) -> TableVersions: ...
 
     def tables(self) -> list[str]:
         """Tables that are replicated."""
@@ -152,21 +155,30 @@ def sum_rows(
         after = rows[-1].key
 
 
-def differs_from_sum(snapshot: Snapshot, table: str, pause: Callable[[], None]) -> bool:
-    """Return whether a table's rows differ from what the log produced. `pause` is called after each chunk."""
-    _, found = sum_rows(lambda: nullcontext(snapshot), table, on_chunk=lambda count: pause())
-    return found != snapshot.kept().get(table, EMPTY)
+def remainder_of(snapshot: Snapshot, table: str, pause: Callable[[], None]) -> Remainder:
+    """Return the sum of a table's rows minus its checksum. `pause` is called after each chunk."""
+    _, total = sum_rows(lambda: nullcontext(snapshot), table, on_chunk=lambda count: pause())
+    return snapshot.versions(table).remainder(total)
 
 
-def differing_tables(reader: TableReader, pause: Callable[[], None]) -> Iterator[tuple[str, int]]:
-    """Yield (table, applied index) for each table whose rows differ from what the log produced."""
-    with reader.snapshot() as snapshot:
-        kept = snapshot.kept()
-        names = sorted({*snapshot.tables(), *kept}) if kept else []
-    for name in names:
+def remainders(
+    reader: TableReader, pause: Callable[[], None], tables: Collection[str] = ()
+) -> Iterator[tuple[str, int, Remainder]]:
+    """Yield (table, applied index, remainder) for each of `tables`, or for all."""
+    if not tables:
         with reader.snapshot() as snapshot:
-            if differs_from_sum(snapshot, name, pause):
-                yield name, snapshot.applied_index
+            kept = snapshot.kept()
+            tables = sorted({*snapshot.tables(), *kept}) if kept else []
+    for name in tables:
+        while True:
+            with reader.snapshot() as snapshot:
+                index, found = snapshot.applied_index, remainder_of(snapshot, name, pause)
+            if found.sum == EMPTY:
+                break
+            with reader.snapshot() as snapshot:  # on PostgreSQL, a schema change shows through an older snapshot
+                if snapshot.versions(name).schema_changed <= index:
+                    break
+        yield name, index, found
 
 
 # Answers to peers
@@ -400,11 +412,10 @@ class Diagnoser:
         """Return whether any of the tables fails to match its own checksum."""
         if self._reader is None:
             return False
+        with self._reader.snapshot() as snapshot:
+            kept = [table for table in snapshot.kept() if table in tables]
         with suppress(ScanEnded):
-            for table in tables:
-                with self._reader.snapshot() as snapshot:
-                    if table in snapshot.kept() and differs_from_sum(snapshot, table, self._check_time):
-                        return True
+            return bool(kept) and any(found.is_edit for *_, found in remainders(self._reader, self._check_time, kept))
         return False
 
     def _check_time(self) -> None:

@@ -140,6 +140,9 @@ class Digest(threading.Thread):
         for table in sorted({*snapshot.tables(), *kept} & {*self._tables} if self._tables else snapshot.tables()):
             rows, total = sum_rows(self._reader.snapshot, table, on_chunk=self._count)
             self.found[table] = {"rows": rows, "sum": total, "kept": kept.get(table)}
+            with self._reader.snapshot() as snapshot:
+                if table in kept and (versions := snapshot.versions(table)).unhashed:
+                    self.found[table] |= {"kept": None, "remainder": versions.remainder(total)}
         with self._reader.snapshot() as snapshot:
             for table, answers, is_whole in snapshot.answers():
                 if not self._tables or table in self._tables:

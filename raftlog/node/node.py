@@ -33,6 +33,7 @@ from raftlog.exceptions import DirectoryInUse, DiskFull
 from raftlog.fingerprints.compare import Comparison
 from raftlog.fingerprints.differences import Divergence
 from raftlog.fingerprints.digest import Digests
+from raftlog.fingerprints.scan import Scanner
 from raftlog.log_fields import log_fields
 from raftlog.node import markers
 from raftlog.node.history import History
@@ -333,11 +334,13 @@ class Node:
         lost_writes = LostWrites(settings, service)
         comparison.save_lost_writes = lost_writes.save
         yield comparison
+        scanner = Scanner(service, machine.watch, comparison, self._peers.ask, service.died)
+        yield scanner
         yield lost_writes
         yield Digests(
             node_id, service.died, comparison.open_reader, lambda: machine.watch.diverged or state.not_serving
         )
-        snapshots = Snapshots(settings, storage, service, machine, self._peers.ask, comparison.find_edits)
+        snapshots = Snapshots(settings, storage, service, machine, self._peers.ask, scanner.find_edits)
         if backups is not None:
             snapshots.compactor.floors.append(backups.log_must_keep_after)
         yield snapshots

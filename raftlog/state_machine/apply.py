@@ -264,7 +264,7 @@ class DatabaseStateMachine:
             Dispatcher(database, run, self._commands, self.watch, rejection).run_entries(batch)
             database.end(mode)
             run.write(cursor, database.transactions.close_versions(run.applied.index), self.feed)
-            run.hooks = database.take_hooks()
+            run.hooks, run.unhashed = database.take_hooks(), database.transactions.take_unhashed()
             self._committing = run
         return run
 
@@ -276,6 +276,8 @@ class DatabaseStateMachine:
         self.session_count = run.session_count or self.session_count
         self._applied = run.applied
         self.watch.history.extend(run.links, run.applied.index)
+        if run.unhashed:
+            self.watch.note_unhashed(run.unhashed)
         if not self.healthy:
             logger.warning(
                 "resumed applying, up to entry %d (%s)",

@@ -19,7 +19,7 @@ from raftlog.state_machine.metadata.changes import EntryChanges, FeedWriter, Gro
 from raftlog.state_machine.metadata.running_hash import Link
 from raftlog.state_machine.metadata.sessions import Result, Sessions
 from raftlog.state_machine.port import Mode, RetryBatch
-from raftlog.state_machine.transactions.fingerprint import EMPTY
+from raftlog.state_machine.transactions.fingerprint import EMPTY, Unhashed
 
 logger = logging.getLogger("raftlog.apply")
 
@@ -60,6 +60,7 @@ class Run:
         self.links: list[Link] = []
         # The changes of the entries, for the change feed. Changes: changed(), feed_begins().
         self.changes: list[EntryChanges] = []
+        self.unhashed: Unhashed = {}  # for the background scan
         # The change feed restarts after this index, or continues if it is 0.
         self._feed_begins_after = 0
 

@@ -16,6 +16,7 @@ from typing import Final
 from raftlog.exceptions import NeedsSnapshot
 from raftlog.state_machine.metadata.running_hash import History
 from raftlog.state_machine.transactions.certify import Unexplained
+from raftlog.state_machine.transactions.fingerprint import Unhashed
 
 REFUSAL_RETRY: Final = 2.0  # seconds until this host retries an entry that its database rejected
 CONFIRM_TIMEOUT: Final = 10.0  # seconds for which the caller of a schema entry waits for slow hosts
@@ -56,6 +57,7 @@ class Watch:
         self.changes = 0
         # The applied index at the first of them; 0: none since take_changed_at() or start_over().
         self.changed_at = 0
+        self._unhashed: Unhashed = {}  # what note_unhashed() has noted since take_unhashed()
         # Its lock guards every write to a field except has_judge and has_peers. A single field is read without it.
         self._condition = threading.Condition()
         # The latest held entry, which may have been applied since (see `held`). Changes: hold(), start_over().
@@ -93,11 +95,15 @@ class Watch:
             self.changed_at = self.changed_at or applied_index
             self._condition.notify_all()
 
+    def note_unhashed(self, tables: Unhashed) -> None:
+        with self._condition:
+            self._unhashed |= tables
+
     def start_over(self, history: History, diverged: str) -> None:
         """Discard all findings about the old database after it has been replaced."""
         with self._condition:
             self.history, self.diverged = history, diverged
-            self.changed_at = 0
+            self.changed_at, self._unhashed = 0, {}
             self._held = self._snapshot_wanted = None
             self._condition.notify_all()
 
@@ -161,6 +167,11 @@ class Watch:
         with self._condition:
             changed_at, self.changed_at = self.changed_at, 0
             return changed_at
+
+    def take_unhashed(self) -> Unhashed:
+        with self._condition:
+            tables, self._unhashed = self._unhashed, {}
+            return tables
 
     def wait(self, timeout: float) -> None:
         """Wait for a held entry, a change from elsewhere, or `timeout` seconds."""

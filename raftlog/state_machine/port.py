@@ -16,6 +16,7 @@ from typing import Any, Final
 from raftlog.exceptions import ApplyStopped
 from raftlog.state_machine.metadata.changes import Group
 from raftlog.state_machine.transactions.certify import ApplyResult, Unexplained
+from raftlog.state_machine.transactions.fingerprint import Unhashed
 
 
 class Mode(enum.Enum):
@@ -76,6 +77,10 @@ class TransactionPort:
     def take_effects(self) -> tuple[bytes, list[Group]]:
         """Return and clear the last entry's running_hash.encode_differences() and its changes for the feed."""
         return b"", []
+
+    def take_unhashed(self) -> Unhashed:
+        """Return and clear the tables that entries have left unhashed, or whose checksums they have completed."""
+        return {}
 
     def unexplained(self) -> Unexplained | None:
         """Return why the last entry was rejected, or None if an entry since its base explains the rejection.

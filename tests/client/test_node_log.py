@@ -71,7 +71,7 @@ def assert_fingerprints(node):
     raw = sqlite3.connect(connections["default"].settings_dict["NAME"])
     found = scan(raw, Schema(raw))
     marks = Versions(raw).tables()
-    assert {name: marks[name].fingerprint for name in found} == found
+    assert [name for name, total in found.items() if marks[name].remainder(total).is_edit] == []
     assert Versions(raw).positions().applied == node.machine.last_applied
     raw.close()
 

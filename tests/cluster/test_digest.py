@@ -94,6 +94,21 @@ class FakeDigest:
 ROWS = {1: "one", 2: "two", 3: "three"}
 
 
+@pytest.mark.parametrize("differs", [False, True])
+def test_nodes_at_different_entries_compare_the_remainders_of_an_unhashed_table(differs):
+    members = [
+        FakeMember("a", ROWS),
+        FakeMember("b", ROWS),
+        FakeMember("c", ROWS | {2: "zwei"} if differs else ROWS, index=6),
+    ]
+    for member in members:
+        table = member.status["tables"]["t"]
+        table |= {"kept": None, "remainder": [4, table["sum"]]}
+    found = report(FakeDigest(*members))
+    assert found["identical"] == list("ab" if differs else "abc")
+    assert [each["node"] for each in found["differences"]] == ["c"] * differs
+
+
 def test_nodes_with_equal_rows_are_identical():
     found = report(FakeDigest(*(FakeMember(name, ROWS) for name in "abc")))
     assert (found["identical"], found["exit_code"], found["differences"]) == (["a", "b", "c"], IDENTICAL, [])

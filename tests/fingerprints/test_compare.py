@@ -171,7 +171,7 @@ def test_a_node_that_had_diverged_before_a_restart_withdraws_at_once():
 
 def test_a_single_voter_reports_a_table_changed_by_hand_and_goes_on(monkeypatch):
     comparison, reported = made("a", {}, monkeypatch=monkeypatch)
-    comparison._handle_edit("shop_order", 11)
+    comparison.handle_edit("shop_order", 11)
     assert comparison._service.not_serving == []
     assert not comparison._watch.diverged
     assert (reported[0].tables, reported[0].cause) == (["shop_order"], "not by an entry")

@@ -14,7 +14,7 @@ from raftlog.backends.sqlite3.applier import TransactionApplier
 from raftlog.backends.sqlite3.reading import TableReader
 from raftlog.exceptions import ApplyStopped
 from raftlog.fingerprints import differences
-from raftlog.fingerprints.differences import ANSWERS, asking, differing_tables, row_difference, row_differences
+from raftlog.fingerprints.differences import ANSWERS, asking, remainders, row_difference, row_differences
 from raftlog.fingerprints.secrets import hide
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata.tables import read_diverged
@@ -89,7 +89,7 @@ def compare(here, there, table):
 
 
 def tables_at_fault(database):
-    return [name for name, _ in differing_tables(database.reader, lambda: None)]
+    return [name for name, _, found in remainders(database.reader, lambda: None) if found.is_edit]
 
 
 def test_equal_databases_have_no_differences(two):

@@ -10,6 +10,7 @@ from django.db import connection
 
 from raftlog.exceptions import SnapshotError
 from raftlog.fingerprints.compare import Comparison
+from raftlog.fingerprints.scan import Scanner
 from raftlog.state_machine.apply import DatabaseStateMachine
 from tests.fingerprints.test_compare import Service
 from tests.state_machine.log import apply_all, opened
@@ -31,21 +32,26 @@ def comparison(tmp_path, django_db_blocker):
         yield Comparison(Service("a"), machine, None, Mock(), None)
 
 
-def test_a_scan_that_fails_does_not_count_as_one_without_edits(comparison, monkeypatch):
+@pytest.fixture
+def scanner(comparison):
+    return Scanner(comparison._service, comparison._watch, comparison, None, None)
+
+
+def test_a_scan_that_fails_does_not_count_as_one_without_edits(comparison, scanner, monkeypatch):
     monkeypatch.setattr(comparison, "open_reader", Mock(side_effect=FAILURE))
     with pytest.raises(SnapshotError, match=r"unable to open.*raft repair --database"):
-        comparison.find_edits()
-    assert not comparison.scan(0.0)  # the scan thread lives on
+        scanner.find_edits()
+    assert not scanner.scan(0.0)  # the scan thread lives on
     monkeypatch.undo()
-    assert "warehouse_item" in comparison.find_edits()
+    assert "warehouse_item" in scanner.find_edits()
 
 
-def test_an_edit_counts_although_its_rows_cannot_be_named(comparison, monkeypatch):
+def test_an_edit_counts_although_its_rows_cannot_be_named(comparison, scanner, monkeypatch):
     monkeypatch.setattr(comparison, "open_reader", Mock(side_effect=[comparison.open_reader(), FAILURE]))
-    assert "would be lost" in comparison.find_edits()
+    assert "would be lost" in scanner.find_edits()
 
 
-def test_a_damaged_database_may_be_replaced(comparison, caplog):
+def test_a_damaged_database_may_be_replaced(scanner, caplog):
     path = Path(connection.settings_dict["NAME"])
     with closing(sqlite3.connect(path)) as raw:
         ((page,),) = raw.execute("SELECT rootpage FROM sqlite_master WHERE name = 'warehouse_item'")
@@ -53,5 +59,5 @@ def test_a_damaged_database_may_be_replaced(comparison, caplog):
     with path.open("r+b") as file:
         file.seek((page - 1) * size)
         file.write(b"\xff" * size)
-    assert comparison.find_edits() == ""
+    assert scanner.find_edits() == ""
     assert "malformed" in caplog.text

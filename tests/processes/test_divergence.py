@@ -22,7 +22,7 @@ TABLE = "bank_account"
 SHELL = ("shell", "-v", "0", "-c")
 IMPORTS = """
 from demo_site.bank.models import Account
-from tests.processes.dice.commands import boast, throw
+from tests.processes.dice.commands import boast, throw, unhash
 """
 
 
@@ -242,3 +242,13 @@ def test_a_schema_entry_that_the_majority_refuses_is_refused(cluster):
     cluster.wait_all_applied(timeout=BOUND)
     for node in cluster:
         edit(node, "DROP TABLE IF EXISTS refused")
+
+
+def test_an_edit_of_an_unhashed_table_is_found_when_the_majority_has_established_its_checksum(cluster):
+    victim = roles(cluster)[0]
+    cluster[victim].manage(*SHELL, f"{IMPORTS}\nunhash.propose()", timeout=BOUND)
+    edit(cluster[victim], f"UPDATE {TABLE} SET balance = -1 WHERE name = 'account 7'")
+    statuses = cluster.wait_for(lambda found: bool(found[victim] and found[victim]["divergence"]), BOUND, "it knows")
+    assert [name for name, status in statuses.items() if status and status["divergence"]] == [victim]
+    assert statuses[victim]["divergence"]["rows"][0]["here"]["balance"] == -1
+    heal(cluster, victim)

@@ -11,6 +11,7 @@ from django.db.backends.signals import connection_created
 from raftlog.cluster.digest import DIFFERENT, IDENTICAL, difference_lines, report, sentence
 from raftlog.exceptions import SnapshotError
 from raftlog.fingerprints.digest import Digest, PinnedReader
+from raftlog.fingerprints.scan import Scanner
 from raftlog.management.raft.verify import _check_sqlite
 from raftlog.snapshots import make as snapshots
 from raftlog.snapshots.unreplicated import count_rows
@@ -87,14 +88,15 @@ def test_an_index_from_another_release_is_reported_and_rebuilt_by_a_snapshot(
     release.fee = 1
     comparison, _ = made("abc", {}, monkeypatch=monkeypatch)
     comparison.open_reader = replicated.connection.table_reader
-    assert comparison.scan(rest=9.0)
-    assert "an index of price differs from what this host now computes" in comparison.status()["warnings"][0]
+    scanner = Scanner(comparison._service, comparison._watch, comparison, None, None)
+    assert scanner.scan(rest=9.0)
+    assert "an index of price differs from what this host now computes" in scanner.status()["warnings"][0]
 
     snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
 
     assert problems(replicated) == []
-    assert comparison.scan(rest=9.0)
-    assert comparison.status()["warnings"] == []
+    assert scanner.scan(rest=9.0)
+    assert scanner.status()["warnings"] == []
     assert replicated.run("DELETE FROM price") == 2
 
 

@@ -253,7 +253,8 @@ def compare_fingerprints(databases: Mapping[str, Path]) -> list[str]:
     for name, path in databases.items():
         with open_database(path) as connection:
             scanned[name] = scan(connection, Schema(connection))
-            kept = {table: marks.fingerprint for table, marks in Versions(connection).tables().items()}
+            versions = Versions(connection).tables()
+        kept = {table: marks.fingerprint for table, marks in versions.items() if not marks.unhashed}
         wrong = sorted(table for table, sum_ in kept.items() if scanned[name].get(table, sum_) != sum_)
         if wrong:
             found.append(f"{name} keeps other fingerprints than its rows have, of {', '.join(wrong)}")

@@ -34,6 +34,8 @@ class TableReader:
         self._cursor = self._connection.cursor()
         for name, value in CANONICAL.items():
             self._cursor.execute(f"SET {name} = '{value}'".encode())
+        # Kept between snapshots, so that a scan reads the catalog only once.
+        self._schema = Schema(self._cursor, own_schema(self._cursor))
 
     def close(self) -> None:
         self._connection.close()
@@ -43,7 +45,7 @@ class TableReader:
         self._cursor.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
         try:
             self._cursor.execute(SEARCH_EVERY_SCHEMA)  # to plan any query, PostgreSQL reads the functions of indexes
-            yield Snapshot(self._cursor)
+            yield Snapshot(self._cursor, self._schema)
         finally:
             if not self._connection.closed:
                 self._cursor.execute("ROLLBACK")
@@ -54,10 +56,14 @@ class Snapshot(BaseSnapshot):
 
     _versions: Versions
 
-    def __init__(self, cursor: psycopg.Cursor[Any]) -> None:
-        schema = own_schema(cursor)
-        super().__init__(Schema(cursor, schema), Versions(cursor, schema))
+    def __init__(self, cursor: psycopg.Cursor[Any], schema: Schema) -> None:
+        super().__init__(schema, Versions(cursor, schema.project_schema))
         self._cursor = cursor
+        self._has_versions = self._value(f"SELECT to_regclass('{self._versions.own}raftlog_tables') IS NOT NULL")
+        if self._has_versions:
+            schema.refresh_to(self._versions.positions().last_schema)
+        else:
+            schema.forget()
 
     @property
     def applied_index(self) -> int:
@@ -70,7 +76,7 @@ class Snapshot(BaseSnapshot):
         return row[0]
 
     def kept(self) -> dict[str, bytes]:
-        if not self._value(f"SELECT to_regclass('{self._versions.own}raftlog_tables') IS NOT NULL"):
+        if not self._has_versions:
             return {}
         return {name: versions.fingerprint for name, versions in self._versions.tables().items()}
 

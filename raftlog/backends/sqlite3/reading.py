@@ -18,6 +18,7 @@ from raftlog.state_machine.computed import computed_by_sqlite, has_computed_keys
 from raftlog.state_machine.sqlite.schema import Schema, Table
 from raftlog.state_machine.sqlite_connection import connect
 from raftlog.state_machine.transactions.table_schema import quoted
+from raftlog.state_machine.transactions.versions import NO_VERSIONS, TableVersions
 
 PAUSE_STEPS: Final = 100_000  # SQLite virtual machine steps between pauses in a long statement
 
@@ -27,6 +28,7 @@ class TableReader:
 
     def __init__(self, alias: str, path: Path) -> None:
         self._connection = connect(alias, path, "ro")
+        self._schema = Schema(self._connection)
 
     def close(self) -> None:
         self._connection.close()
@@ -35,7 +37,8 @@ class TableReader:
     def snapshot(self) -> Iterator[Snapshot]:
         self._connection.execute("BEGIN")
         try:
-            yield Snapshot(self._connection)
+            with self._schema.fixed():
+                yield Snapshot(self._connection, self._schema)
         finally:
             self._connection.execute("ROLLBACK")
 
@@ -43,8 +46,8 @@ class TableReader:
 class Snapshot(BaseSnapshot):
     """A consistent view of a SQLite database."""
 
-    def __init__(self, connection: sqlite3.Connection) -> None:
-        super().__init__(Schema(connection), Versions(connection.cursor()))
+    def __init__(self, connection: sqlite3.Connection, schema: Schema) -> None:
+        super().__init__(schema, Versions(connection.cursor()))
         self._connection = connection
 
     @property
@@ -62,6 +65,10 @@ class Snapshot(BaseSnapshot):
         return {
             name: versions.fingerprint for name, versions in self._versions.tables().items() if name not in unsupported
         }
+
+    def versions(self, table: str) -> TableVersions:
+        is_unsupported = self.table_schema(table) is None and self._schema.definition(table)
+        return NO_VERSIONS if is_unsupported else super().versions(table)
 
     def tables(self) -> list[str]:
         return [table_schema.name for table_schema in self._schema.supported_tables()]

@@ -129,6 +129,7 @@ class Schema:
         # Table -> has_plain_references().
         self._plain: dict[str, bool] = {}
         # These are None until they are read.
+        self._stored: dict[str, tuple[str, str]] | None = None  # see _find()
         self._has_triggers: bool | None = None
         self._triggered: set[str] | None = None
         self._virtual_tables: VirtualTables | None = None
@@ -162,7 +163,7 @@ class Schema:
         self._table_schemas.clear()
         self._plain.clear()
         self._referring = None
-        self._has_triggers = None
+        self._has_triggers = self._stored = None
         self._virtual_tables = self._triggered = None
 
     def table(self, name: str) -> Table:
@@ -353,8 +354,17 @@ class Schema:
 
     def definition(self, name: str) -> str:
         """Return the table's CREATE statement, or "" if the table does not exist."""
-        found = self._rows("SELECT sql FROM main.sqlite_master WHERE type = 'table' AND name = ?", name)
-        return str(found[0][0]) if found else ""
+        spelled, sql = self._find(name)
+        return sql if spelled == name else ""
+
+    def _find(self, name: str) -> tuple[str, str]:
+        """Return a table's declared name and its CREATE statement. Like SQLite, this ignores the case of ASCII."""
+        sql = "SELECT name, sql FROM main.sqlite_master WHERE type = 'table'"
+        if self._is_fixed:  # sqlite_master has no index, so a search for each table would take quadratic time
+            self._stored = self._stored or {row[0]: row for row in self._rows(sql)}
+            if name in self._stored:
+                return self._stored[name]
+        return next(iter(self._rows(f"{sql} AND name = ? COLLATE NOCASE", name)), (name, ""))
 
     def declared_types(self, name: str) -> dict[str, str]:
         """Map each column to its declared type. The result is empty if the table does not exist."""
@@ -381,11 +391,10 @@ class Schema:
 
     def _referred_to(self, parent: str, columns: list[str | None]) -> tuple[str, tuple[str, ...]]:
         """Return the parent table and columns as declared, because REFERENCES may use different letter case."""
-        own = self._rows("SELECT name FROM main.sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE", parent)
         info = self._rows(f"PRAGMA main.table_xinfo({quoted(parent)})")
         spelled: dict[str, str] = {row[1].lower(): row[1] for row in info}
         if None in columns:  # REFERENCES without columns means the primary key
             to = [row[1] for row in sorted((row for row in info if row[5]), key=lambda row: row[5])]
         else:
             to = [spelled.get(column.lower(), column) for column in columns if column is not None]
-        return (own[0][0] if own else parent), tuple(to)
+        return self._find(parent)[0], tuple(to)

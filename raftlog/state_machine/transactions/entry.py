@@ -27,7 +27,7 @@ from raftlog.state_machine.transactions.certify import (
     check_unchanged_since,
     related_tables,
 )
-from raftlog.state_machine.transactions.fingerprint import EMPTY, as_sum, row_number, sum_of
+from raftlog.state_machine.transactions.fingerprint import EMPTY, Remainder, as_sum, row_number, sum_of
 from raftlog.state_machine.transactions.table_schema import BaseSchema, TableSchema
 from raftlog.state_machine.transactions.version_buckets import buckets_of
 from raftlog.state_machine.transactions.versions import (
@@ -44,6 +44,7 @@ from raftlog.state_machine.transactions.write_set import (
     UPDATE,
     Altered,
     Captured,
+    Checksum,
     Deletes,
     Inserts,
     Reserve,
@@ -59,6 +60,7 @@ _LAST_KEY: Final = 2**63 - 1
 # Step type -> the method that applies it. Only SQLite has write_virtual(), and only PostgreSQL has search_path().
 _STEPS: Final[dict[type, str]] = {Inserts: "insert", Updates: "update", Deletes: "delete", Statement: "statement"}
 _STEPS.update({VirtualWrite: "write_virtual", SequenceSet: "sequence", Reserve: "reserve", SearchPath: "search_path"})
+_STEPS[Checksum] = "checksum"
 
 
 class TransactionEntry(ABC):
@@ -211,6 +213,9 @@ class TransactionEntry(ABC):
     def reserve(self, step: Reserve) -> None:
         self.set_counter(step.table, self.assign_keys(self.table(step.table), step.count, step.above) + step.count - 1)
 
+    def checksum(self, step: Checksum) -> None:
+        self.versions.establish(step.table, Remainder(step.since, step.sum))
+
     def assign_keys(self, table_schema: Any, count: int, above: int = 0) -> int:
         """Return the first of the table's next `count` keys, which becomes part of the result."""
         first = self.first_free_key(table_schema)
@@ -285,8 +290,8 @@ class TransactionEntry(ABC):
         for name, difference in self.differences.items():
             many = len(self.written[name]) > MAX_VERSIONED_ROWS
             self.versions.fold(name, self.index, difference, all_rows=many)
-        if not self.written and all(isinstance(step, Reserve) for step in self.write_set.steps):
-            return  # it only advanced a counter, which certification ignores
+        if not self.written and all(isinstance(step, Reserve | Checksum) for step in self.write_set.steps):
+            return  # it only advanced a counter or completed a checksum, which certification ignores
         buckets: set[int] = set()
         for name, keys in self.written.items():
             if len(keys) <= MAX_VERSIONED_ROWS or name not in self.differences:

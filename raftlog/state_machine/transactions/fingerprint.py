@@ -7,12 +7,31 @@ adding that of each new one, and a full scan verifies it. The functions are stat
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftlog.state_machine.transactions.write_set import HASH_BYTES, row_hash
 
 MODULUS: Final = 1 << (8 * HASH_BYTES)
 EMPTY: Final = bytes(HASH_BYTES)
+
+
+class Remainder(NamedTuple):
+    """The sum of a table's rows minus its fingerprint.
+
+    If the table is unhashed, this is a constant for as long as `since`, an entry's index, stays the same. Otherwise
+    `since` is 0 and nothing should remain.
+    """
+
+    since: int
+    sum: bytes
+
+    @property
+    def is_edit(self) -> bool:
+        return not self.since and self.sum != EMPTY
+
+
+# For the background scan: table -> the Remainder that an entry has established, or (since, None) if none has yet.
+Unhashed = dict[str, tuple[int, bytes | None]]
 
 
 def row_number(row: Sequence[Any]) -> int:

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftlog.state_machine.metadata.applied import DIALECTS, ROW
-from raftlog.state_machine.transactions.fingerprint import EMPTY, add
+from raftlog.state_machine.transactions.fingerprint import EMPTY, Remainder, Unhashed, add
 from raftlog.state_machine.transactions.table_schema import MANY_VALUES, TableSchema
 from raftlog.state_machine.transactions.version_buckets import BUCKETS, buckets_of
 
@@ -50,6 +50,15 @@ class TableVersions(NamedTuple):
     # The entry that changed rows without hashing them, or 0 if `fingerprint` covers all rows. Otherwise it is only the
     # sum of the changes after that entry, until the background scan has established the rest.
     unhashed: int = 0
+
+    @property
+    def unhashed_since(self) -> int:
+        """Remainder.since. It covers schema changes, because one may give this name to another table."""
+        return self.unhashed and max(self.unhashed, self.schema_changed)
+
+    def remainder(self, total: bytes) -> Remainder:
+        """Return what the fingerprint lacks, given the sum of the table's rows."""
+        return Remainder(self.unhashed_since, add(total, -int.from_bytes(self.fingerprint, "big")))
 
 
 NO_VERSIONS: Final = TableVersions(0, 0, 0, EMPTY)
@@ -86,6 +95,7 @@ class BaseVersions(ABC):
 
     def __init__(self, cursor: Any) -> None:
         self._cursor = cursor
+        self.unhashed: Unhashed = {}  # until the backend's port takes it. A rollback leaves it, which costs a scan
         self.forget()
 
     def forget(self) -> None:
@@ -138,6 +148,8 @@ class BaseVersions(ABC):
 
     def set_table(self, name: str, versions: TableVersions) -> None:
         self.open().tables[name] = versions
+        if versions.unhashed:
+            self.unhashed[name] = versions.unhashed_since, None
 
     def fold(self, name: str, index: int, difference: int, *, all_rows: bool) -> None:
         """Record that entry `index` changed rows of table `name`, and changed its fingerprint by `difference`."""
@@ -152,6 +164,14 @@ class BaseVersions(ABC):
         self.set_table(
             name, self.table(name)._replace(changed=index, all_rows=index, fingerprint=EMPTY, unhashed=index)
         )
+
+    def establish(self, name: str, remainder: Remainder) -> None:
+        """Complete the fingerprint of an unhashed table, unless the remainder is out of date."""
+        found = self.table(name)
+        if found.unhashed and found.unhashed_since == remainder.since:
+            fingerprint = add(found.fingerprint, int.from_bytes(remainder.sum, "big"))
+            self.set_table(name, found._replace(fingerprint=fingerprint, unhashed=0))
+            self.unhashed[name] = remainder
 
     def savepoint(self) -> Recent:
         """Return a copy of the recent versions, for restore() to use if the entry is undone."""

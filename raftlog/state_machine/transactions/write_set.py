@@ -85,6 +85,14 @@ class Reserve(msgspec.Struct, array_like=True, frozen=True, tag=5):
     above: int = 0
 
 
+class Checksum(msgspec.Struct, array_like=True, frozen=True, tag=16):
+    """Completes the fingerprint of an unhashed table with the Remainder that a majority has found."""
+
+    table: str
+    since: int
+    sum: bytes
+
+
 class VirtualWrite(msgspec.Struct, array_like=True, tag=6):
     """A statement that writes to a virtual table. Every node runs it once for each item of `runs`."""
 
@@ -128,7 +136,7 @@ class Deletes(msgspec.Struct, array_like=True, tag=2):
     rows: list[list[Any]]
 
 
-Step = Inserts | Updates | Deletes | Statement | SequenceSet | Reserve | VirtualWrite | SearchPath
+Step = Inserts | Updates | Deletes | Statement | SequenceSet | Reserve | Checksum | VirtualWrite | SearchPath
 
 
 class Altered(msgspec.Struct, array_like=True, frozen=True):
@@ -217,9 +225,9 @@ def decode_write_set(body: bytes) -> WriteSet:
     return write_set
 
 
-def reservation(reserve: Reserve) -> bytes:
-    """Return the body of an entry that reserves keys. It has no base, so it never conflicts."""
-    return encode_write_set(WriteSet(FORMAT, 0, 0, [], [reserve], [], []))
+def reservation(step: Reserve | Checksum) -> bytes:
+    """Return the body of a RESERVE entry. It has no base, so it never conflicts."""
+    return encode_write_set(WriteSet(FORMAT, 0, 0, [], [step], [], []))
 
 
 def is_same(left: Value, right: Value) -> bool:

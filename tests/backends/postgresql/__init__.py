@@ -95,10 +95,10 @@ class Replica:
     def assert_fingerprints(self) -> None:
         schema = self.applier.schema
         schema.forget()
-        kept = {name: versions.fingerprint for name, versions in self.applier.versions.tables().items()}
+        kept = self.applier.versions.tables()
         scanned = {name: sum_of(self.applier.rows.images(schema.table(name))) for name in schema.table_names()}
         for name in kept.keys() | scanned.keys():  # dropped tables, too
-            assert kept.get(name, bytes(16)) == scanned.get(name, bytes(16)), name
+            assert not self.applier.versions.table(name).remainder(scanned.get(name, bytes(16))).is_edit, name
 
     def close(self) -> None:
         self.connection.close()

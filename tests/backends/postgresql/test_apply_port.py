@@ -8,7 +8,7 @@ from django.db import transaction
 from raftlog.backends.postgresql.apply_port import ApplyPort
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.exceptions import ApplyStopped
-from raftlog.fingerprints.differences import differing_tables
+from raftlog.fingerprints.differences import remainders
 from raftlog.state_machine.metadata.tables import ensure_tables
 from tests.backends.conftest import end_with
 from tests.backends.postgresql import SCHEMA, Cluster, Running, connect
@@ -99,7 +99,7 @@ def test_a_reader_sees_one_snapshot_and_what_differs_from_the_sums(host):
     host.run("INSERT INTO plain VALUES ('x'), ('x'), ('y')")
     reader = host.connection.table_reader()
     try:
-        assert list(differing_tables(reader, lambda: None)) == []
+        assert not any(found.is_edit for *_, found in remainders(reader, lambda: None))
         with reader.snapshot() as snapshot:
             assert snapshot.columns("pair") == ["x", "y", "v"]
             rows = snapshot.rows("pair", ["1", "a"], ["2", "a"], 5)
@@ -111,7 +111,7 @@ def test_a_reader_sees_one_snapshot_and_what_differs_from_the_sums(host):
             assert snapshot.last_written("pair", ["1", "b"]) == host.replica.applier.applied_index - 1
         with connect(host.connection.settings_dict) as raw:
             raw.execute("SET session_replication_role = replica; UPDATE pair SET v = 9 WHERE x = 2")
-        assert [table for table, _ in differing_tables(reader, lambda: None)] == ["pair"]
+        assert [table for table, _, found in remainders(reader, lambda: None) if found.is_edit] == ["pair"]
     finally:
         reader.close()
 

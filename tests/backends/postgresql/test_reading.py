@@ -6,7 +6,7 @@ from raftlog.backends.postgresql.apply import TransactionApplier
 from raftlog.backends.postgresql.reading import TableReader
 from raftlog.fingerprints import differences as divergence
 from raftlog.fingerprints import digest
-from raftlog.fingerprints.differences import ANSWERS, asking, differing_tables, row_differences
+from raftlog.fingerprints.differences import ANSWERS, asking, remainders, row_differences
 from tests.backends.postgresql import SCHEMA, connect, settings
 
 ROWS = """
@@ -33,7 +33,7 @@ class Database:
         return ANSWERS[name](self.reader, arguments)
 
     def tables_at_fault(self):
-        return [name for name, _ in differing_tables(self.reader, lambda: None)]
+        return [name for name, _, found in remainders(self.reader, lambda: None) if found.is_edit]
 
     def close(self):
         self.reader.close()
