@@ -70,6 +70,9 @@ def parsed(arguments: list[str]) -> argparse.Namespace:
     )
     parser.add_argument("--repeats", type=int, help="repeats of each measurement (default: 3; 1 with --quick)")
     parser.add_argument("--minutes", type=float, default=30.0, help="duration of open-ended cases, such as soak")
+    parser.add_argument("--rows", type=int, default=Run.rows, help="rows of the table in the case large")
+    parser.add_argument("--engines", type=_names, default=Run.engines, help="for large (default: sqlite3,postgresql)")
+    parser.add_argument("--steps", type=_names, default=Run.steps, help="comma-separated steps of large (default: all)")
     parser.add_argument("--dir", type=Path, help="directory on the disk to measure (default: a temporary one)")
     options = parser.parse_args(arguments)
     options.seconds = options.seconds or (QUICK_SECONDS if options.quick else 3.0)
@@ -77,9 +80,13 @@ def parsed(arguments: list[str]) -> argparse.Namespace:
     return options
 
 
+def _names(text: str) -> list[str]:
+    return [name.strip() for name in text.split(",") if name.strip()]
+
+
 def choose(cases: dict[str, Case], only: str, quick: bool) -> dict[str, Case]:
     """The cases of --only, or those that run by default. Raises KeyError with names that do not exist."""
-    names = [name.strip() for name in only.split(",") if name.strip()]
+    names = _names(only)
     if unknown := [name for name in names if name not in cases]:
         raise KeyError(", ".join(unknown))
     return {name: case for name, case in cases.items() if (name in names if names else case.runs(quick))}
@@ -123,7 +130,8 @@ def attempt(
     """(the rows of the case, as far as it came; its error, or "")."""
     directory.mkdir()
     rows: list[Row] = []
-    given = {name: getattr(options, name) for name in ("quick", "repeats", "seconds", "minutes")}
+    names = ("quick", "repeats", "seconds", "minutes", "rows", "engines", "steps")
+    given = {name: getattr(options, name) for name in names}
     try:
         rows.extend(case.measure(Run(directory=directory, tell=tell, **given)))
     except Exception as error:  # noqa: BLE001 - a case that fails is reported; hours of others are not lost

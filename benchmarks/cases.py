@@ -11,7 +11,7 @@ import dataclasses
 import importlib
 import pkgutil
 import statistics
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -110,6 +110,7 @@ class Run:
         seconds: of one measurement.
         directory: an empty directory on a real file system. It is removed after the case.
         minutes: of the case "soak".
+        rows, engines, steps: of the case "large". No steps means all.
         tell: shows one line of progress.
     """
 
@@ -119,6 +120,9 @@ class Run:
     directory: Path
     minutes: float = 30.0
     tell: Callable[[str], None] = lambda text: None
+    rows: int = 1_000_000
+    engines: Sequence[str] = ("sqlite3", "postgresql")
+    steps: Sequence[str] = ()
 
     def note(self, text: str) -> None:
         self.tell(text)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from benchmarks.cases import FLOOR, Row
 
@@ -81,7 +81,7 @@ class Goal:
         if value is None:
             return Judged(self.text, goal, "–", "", None)
         reached = value >= bound if self.at_least is not None else value <= bound
-        return Judged(self.text, goal, f"{amount(value)} {self.unit}", f"{value / bound:.2f}", reached)
+        return Judged(self.text, goal, f"{amount(value)} {self.unit}", f"{value / bound:.2f}" if bound else "", reached)
 
 
 def amount(value: float) -> str:
@@ -288,7 +288,38 @@ GOALS = (
 )
 
 
+def large_goals(engine: str) -> Iterator[Goal]:
+    """The goals of the case "large"."""
+
+    def figure(name: str, unit: str, system: str = "raftlog") -> Found:
+        return of("large", name, unit, system, engine=engine)
+
+    def has_new_failures(step: str) -> Found:
+        ours, stock = (figure(f"{step}: failed writes", "writes", system) for system in ("raftlog", "stock"))
+        return lambda rows: 0 if stock(rows) and ours(rows) is not None else ours(rows)
+
+    instant = ("add_null", "drop_index", "max_length")
+    ratios = {"add_index": 5, "rewrite": 5, "update": 5, "delete": 5, "bulk_create": 3}
+    for step in instant:
+        yield Goal(f"{engine}, {step}: time", "s", figure(f"{step}: time", "s"), at_most=1)
+    for step, ratio in ratios.items():
+        cost = over(figure(f"{step}: cost", "CPU s"), figure(f"{step}: cost", "CPU s", "stock"))
+        yield Goal(f"{engine}, {step}: cost over that of stock", "×", cost, at_most=ratio)
+    growths = [(step, whose, 100) for step in ("update", "delete") for whose in ("the application", "a node")]
+    for step, whose, bound in [*growths, ("bulk_create", "a node", 200)]:
+        name = f"{step}: growth of {whose}"
+        yield Goal(f"{engine}, {name}", "MB", figure(name, "MB"), at_most=bound)
+    for step in (*instant, *ratios):
+        yield Goal(f"{engine}, {step}: failed writes where none fails on stock", "", has_new_failures(step), at_most=0)
+    yield Goal(f"{engine}, an idle node with 300 tables", "% of a core", figure("idle", "% of a core"), at_most=1)
+
+
 def judge(rows: Sequence[Row]) -> list[Judged]:
-    """Every goal, in the order of the design; those that this run has no figure for say so."""
+    """Every goal, in the order of the design; those that this run has no figure for say so.
+
+    Those of "large", which is run on its own, appear only with their figures.
+    """
     asked = Rows(rows)
-    return [goal.judge(asked) for goal in GOALS]
+    large = [goal.judge(asked) for engine in ("sqlite3", "postgresql") for goal in large_goals(engine)]
+    others = GOALS if not rows or any(row.case != "large" for row in rows) else ()
+    return [*(goal.judge(asked) for goal in others), *(judged for judged in large if judged.is_reached is not None)]

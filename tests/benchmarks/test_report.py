@@ -131,6 +131,15 @@ def test_a_goal_is_judged_by_its_row_and_one_without_a_row_is_not():
     assert {other.status for other in others} == {"not measured in this run"}
 
 
+@pytest.mark.parametrize(("stock", "ours", "status"), [(0, 0, "yes"), (0, 1, "no"), (1, 2, "yes")])
+def test_writes_beside_a_large_step_may_fail_only_where_they_fail_on_stock(stock, ours, status):
+    figures = {"stock": stock, "raftlog": ours}
+    rows = [
+        Row("large", "update: failed writes", who, {"engine": "sqlite3"}, "writes", [n]) for who, n in figures.items()
+    ]
+    assert [judged.status for judged in judge(rows)] == [status]
+
+
 def test_a_share_of_what_is_missing_is_not_judged():
     ours, theirs = (of("clients", "put", "per second", system, clients=1) for system in ("raftlog", "etcd"))
     goal = Goal("t", "×", over(ours, theirs), at_least=1)
