@@ -84,8 +84,10 @@ class Application:
             cursor.execute("PRAGMA journal_mode = WAL" if connection.vendor == "sqlite" else "VACUUM ANALYZE")
 
     def create_idle(self) -> None:
-        tables = [_model(f"Idle{n}", customer=_customer(), name=models.TextField()) for n in range(IDLE_TABLES)]
-        self._migration("idle", tables, self._state.clone())()
+        columns = "id bigint PRIMARY KEY, name text UNIQUE, customer_id bigint REFERENCES large_customer (id)"
+        with connection.schema_editor() as editor:
+            for n in range(IDLE_TABLES):
+                editor.execute(f"CREATE TABLE large_idle{n} ({columns} DEFERRABLE INITIALLY DEFERRED)")
 
     def _migration(self, name: str, operations: list[Any], state: ProjectState) -> Callable[[], object]:
         migration, executor = migrations.Migration(name, APP), MigrationExecutor(connection)
