@@ -15,7 +15,6 @@ from typing import Any
 
 from raftlog.fingerprints.differences import COMPUTED, Row
 from raftlog.state_machine.transactions.table_schema import UnsupportedTable
-from raftlog.state_machine.transactions.version_buckets import buckets_of
 from raftlog.state_machine.transactions.versions import BaseVersions, TableVersions
 
 
@@ -56,10 +55,7 @@ class BaseSnapshot(ABC):
         return None if table_schema is None else self._image(table_schema, key)
 
     def last_written(self, table: str, key: list[Any]) -> int:
-        table = table.removesuffix(COMPUTED)
-        versions = self._versions.table(table)
-        buckets = sorted(buckets_of(table, [tuple(key)]))
-        return max(versions.all_rows, versions.schema_changed, self._versions.newest_bucket(buckets))
+        return self._versions.newest_row(table.removesuffix(COMPUTED), [tuple(key)])
 
     def answers(self) -> Iterator[tuple[str, Iterator[Sequence[Any]], bool]]:
         """Yield each virtual table's name, its contents, and whether it passes its module's integrity check."""

@@ -32,9 +32,12 @@ from raftlog.runtime import clock
 from raftlog.state_machine.commands.context import is_applying, runs_command
 from raftlog.state_machine.transactions.altered import KeptTable
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.state_machine.transactions.row_ids import Key, is_packed, pack
+from raftlog.state_machine.transactions.versions import MAX_VERSIONED_ROWS
 from raftlog.state_machine.transactions.write_set import FORMAT, SNAPSHOT, StepBuilder, WriteSet, encode_write_set
 
 MAX_ATTEMPTS: Final = 50  # for a single statement in autocommit mode
+MAX_PACKED_BYTES: Final = 32 << 20  # of the keys that a transaction has read; enough for 3.7 million
 
 
 class State(enum.Enum):
@@ -60,6 +63,26 @@ class Reads:
     # The subset that SELECT … FOR UPDATE has locked.
     locked_tables: set[str] = field(default_factory=set)
     locked_rows: dict[tuple[str, tuple[Any, ...]], Any] = field(default_factory=dict)
+    packed: int = 0  # how many of `rows` stand for many keys
+    packed_bytes: int = 0
+
+    def bound_memory(self) -> None:
+        """Pack the keys if there are many. Once the packed ones are too large, whole tables count as read instead."""
+        if len(self.locked_rows) > MAX_VERSIONED_ROWS:
+            self.locked_tables.update(name for name, _ in self.locked_rows)
+            self.locked_rows.clear()
+        if len(self.rows) - self.packed <= MAX_VERSIONED_ROWS:
+            return
+        loose: dict[str, tuple[Any, list[Key]]] = {}
+        for name, key in [row for row in self.rows if not is_packed(row[1])]:
+            loose.setdefault(name, (self.rows.pop((name, key)), []))[1].append(key)
+        for name, (table_schema, keys) in loose.items():
+            if self.packed_bytes > MAX_PACKED_BYTES:
+                self.tables.add(name)
+            elif name not in self.tables:
+                self.rows[name, (key := pack(keys))] = table_schema
+                self.packed_bytes += len(key[1])
+        self.packed = len(self.rows)
 
 
 class BaseTransaction(ABC):

@@ -10,6 +10,7 @@ Runs in the connection's thread, without a lock. Rule: certification.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from raftlog.backends.postgresql.statements import StatementInfo
@@ -24,8 +25,8 @@ FROM pg_locks l LEFT JOIN pg_class c ON c.oid = l.relation LEFT JOIN pg_namespac
 WHERE l.pid = pg_backend_pid() AND (l.locktype = 'advisory' OR l.locktype = 'relation' AND c.relkind IN ('r', 'v', 'm')
     AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog') AND c.relname NOT IN ({OWN_TABLES_SQL}))"""
 _READING: Final = ("AccessShareLock", "RowShareLock")
-# Beyond this many primary key lookups, further ones count as reads of the whole table.
-_MAX_LOOKUPS: Final = 4_096
+# Beyond this many different statements that look rows up, further ones count as reads of the whole table.
+_MAX_FORMS: Final = 4_096
 
 
 class Lock(NamedTuple):
@@ -37,12 +38,22 @@ class Lock(NamedTuple):
     mode: str
 
 
+@dataclass
+class Lookups:
+    """All runs of a statement that compares one column with values. Only settle() finds out whether it is the key."""
+
+    info: StatementInfo
+    types: set[type] = field(default_factory=set)  # of the values
+    keys: Reads = field(default_factory=Reads)  # the values, under the table name ""
+    is_lost: bool = False  # whether a rollback to a savepoint has followed any of them
+
+
 class ReadSet:
     """Tables and rows that the statements of one transaction have read. The lists and sets only grow."""
 
     def __init__(self, schema: Schema) -> None:
         self._schema = schema
-        self._lookups: list[tuple[StatementInfo, Sequence[Any]]] = []  # single-column lookups and their values
+        self._lookups: dict[tuple[Any, ...], Lookups] = {}  # by all that matters of the statement
         # The names and keywords in all other statements, and in those of them that read the rows they write.
         self._words: set[str] = set()
         self._target_words: set[str] = set()
@@ -51,7 +62,6 @@ class ReadSet:
         # The same for statements whose locks were released by a savepoint rollback, and for those with FOR UPDATE.
         self._lost_words: set[str] = set()
         self._locking_words: set[str] = set()
-        self._lost_lookups = 0  # how many of the lookups came before the last such rollback
         # Reads from before renew_snapshot().
         self._kept = Reads()
 
@@ -59,10 +69,19 @@ class ReadSet:
         return bool(self._lookups or self._words or self._inserting_words)
 
     def add(self, info: StatementInfo, parameters: Any) -> None:
-        if info.by_column is not None and isinstance(parameters, Sequence) and len(self._lookups) < _MAX_LOOKUPS:
-            self._lookups.append((info, parameters[len(parameters) - info.values :]))
-        else:
+        if info.by_column is None or not isinstance(parameters, Sequence):
             self._add_words(info)
+            return
+        form = info.by_column, info.words, info.calls, info.has_targets, info.locks
+        lookups = self._lookups.get(form)
+        if lookups is None and len(self._lookups) >= _MAX_FORMS:
+            self._add_words(info)
+            return
+        lookups = lookups or self._lookups.setdefault(form, Lookups(info))
+        for value in parameters[len(parameters) - info.values :]:
+            lookups.types.add(type(value))
+            lookups.keys.rows["", (str(value),)] = None
+        lookups.keys.bound_memory()
 
     def _add_words(self, info: StatementInfo) -> None:
         if info.gives_values:
@@ -80,7 +99,8 @@ class ReadSet:
 
     def rolled_back_to_savepoint(self) -> None:
         self._lost_words |= self._words | self._inserting_words
-        self._lost_lookups = len(self._lookups)
+        for lookups in self._lookups.values():
+            lookups.is_lost = True
 
     def failed(self, info: StatementInfo) -> None:
         """Record that a statement failed on an existing row, which counts as reading it."""
@@ -114,26 +134,32 @@ class ReadSet:
         if self._lost_words and not targets_only:
             reads.tables |= self._tables_named(self._lost_words)
         if self._locking_words:
-            reads.locked_tables = self._tables_named(self._locking_words)
+            reads.locked_tables |= self._tables_named(self._locking_words)
         return reads
 
     def _settle_lookups(self, reads: Reads, targets_only: bool) -> set[str]:
         keyed = set()
-        for number, (info, values) in enumerate(self._lookups):
-            table_schema = self._lookup_table(info, values)
+        for lookups in self._lookups.values():
+            info, table_schema = lookups.info, self._lookup_table(lookups.info, lookups.types)
             if table_schema is None:
                 self._add_words(info)
-                if number < self._lost_lookups:
+                if lookups.is_lost:
                     self._lost_words |= info.words
                 continue
-            keyed.add(table_schema.name)
+            name = table_schema.name
+            keyed.add(name)
+            rows = {(name, key): table_schema for _, key in lookups.keys.rows}
             if info.has_targets or not targets_only:
-                reads.rows.update({(table_schema.name, (str(value),)): table_schema for value in values})
-            if info.locks:
-                reads.locked_rows.update({(table_schema.name, (str(value),)): table_schema for value in values})
+                reads.rows |= rows
+                if lookups.keys.tables:
+                    reads.tables.add(name)
+            if info.locks and (lookups.keys.packed or lookups.keys.tables):
+                reads.locked_tables.add(name)
+            elif info.locks:
+                reads.locked_rows |= rows
         return keyed
 
-    def _lookup_table(self, info: StatementInfo, values: Sequence[Any]) -> Table | None:
+    def _lookup_table(self, info: StatementInfo, types: set[type]) -> Table | None:
         """Return the table of a primary key lookup, or None if the statement may have read other rows too."""
         assert info.by_column is not None
         if not info.calls.isdisjoint(self._schema.functions()):
@@ -147,7 +173,7 @@ class ReadSet:
             or table_schema.columns[table_schema.key[0]] != column
         ):
             return None
-        return table_schema if all(type(value) is table_schema.lookup_type for value in values) else None
+        return table_schema if types <= {table_schema.lookup_type} else None
 
     def _tables_named(self, words: set[str]) -> set[str]:
         names = self._schema.table_names()

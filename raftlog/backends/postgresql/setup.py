@@ -160,7 +160,7 @@ _COUNTERS: Final = "CREATE TABLE IF NOT EXISTS raftlog_counters (name text PRIMA
 # A project may write under another role (SET ROLE), and raftlog's triggers must still work.
 _GRANTS: Final = (
     "GRANT USAGE ON SCHEMA raftlog TO PUBLIC; GRANT USAGE, SELECT ON ALL SEQUENCES IN SCHEMA raftlog TO PUBLIC; "
-    "GRANT SELECT ON raftlog_tables, raftlog_buckets, raftlog_counters TO PUBLIC; "
+    "GRANT SELECT ON raftlog_tables, raftlog_rows, raftlog_counters TO PUBLIC; "
     "GRANT SELECT (tableoid, cluster_id, versions) ON raftlog_appliedindex TO PUBLIC"  # not the results of commands
 )
 

@@ -78,7 +78,7 @@ TWO_PHASE_REFUSAL: Final = (
 _OTHER_CONNECTION: Final = (
     "it affects the server, not the replicated database; run it on each server through a separate connection"
 )
-_OWN_TABLES: Final = {"raftlog_appliedindex", "raftlog_tables", "raftlog_buckets", "raftlog_counters"}
+_OWN_TABLES: Final = {"raftlog_appliedindex", "raftlog_tables", "raftlog_rows", "raftlog_counters"}
 _SERVER_OBJECTS: Final = ("DATABASE", "TABLESPACE", "ROLE", "USER", "GROUP", "SYSTEM")
 _LARGE_OBJECTS: Final = ("LO_CREATE", "LO_CREAT", "LO_IMPORT", "LO_PUT", "LO_FROM_BYTEA", "LO_UNLINK", "LOWRITE")
 _ADVISORY_LOCKS: Final = tuple(

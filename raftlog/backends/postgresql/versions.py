@@ -15,14 +15,14 @@ from psycopg.sql import SQL
 from raftlog.state_machine.transactions import versions
 from raftlog.state_machine.transactions.table_schema import quoted
 
-# Table -> its columns with their types. The first one is the key.
+# Table -> its columns with their types. Those before `changed` are the key.
 _COLUMNS: Final = {
     "raftlog_tables": {
         "name": "text",
         **dict.fromkeys(versions.TableVersions._fields, "bigint"),
         "fingerprint": "bytea",
     },
-    "raftlog_buckets": {"bucket": "int", "changed": "bigint"},
+    "raftlog_rows": {"name": "text", "id": "bigint", "changed": "bigint"},
 }
 # A command may have set a role that can only read the counters.
 _SET_COUNTER: Final = SQL("""
@@ -70,12 +70,15 @@ class Versions(versions.BaseVersions):
         self._cursor.execute(sql, (list(self._sequences), list(self._sequences.values()), newest))
         return super().close(index)
 
-    def _stored_bucket(self, buckets: Sequence[int]) -> Any:
-        return self._rows("SELECT max(changed) FROM {}raftlog_buckets WHERE bucket = ANY(%s)", list(buckets))[0][0]
+    def _stored_row(self, name: str, ids: Sequence[int]) -> Any:
+        # The subquery forces one index lookup per ID, whatever the planner believes about the table's size.
+        one = "SELECT changed FROM {}raftlog_rows WHERE name = %s AND id = given"
+        return self._rows(f"SELECT max(({one})) FROM unnest(%s::bigint[]) AS given", name, list(ids))[0][0]
 
     def _store(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
         if rows:
-            key, *others = _COLUMNS[table]
+            columns = list(_COLUMNS[table])
+            key, others = ", ".join(columns[: columns.index("changed")]), columns[columns.index("changed") :]
             arrays = ", ".join(f"%s::{kind}[]" for kind in _COLUMNS[table].values())
             sql = f"INSERT INTO {self.own}{table} SELECT * FROM unnest({arrays}) ON CONFLICT ({key}) DO UPDATE SET "
             sql += ", ".join(f"{column} = excluded.{column}" for column in others)

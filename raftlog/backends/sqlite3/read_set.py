@@ -58,6 +58,7 @@ class ReadSet:
                 else:
                     reads.rows.update(found)
         for reads in (self._reads, self._targets):
+            reads.bound_memory()
             reads.tables = self._replicated(reads.tables)
         return self._targets if targets_only else self._reads
 

@@ -15,10 +15,10 @@ class Versions(BaseVersions):
     placeholder = "?"
     own = "main."
 
-    def _stored_bucket(self, buckets: Sequence[int]) -> Any:
-        sql = "SELECT max(changed) FROM {}raftlog_buckets WHERE bucket IN "
-        chunks = (buckets[start : start + 500] for start in range(0, len(buckets), 500))
-        return max((self._rows(f"{sql}({','.join('?' * len(some))})", *some)[0][0] or 0 for some in chunks), default=0)
+    def _stored_row(self, name: str, ids: Sequence[int]) -> Any:
+        sql = "SELECT max(changed) FROM {}raftlog_rows WHERE name = ? AND id IN "
+        chunks = (ids[start : start + 500] for start in range(0, len(ids), 500))
+        return max(self._rows(f"{sql}({','.join('?' * len(some))})", name, *some)[0][0] or 0 for some in chunks)
 
     def _store(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
         if rows:

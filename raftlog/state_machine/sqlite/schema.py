@@ -20,6 +20,7 @@ import msgspec
 
 from raftlog.state_machine.sqlite.config import can_switch_triggers_off
 from raftlog.state_machine.sqlite.virtual_tables import TRIGGERS, VirtualTables, read_virtual_tables
+from raftlog.state_machine.transactions.row_ids import id_at_zero
 from raftlog.state_machine.transactions.table_schema import (
     ForeignKey,
     Lookup,
@@ -28,7 +29,6 @@ from raftlog.state_machine.transactions.table_schema import (
     is_replicated,
     quoted,
 )
-from raftlog.state_machine.transactions.version_buckets import first_bucket
 
 _ROWID_NAMES: Final = ("rowid", "_rowid_", "oid")
 _DEFERRED: Final = re.compile(r"DEFERRABLE\s+INITIALLY\s+DEFERRED", re.IGNORECASE)
@@ -293,7 +293,7 @@ class Schema:
             if is_partial or column not in declared or key == (positions[column],):
                 continue
             if found_type := _lookup_type(declared[column], sql):
-                found[column] = Lookup(column, positions[column], found_type, first_bucket(name, (column,)))
+                found[column] = Lookup(column, positions[column], found_type, id_at_zero((column,)))
         return tuple(found.values())
 
     def _check_supported(self, name: str, sql: str) -> None:

@@ -21,7 +21,6 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftlog.state_machine.transactions.table_schema import BaseSchema, ForeignKey, TableSchema
-from raftlog.state_machine.transactions.version_buckets import buckets_of
 from raftlog.state_machine.transactions.versions import BaseVersions
 from raftlog.state_machine.transactions.write_set import DrawnFrom
 
@@ -98,14 +97,10 @@ def check_unchanged_since(
     for name in written if versions.positions().last_schema > base else ():
         if versions.table(name).schema_changed > base:
             raise Refused(ApplyStatus.CONFLICT, f"the schema of table {name} changed after entry {base}")
-    buckets = set()
     for name, keys in _by_table(rows).items():
-        found = versions.table(name)
-        if max(found.all_rows, found.schema_changed) > base:
-            raise Refused(ApplyStatus.CONFLICT, f"many rows of table {name} changed after entry {base}")
-        buckets |= buckets_of(name, keys)
-    if buckets and versions.newest_bucket(sorted(buckets)) > base:
-        raise Refused(ApplyStatus.CONFLICT, f"a row that it read or wrote changed after entry {base}")
+        if (newest := versions.newest_row(name, keys, base)) > base:
+            what = "many rows of" if versions.table(name).all_rows == newest else "a row that it read or wrote in"
+            raise Refused(ApplyStatus.CONFLICT, f"{what} table {name} changed after entry {base}")
 
 
 def check_keys_in_order(versions: BaseVersions, drawn: DrawnFrom, counter: Callable[[str], int]) -> None:

@@ -28,8 +28,8 @@ from raftlog.state_machine.transactions.certify import (
     related_tables,
 )
 from raftlog.state_machine.transactions.fingerprint import EMPTY, Remainder, as_sum, row_number, sum_of
+from raftlog.state_machine.transactions.row_ids import ids_of
 from raftlog.state_machine.transactions.table_schema import BaseSchema, TableSchema
-from raftlog.state_machine.transactions.version_buckets import buckets_of
 from raftlog.state_machine.transactions.versions import (
     MAX_VERSIONED_ROWS,
     NO_VERSIONS,
@@ -292,19 +292,22 @@ class TransactionEntry(ABC):
             self.versions.fold(name, self.index, difference, all_rows=many)
         if not self.written and all(isinstance(step, Reserve | Checksum) for step in self.write_set.steps):
             return  # it only advanced a counter or completed a checksum, which certification ignores
-        buckets: set[int] = set()
+        self._record_rows()
+
+    def _record_rows(self) -> None:
+        rows = self.values.ids
         for name, keys in self.written.items():
             if len(keys) <= MAX_VERSIONED_ROWS or name not in self.differences:
-                buckets |= buckets_of(name, keys)
+                rows.setdefault(name, set()).update(ids_of(keys))
         for name in self.write_set.locked_tables:
             self.versions.fold(name, self.index, 0, all_rows=True)
         for number, *key in self.write_set.locked_rows:
             name = self.write_set.tables[number][0]
             self.versions.fold(name, self.index, 0, all_rows=False)
-            buckets |= buckets_of(name, [tuple(key)])
-        recent = self.versions.open()
-        recent.buckets |= dict.fromkeys(sorted(buckets | self.values.buckets), self.index)
-        recent.last_data = self.index
+            rows.setdefault(name, set()).update(ids_of([tuple(key)]))
+        for name, ids in rows.items():
+            self.versions.set_rows(name, ids, self.index)
+        self.versions.open().last_data = self.index
 
     def record_schema(self, counters: dict[str, int]) -> None:
         """Update the versions of each table that the entry's statements altered, and give it the origin's rows.
@@ -334,7 +337,7 @@ class TransactionEntry(ABC):
 
     def finish(self) -> tuple[bytes, list[Group]]:
         """Complete an accepted entry and return its effects (see TransactionPort.take_effects())."""
-        self.versions.end_entry()
+        self.versions.end_entry(self.index)
         moved = {name: as_sum(moved) for name, moved in self.differences.items()}
         return encode_differences(moved | self.counted), self.changes.finish(self.counted)
 

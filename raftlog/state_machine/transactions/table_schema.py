@@ -18,7 +18,7 @@ OWN_TABLES: Final = (
     "raftlog_clientsession",
     "raftlog_sessionresult",
     "raftlog_tables",
-    "raftlog_buckets",
+    "raftlog_rows",
     "raftlog_counters",
     *NODE_LOCAL_TABLES,
 )
@@ -67,7 +67,7 @@ class Lookup(NamedTuple):
     column: str
     position: int
     type: type
-    first_bucket: int  # the bucket for the integer 0
+    first_id: int  # the row ID (row_ids.py) for the integer 0
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -1,11 +1,11 @@
 """Row and table versions: the index of the entry that last changed each one, which certification compares.
 
 Versions are part of the apply metadata in the replicated database (applied.py), so they survive a restart and are
-included in snapshots. A table has one version for its rows and one for its schema. Rows share 65,536 version buckets,
-chosen by a hash of the table and key (version_buckets.py). Two rows in the same bucket cause a false conflict, which
-happens about once in 65,536 concurrent pairs.
+included in snapshots. A table has one version for its rows and one for its schema. Each row has a version under its ID
+(row_ids.py), and so has each value by which rows are looked up (table_schema.Lookup).
 
-A value by which rows are looked up (table_schema.Lookup) also has a bucket, chosen by its column and value.
+Old row versions are pruned, table by table, after the table's `all_rows` version has been raised to cover them. A
+transaction therefore conflicts needlessly only if, while it runs, others write a whole generation of that table's rows.
 """
 
 from __future__ import annotations
@@ -18,21 +18,24 @@ import msgspec
 
 from raftlog.state_machine.metadata.applied import DIALECTS, ROW
 from raftlog.state_machine.transactions.fingerprint import EMPTY, Remainder, Unhashed, add
+from raftlog.state_machine.transactions.row_ids import Key, ids_of, offset, unpacked
 from raftlog.state_machine.transactions.table_schema import MANY_VALUES, TableSchema
-from raftlog.state_machine.transactions.version_buckets import BUCKETS, buckets_of
 
-# If a write set has more rows of one table than this, it updates the version of the whole table instead.
+# If a write set has more rows of one table than this, it updates the version of the whole table instead. If it has more
+# lookup values, MANY_VALUES stands for all of them.
 MAX_VERSIONED_ROWS: Final = 4_096
-# If a write set has more old and new images of one table than this, one bucket stands for all its lookup values.
-MAX_VERSIONED_IMAGES: Final = 64
-# The metadata row holds this many buckets (about 1 KB) before they move to the checkpoint. A table counts as ten.
+# The checkpoint keeps the current and the previous generation of each table's row versions. A generation has this many.
+GENERATION: Final = 65_536
+# The metadata row holds this many row versions (about 1 KB) before they move to the checkpoint. A table counts as ten.
 MAX_RECENT: Final = 120
 
 _CHECKPOINT: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog_tables (name text PRIMARY KEY, changed bigint NOT NULL, schema_changed bigint "
     "NOT NULL, all_rows bigint NOT NULL, fingerprint {bytes} NOT NULL, key_term bigint NOT NULL, other_keys bigint "
-    "NOT NULL, unhashed bigint NOT NULL){options}",
-    "CREATE TABLE IF NOT EXISTS raftlog_buckets (bucket integer PRIMARY KEY, changed bigint NOT NULL)",
+    "NOT NULL, unhashed bigint NOT NULL, stored bigint NOT NULL, generation bigint NOT NULL, generation_rows bigint "
+    "NOT NULL){options}",
+    "CREATE TABLE IF NOT EXISTS raftlog_rows (name text NOT NULL, id bigint NOT NULL, changed bigint NOT NULL, "
+    "PRIMARY KEY (name, id)){options}",
 )
 
 
@@ -41,7 +44,7 @@ class TableVersions(NamedTuple):
 
     changed: int
     schema_changed: int
-    all_rows: int  # the last entry that changed or locked too many rows to version individually
+    all_rows: int  # any row may have changed up to this entry: it wrote or locked too many, or its versions are pruned
     fingerprint: bytes
     # The term of the leader whose sequence gave the newest keys, or 0 if the table's own counter did. No entry after
     # `other_keys` has inserted keys from elsewhere.
@@ -50,6 +53,10 @@ class TableVersions(NamedTuple):
     # The entry that changed rows without hashing them, or 0 if `fingerprint` covers all rows. Otherwise it is only the
     # sum of the changes after that entry, until the background scan has established the rest.
     unhashed: int = 0
+    # The row versions in the checkpoint: the newest, the entry after which their generation began, and its size so far.
+    stored: int = 0
+    generation: int = 0
+    generation_rows: int = 0
 
     @property
     def unhashed_since(self) -> int:
@@ -72,7 +79,7 @@ class Recent(msgspec.Struct, array_like=True):
     last_schema: int = 0  # the last entry that changed the schema
     # The versions set since the last checkpoint.
     tables: dict[str, TableVersions] = {}
-    buckets: dict[int, int] = {}
+    rows: dict[str, dict[int, int]] = {}  # by table and ID
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -104,6 +111,7 @@ class BaseVersions(ABC):
         self._open: Recent | None = None
         # The versions that close() adds to the checkpoint. They are newer than it, but older than the recent ones.
         self._due = Recent()
+        self._pruned: dict[str, int] = {}  # table -> the entry up to which close() deletes its row versions
 
     def make_tables(self, fingerprints: Callable[[], Mapping[str, bytes]]) -> None:
         """Create any missing tables. If they are new, `fingerprints` is called for the rows that already exist."""
@@ -132,12 +140,17 @@ class BaseVersions(ABC):
             name: TableVersions._make(versions) for name, *versions in self._rows("SELECT * FROM {}raftlog_tables")
         } | newer
 
-    def newest_bucket(self, buckets: Sequence[int]) -> int:
-        """Return the index of the last entry that wrote a row in any of these buckets, or 0."""
-        for newer in (self.positions().buckets, self._due.buckets):  # newest first
-            if found := newer.keys() & buckets:
-                return max(newer[bucket] for bucket in found)
-        return self._stored_bucket(buckets) or 0
+    def newest_row(self, name: str, keys: list[Key], base: int = 0) -> int:
+        """Return the last entry after `base` that may have written any of these rows, or `base` if there is none."""
+        newer = [rows for rows in (self.positions().rows.get(name), self._due.rows.get(name)) if rows]
+        found = self.table(name)
+        newest = max(base, found.all_rows, found.schema_changed)
+        is_stored = found.stored > newest
+        for ids in unpacked(keys) if newer or is_stored else ():
+            newest = max([newest, *(rows[each] for rows in newer for each in rows.keys() & ids)])
+            if ids and is_stored:
+                newest = max(newest, self._stored_row(name, sorted(ids)) or 0)
+        return newest
 
     # Changes
 
@@ -159,6 +172,12 @@ class BaseVersions(ABC):
         )
         self.open().tables[name] = versions
 
+    def set_rows(self, name: str, ids: set[int], index: int) -> None:
+        """Record that entry `index` wrote or locked these rows, unless the table's `all_rows` already says so."""
+        recent = self.open()
+        if ids and recent.tables.get(name, NO_VERSIONS).all_rows != index:
+            recent.rows[name] = recent.rows.get(name, {}) | dict.fromkeys(sorted(ids), index)
+
     def leave_unhashed(self, name: str, index: int) -> None:
         """Record that entry `index` changed rows of table `name` without hashing them (rule: fingerprints)."""
         self.set_table(
@@ -176,27 +195,39 @@ class BaseVersions(ABC):
     def savepoint(self) -> Recent:
         """Return a copy of the recent versions, for restore() to use if the entry is undone."""
         recent = self.open()
-        return msgspec.structs.replace(recent, tables=dict(recent.tables), buckets=dict(recent.buckets))
+        return msgspec.structs.replace(recent, tables=dict(recent.tables), rows=dict(recent.rows))
 
     def restore(self, saved: Recent) -> None:
         self._open = saved
 
-    def end_entry(self) -> None:
+    def end_entry(self, index: int) -> None:
         """Finish an entry. If the metadata row is now too large, move all recent versions to the checkpoint."""
         recent = self.open()
-        if len(recent.buckets) + 10 * len(recent.tables) > MAX_RECENT:
-            self._due.tables |= recent.tables
-            self._due.buckets |= recent.buckets
-            recent.tables, recent.buckets = {}, {}
+        if sum(map(len, recent.rows.values())) + 10 * len(recent.tables) <= MAX_RECENT:
+            return
+        for name in recent.tables.keys() | recent.rows.keys():
+            found, rows = self.table(name), recent.rows.get(name, {})
+            stored, count = max([found.stored, *rows.values()]), found.generation_rows + len(rows)
+            found = found._replace(stored=stored, generation_rows=count)
+            if count > GENERATION or not found.generation:  # a schema change resets it, and outdates all row versions
+                self._pruned[name] = floor = max(found.all_rows, found.generation)
+                found = found._replace(all_rows=floor, generation=index, generation_rows=0)
+            self._due.tables[name] = found
+            self._due.rows.setdefault(name, {}).update(rows)
+        recent.tables, recent.rows = {}, {}
 
     def close(self, index: int) -> bytes:
         """End the transaction at entry `index`. Writes any due checkpoint, and returns the versions for the row."""
         recent, due = self.open(), self._due
-        if due.tables or due.buckets:
+        if due.tables:
             self._store("raftlog_tables", [(name, *versions) for name, versions in due.tables.items()])
-            self._store("raftlog_buckets", sorted(due.buckets.items()))
+            self._store("raftlog_rows", sorted((name, *row) for name, rows in due.rows.items() for row in rows.items()))
+            prune = f"DELETE FROM {self.own}raftlog_rows WHERE name = {self.placeholder} AND changed <= "
+            for name, floor in self._pruned.items():
+                self._cursor.execute(prune + self.placeholder, (name, floor))
         self.forget()
-        recent.applied, recent.tables = index, dict(sorted(recent.tables.items()))
+        recent.applied = index
+        recent.tables, recent.rows = dict(sorted(recent.tables.items())), dict(sorted(recent.rows.items()))
         return _encode(recent)
 
     def write(self, encoded: bytes) -> None:
@@ -209,8 +240,8 @@ class BaseVersions(ABC):
         return self._cursor.execute(sql.format(self.own), parameters).fetchall()
 
     @abstractmethod
-    def _stored_bucket(self, buckets: Sequence[int]) -> Any:
-        """Return the highest version that the checkpoint has for any of these buckets."""
+    def _stored_row(self, name: str, ids: Sequence[int]) -> Any:
+        """Return the highest version that the checkpoint has for any of these rows."""
 
     @abstractmethod
     def _store(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
@@ -218,24 +249,26 @@ class BaseVersions(ABC):
 
 
 class WrittenValues:
-    """Collects the buckets of the values that an entry has written to indexed columns (table_schema.Lookup)."""
+    """Collects the IDs of the values that an entry has written to indexed columns (table_schema.Lookup)."""
 
     def __init__(self) -> None:
-        self.buckets: set[int] = set()
-        self._images: dict[str, int] = {}  # table -> images so far
+        self.ids: dict[str, set[int]] = {}  # by table
+        self._many: set[str] = set()  # tables with too many values
 
     def add(self, table_schema: TableSchema, images: Sequence[Sequence[Any]]) -> None:
         """Add old and new row images. The entry changes the result of a query for any of their values."""
-        if not table_schema.lookups:
+        name = table_schema.name
+        if not table_schema.lookups or name in self._many:
             return
-        count = self._images[table_schema.name] = self._images.get(table_schema.name, 0) + len(images)
-        if count > MAX_VERSIONED_IMAGES:
-            self.buckets |= buckets_of(table_schema.name, [MANY_VALUES])
-            return
-        for column, position, _, first_bucket in table_schema.lookups:
+        ids = self.ids.setdefault(name, set())
+        for column, position, _, first_id in table_schema.lookups:
             for image in images:
                 value = image[position]
                 if type(value) is int:
-                    self.buckets.add((first_bucket + value) % BUCKETS)
+                    ids.add(offset(first_id, value))
                 elif value is not None:  # an equality never matches NULL
-                    self.buckets |= buckets_of(table_schema.name, [(column, value)])
+                    ids |= ids_of([(column, value)])
+                if len(ids) > MAX_VERSIONED_ROWS:
+                    self._many.add(name)
+                    self.ids[name] = ids_of([MANY_VALUES])
+                    return

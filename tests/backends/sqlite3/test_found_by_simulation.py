@@ -137,8 +137,8 @@ def test_raftlogs_tables_are_made_all_or_none():
     applier = TransactionApplier(connection)
 
     def authorize(action, first, *_):
-        is_buckets = action == sqlite3.SQLITE_CREATE_TABLE and first == "raftlog_buckets"
-        return sqlite3.SQLITE_DENY if is_buckets else sqlite3.SQLITE_OK
+        is_rows = action == sqlite3.SQLITE_CREATE_TABLE and first == "raftlog_rows"
+        return sqlite3.SQLITE_DENY if is_rows else sqlite3.SQLITE_OK
 
     connection.set_authorizer(authorize)
     with pytest.raises(sqlite3.DatabaseError):

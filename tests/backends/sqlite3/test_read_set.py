@@ -16,7 +16,7 @@ from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.state_machine.sqlite.schema import Schema
 from raftlog.state_machine.transactions.table_schema import MANY_VALUES
-from raftlog.state_machine.transactions.versions import MAX_VERSIONED_IMAGES
+from raftlog.state_machine.transactions.versions import MAX_VERSIONED_ROWS
 from tests.backends.cluster import Cluster
 
 TABLES = (
@@ -100,7 +100,7 @@ def test_an_entry_of_many_rows_marks_all_values(hosts):
     one, two = hosts
     one.run("BEGIN")
     one.run(BY_NAME, "nobody")
-    rows = [(number, f"name {number}", number, 1) for number in range(100, 101 + MAX_VERSIONED_IMAGES)]
+    rows = [(number, f"name {number}", number, 1) for number in range(100, 101 + MAX_VERSIONED_ROWS // 2)]
     with two.connection.cursor() as cursor:
         cursor.executemany(INSERT, rows)
     one.run(*NEW)

@@ -132,7 +132,7 @@ def test_rows_that_were_there_before_count(replicated_sqlite):
     with replicated_sqlite():
         commands.Item.objects.create(id=1, name="from before")
         other = raw()
-        for table in ("raftlog_appliedindex", "raftlog_tables", "raftlog_buckets"):
+        for table in ("raftlog_appliedindex", "raftlog_tables", "raftlog_rows"):
             other.execute(f"DROP TABLE {table}")
         other.close()
         connection.close()

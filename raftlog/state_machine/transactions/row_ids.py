@@ -1,0 +1,54 @@
+"""Gives each key or lookup value of a table a 64-bit ID for its version, identically on every node.
+
+Two keys with the same ID would only cause a needless conflict, about once in 2**64 pairs. The functions are stateless,
+so any thread may call them. Rule: certification.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from hashlib import blake2b
+from typing import Any, Final
+
+import msgspec
+
+Key = tuple[Any, ...]
+
+_HALF: Final = 1 << 63
+
+_encode = msgspec.msgpack.Encoder().encode
+_unpack = msgspec.msgpack.Decoder(set[int]).decode
+
+
+def ids_of(keys: Iterable[Key]) -> set[int]:
+    """Keys that differ only in a final integer get adjacent IDs, so consecutive new rows touch few pages."""
+    return {offset(id_at_zero(key[:-1]), key[-1]) if key and type(key[-1]) is int else _hash(key) for key in keys}
+
+
+def id_at_zero(start: Key) -> int:
+    """For keys that consist of `start` followed by an integer, return the ID for 0."""
+    return _hash((*start, 0)) if start else 0
+
+
+def offset(first: int, number: int) -> int:
+    return (first + number + _HALF) % (2 * _HALF) - _HALF
+
+
+def _hash(key: Key) -> int:
+    return int.from_bytes(blake2b(_encode(key), digest_size=8).digest(), "big", signed=True)
+
+
+def pack(keys: Iterable[Key]) -> Key:
+    """Return one key that stands for all of these in a read set, in at most nine bytes each."""
+    return None, _encode(sorted(ids_of(keys)))
+
+
+def is_packed(key: Key) -> bool:
+    """No row has such a key: SQLite's keys contain no NULL, and PostgreSQL's are text."""
+    return len(key) == 2 and key[0] is None and type(key[1]) is bytes
+
+
+def unpacked(keys: list[Key]) -> Iterator[set[int]]:
+    """Yield the IDs of keys, some of which may be packed, in portions."""
+    yield ids_of(key for key in keys if not is_packed(key))
+    yield from (_unpack(key[1]) for key in keys if is_packed(key))

@@ -1,0 +1,51 @@
+"""A large transaction conflicts only with what it touched, and its read set stays small (rule: certification)."""
+
+from contextlib import nullcontext
+
+import pytest
+from django.db import transaction
+
+from raftlog.backends import transaction as transaction_module
+from raftlog.backends.transaction import Reads
+from raftlog.client.exceptions import TransactionConflict
+from tests.backends.test_locked_rows import Room, make_hosts
+
+__all__ = ["make_hosts"]  # the fixture
+BY_KEY = 'SELECT "room"."name" FROM "room" WHERE "room"."id" = %s'
+
+
+@pytest.mark.parametrize(("key", "limit", "conflicts"), [(1, 1e9, False), (2, 1e9, True), (1, 0, True)])
+def test_thousands_of_lookups_conflict_only_with_their_rows_up_to_a_limit(
+    make_hosts, monkeypatch, key, limit, conflicts
+):
+    monkeypatch.setattr(transaction_module, "MAX_VERSIONED_ROWS", 1_000)
+    monkeypatch.setattr(transaction_module, "MAX_PACKED_BYTES", limit)
+    first, second = make_hosts("serializable")
+    with pytest.raises(TransactionConflict) if conflicts else nullcontext(), transaction.atomic(first.name):
+        for looked_up in range(2, 4_300):
+            first.run(BY_KEY, looked_up)
+        Room.objects.using(second.name).filter(pk=key).update(floor=2)
+        first.run("INSERT INTO booking VALUES ('me', 1)")
+
+
+def test_many_changed_rows_do_not_conflict_with_other_rows_or_tables(make_hosts):
+    first, second = make_hosts("serializable")
+    keys = range(100, 5_100)
+    Room.objects.using(first.name).bulk_create([Room(pk=key, name="old") for key in keys])
+    second.catch_up()
+    with transaction.atomic(first.name):
+        for start in range(0, len(keys), 500):
+            Room.objects.using(first.name).filter(pk__in=keys[start : start + 500]).update(name="new")
+        Room.objects.using(second.name).bulk_create([Room(pk=65_536 + key, name="other") for key in keys[:200]])
+        second.run("INSERT INTO booking VALUES " + ", ".join(f"('guest {n}', 1)" for n in range(200)))
+    assert Room.objects.using(first.name).filter(name="new").count() == len(keys)
+
+
+def test_the_memory_of_a_read_set_is_bounded(monkeypatch):
+    monkeypatch.setattr(transaction_module, "MAX_PACKED_BYTES", 50_000)
+    reads = Reads()
+    for key in range(100_000):
+        reads.rows["room", (key,)] = reads.locked_rows["room", (key,)] = None
+        reads.bound_memory()
+    assert len(reads.rows) + len(reads.locked_rows) < 10_000
+    assert reads.tables == reads.locked_tables == {"room"}
