@@ -7,14 +7,15 @@ takes the lock.
 On SQLite the lock stands for the database's own, and is taken at the same moments. On PostgreSQL it only makes
 conflicts rare, so it *yields*: it ends if it keeps others waiting for long, and a transaction can continue without it.
 
-A schema change holds the lock across any number of transactions. This is called the schema lock.
+A schema change holds the lock across any number of transactions. This is called the schema lock. On
+PostgreSQL it locks only its tables instead (postgresql/locking.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from raftlog.client import effects
 from raftlog.client.exceptions import DatabaseLocked
@@ -83,18 +84,11 @@ class TransactionWriteLock:
             self._own = self._take(is_schema_lock=is_schema_lock)
         self._was_asked = True
 
-    def lock_tables(self, names: Iterable[str]) -> None:
-        """Take a lock that does not yield until the transaction ends. It covers at least these tables."""
-        if self._own is not None and self._own.claim.yields:
-            self.release()
-        self._was_asked = self._own is not None
-        self.take(is_schema_lock=True)
-
     def take_to_commit(self, holder: str) -> None:
         """Queue for the lock, because the leader has refused the transaction's entry in favour of `holder`."""
-        if (self._was_asked and not self._yields) or self.has_schema_lock:
+        if not self._yields and (self._was_asked or self.has_schema_lock):
             raise lost(holder)
-        self.release()
+        self._release_own()
         self._own, self._was_asked, self._was_late = self._take(is_schema_lock=False), True, True
 
     @property
@@ -104,12 +98,13 @@ class TransactionWriteLock:
 
     def _take(self, *, is_schema_lock: bool) -> HeldWriteLock | None:
         timeout = max(self._timeout(), SCHEMA_LOCK_TIMEOUT if is_schema_lock else 0.0)
+        return self._ask(timeout, is_schema_lock=is_schema_lock, yields=self._yields)
+
+    def _ask(self, timeout: float, **kind: Any) -> HeldWriteLock | None:
         with forks.using_node:
-            held = self._log.take_write_lock(
-                self, timeout, is_schema_lock=is_schema_lock, yields=self._yields and not is_schema_lock
-            )
+            held = self._log.take_write_lock(self, timeout, **kind)
             if held is not None:
-                forks.using_node.__enter__()  # until _release()
+                forks.using_node.__enter__()  # until release_lock()
         return held
 
     def check(self) -> None:
@@ -119,8 +114,12 @@ class TransactionWriteLock:
 
     def release(self) -> None:
         """Release the lock at the end of the transaction."""
-        held, self._own, self._was_asked, self._was_late = self._own, None, False, False
-        _release(held)
+        self._release_own()
+        self._was_asked = self._was_late = False
+
+    def _release_own(self) -> None:
+        held, self._own = self._own, None
+        release_lock(held)
 
     def lock_schema(self) -> None:
         """Take the schema lock until unlock_schema()."""
@@ -130,10 +129,10 @@ class TransactionWriteLock:
 
     def unlock_schema(self) -> None:
         held, self._schema_lock, self.has_schema_lock = self._schema_lock, None, False
-        _release(held)
+        release_lock(held)
 
 
-def _release(held: HeldWriteLock | None) -> None:
+def release_lock(held: HeldWriteLock | None) -> None:
     if held is not None:
         try:
             held.release()

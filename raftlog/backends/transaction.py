@@ -204,7 +204,7 @@ class BaseTransaction(ABC):
         if not self.in_autocommit:
             self._begin_schema_change()
             run()
-        elif self.cluster.is_settled or self.applies:
+        elif self.cluster.is_settled or self.cluster.has_schema_lock or self.applies:
             self.alone(run, sql)
         else:
             self.cluster.lock_schema()

@@ -47,13 +47,15 @@ class NodeLog:
         return apply_result
 
     def take_write_lock(
-        self, user: object, timeout: float, *, is_schema_lock: bool, yields: bool
+        self, user: object, timeout: float, *, is_schema_lock: bool, yields: bool, tables: tuple[str, ...] = ()
     ) -> HeldWriteLock | None:
-        covering = self._write_locks.schema_lock()
+        covering = self._write_locks.schema_lock(tables)
         if covering is not None and (not is_schema_lock or covering.thread is threading.current_thread()):
             return None
         try:
-            return self._write_locks.take(user, timeout, self.timeout, is_schema_lock=is_schema_lock, yields=yields)
+            return self._write_locks.take(
+                user, timeout, self.timeout, is_schema_lock=is_schema_lock, yields=yields, tables=tables
+            )
         except TransactionNotProposed as failure:
             effects.note_failure(failure)
             raise
@@ -70,13 +72,12 @@ class NodeLog:
             raise _no_keys(draw.table, reason)
         return keys
 
-    def reserve(self, reserve: Reserve) -> ApplyResult:
+    def reserve(self, reserve: Reserve, uses: list[str] | None = None) -> ApplyResult:
         try:
-            return self._propose(RESERVE, reservation(reserve))
-        except (TransactionOutcomeUnknown, WriteLockHeld) as error:
+            return self._propose(RESERVE, reservation(reserve, uses))
+        except TransactionOutcomeUnknown as error:
             # At most the reservation's outcome is unknown. The transaction itself was not proposed.
-            reason = str(error) if isinstance(error, WriteLockHeld) else f"no answer after {self.timeout:g} s"
-            raise _no_keys(reserve.table, reason) from error
+            raise _no_keys(reserve.table, f"no answer after {self.timeout:g} s") from error
 
     @forks.using_node
     def make_database(self, path: str) -> None:

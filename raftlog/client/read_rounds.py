@@ -18,7 +18,7 @@ from raftlog.client.answer import Answer
 from raftlog.client.exceptions import ReadNotConfirmed, TooStale
 from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime import clock, forks
-from raftlog.runtime.ports import Proposer
+from raftlog.runtime.ports import LONG_ENTRY, Proposer
 
 ANSWER_GRACE: Final = 1.0  # seconds that a request may exceed its timeout before another one is sent
 REASON_GRACE: Final = 0.3  # seconds that a caller waits beyond its timeout, so that the node can report what happened
@@ -193,11 +193,18 @@ def current_rounds() -> ReadRounds:
 
 @forks.using_node
 def confirm(max_age: float, timeout: float, *, is_chosen: bool) -> float:
-    """See TransactionLog.confirm_reads(). Waits for at most `timeout` seconds."""
+    """See TransactionLog.confirm_reads(). Waits for `timeout` seconds, and longer while a long entry is applied."""
     rounds = None
     try:
         rounds = current_rounds()
-        return rounds.confirm(max_age, timeout).as_of
+        while True:
+            asked_at = clock.monotonic()
+            try:
+                return rounds.confirm(max_age, timeout).as_of
+            except ReadNotConfirmed:
+                has_waited = clock.monotonic() - asked_at >= timeout / 2
+                if is_chosen or not has_waited or not rounds.proposer.is_being_applied(LONG_ENTRY, ANSWER_GRACE):
+                    raise
     except ReadNotConfirmed as error:
         if isinstance(error.__cause__, propose.NodeOffLimits):
             return clock.monotonic()  # a test module that reads at import gets the local rows

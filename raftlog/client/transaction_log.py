@@ -39,14 +39,15 @@ class TransactionLog(Protocol):
         """
 
     def take_write_lock(
-        self, user: object, timeout: float, *, is_schema_lock: bool, yields: bool
+        self, user: object, timeout: float, *, is_schema_lock: bool, yields: bool, tables: tuple[str, ...] = ()
     ) -> HeldWriteLock | None:
         """Take the cluster's write lock for as long as `user` exists, with all earlier rows applied on this host.
 
         Returns None if no lock is needed, because this process has the schema lock. Do not call this while holding the
         host's write lock, or if `holds_write_lock` is true.
 
-        Raises DatabaseLocked after waiting `timeout` seconds for other holders, or TransactionNotProposed.
+        Raises DatabaseLocked after waiting `timeout` seconds for other holders, LockDelayed, or TransactionNotProposed.
+        For `tables`, see runtime.ports.Claim.
 
         Rule: cluster's write lock.
         """
@@ -54,8 +55,11 @@ class TransactionLog(Protocol):
     def draw_keys(self, draw: Draw) -> DrawnKeys:
         """Return keys from the leader's sequence. Raises TransactionNotProposed."""
 
-    def reserve(self, reserve: Reserve) -> ApplyResult:
-        """Reserve keys through the log. The result has the first one. Raises TransactionNotProposed."""
+    def reserve(self, reserve: Reserve, uses: list[str] | None = None) -> ApplyResult:
+        """Reserve keys through the log. The result has the first one. For `uses`, see WriteSet.
+
+        Raises TransactionNotProposed, WriteLockHeld.
+        """
 
     def make_database(self, path: str) -> None:
         """Have the node create the missing database file. Raises DatabaseMissing."""
@@ -89,13 +93,13 @@ class InlineLog:
             observer(index, body, apply_result)
         return apply_result
 
-    def take_write_lock(self, user: object, timeout: float, *, is_schema_lock: bool, yields: bool) -> None:
+    def take_write_lock(self, user: object, timeout: float, **kind: object) -> None:
         """The host's write lock is the only one."""
 
     def draw_keys(self, draw: Draw) -> DrawnKeys:
         raise NotImplementedError("an inline log has no leader: this call is a bug in raftlog")
 
-    def reserve(self, reserve: Reserve) -> ApplyResult:
+    def reserve(self, reserve: Reserve, uses: list[str] | None = None) -> ApplyResult:
         raise NotImplementedError("an inline log reserves no keys: this call is a bug in raftlog")
 
     def make_database(self, path: str) -> None:

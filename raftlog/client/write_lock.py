@@ -10,17 +10,17 @@ import os
 import threading
 import weakref
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
 from raftlog.client import propose
-from raftlog.client.exceptions import DatabaseLocked, TransactionNotProposed, WriteLockLost
-from raftlog.client.session import ClientSession
+from raftlog.client.exceptions import DatabaseLocked, LockDelayed, TransactionNotProposed, WriteLockLost
+from raftlog.client.session import ANSWER_GRACE, ClientSession
 from raftlog.consensus.entries import proposal_key
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError
 from raftlog.runtime import clock, forks
-from raftlog.runtime.ports import Claim, ClaimAnswer, ClaimStatus
+from raftlog.runtime.ports import LONG_ENTRY, Claim, ClaimAnswer, ClaimStatus
 from raftlog.state_machine.metadata.sessions import this_program
 
 RENEWED_EVERY: Final = 0.5  # seconds
@@ -88,6 +88,21 @@ class HeldWriteLock:
             self.claim, self._renewed_at = replace(self.claim, granted_at=answer.index), asked_at
         return answer
 
+    def acquire(self, timeout: float, setting: str) -> None:
+        """Raises DatabaseLocked, NotProposed."""
+        answer = self.ask(timeout)
+        self.is_fresh = answer.is_fresh
+        if answer.status is ClaimStatus.HELD:
+            return
+        if answer.status is ClaimStatus.TABLE_LOCKED:
+            raise LockDelayed(answer.reason)
+        is_delayable = answer.status is ClaimStatus.UNAVAILABLE or self.claim.yields
+        if is_delayable and self._proposer.is_being_applied(LONG_ENTRY, ANSWER_GRACE):
+            raise LockDelayed(*locked("this host is applying a long transaction", self.claim.timeout, setting).args)
+        if answer.status is ClaimStatus.LOCKED:
+            raise locked(answer.reason, self.claim.timeout, setting)
+        raise NotProposed(f"there is no write lock: {answer.reason}; see `manage.py raft status`")
+
     def renew(self) -> None:
         answer = self.ask(0.0)
         if self.is_released:
@@ -150,15 +165,16 @@ class ClusterWriteLocks:
         self._stopping = threading.Event()  # wakes the renewer early
         self._asking = threading.BoundedSemaphore(MAX_ASKED)
 
-    def schema_lock(self) -> HeldWriteLock | None:
-        """Return the schema lock that a thread of this process holds, if any."""
+    def schema_lock(self, tables: tuple[str, ...] = ()) -> HeldWriteLock | None:
+        """Return the schema lock on these tables that a thread of this process holds, if any."""
         with self._lock:
-            return next((each for each in self._held if each.claim.is_schema_lock and not each.is_released), None)
+            held = [each for each in self._held if each.claim.is_schema_lock and not each.is_released]
+        return next((each for each in held if each.claim.tables == tables), None)
 
-    def take(self, user: object, timeout: float, patience: float, **kind: bool) -> HeldWriteLock:
+    def take(self, user: object, timeout: float, patience: float, **kind: Any) -> HeldWriteLock:
         """See TransactionLog.take_write_lock()."""
         gives_up_at = clock.monotonic() + timeout
-        setting = "RAFTLOG['PROPOSAL_TIMEOUT']" if kind["yields"] else SQLITE_TIMEOUT
+        setting = "RAFTLOG['PROPOSAL_TIMEOUT']" if kind["yields"] or kind.get("tables") else SQLITE_TIMEOUT
         if not self._asking.acquire(timeout=timeout):
             raise locked(f"{MAX_ASKED} threads of this process are waiting for the write lock", timeout, setting)
         try:
@@ -166,15 +182,10 @@ class ClusterWriteLocks:
             sequence = session.reserve()
             claim = Claim(proposal_key(session.session_id, sequence), self._program, timeout, patience, **kind)
             held = HeldWriteLock(session, sequence, claim)
-            if claim.is_schema_lock:  # it lasts for many proposals, and must not keep them unacknowledged
+            if claim.is_schema_lock or claim.is_table_lock:  # it must not keep other proposals unacknowledged
                 session.forget(sequence)
             try:
-                answer = held.ask(max(gives_up_at - clock.monotonic(), 0.0))
-                held.is_fresh = answer.is_fresh
-                if answer.status is ClaimStatus.LOCKED:
-                    raise locked(answer.reason, timeout, setting)
-                if answer.status is not ClaimStatus.HELD:
-                    raise NotProposed(f"there is no write lock: {answer.reason}; see `manage.py raft status`")
+                held.acquire(max(gives_up_at - clock.monotonic(), 0.0), setting)
             except BaseException:
                 held.release()
                 raise

@@ -52,6 +52,7 @@ from raftlog.snapshots.unreplicated import refuse_unreplicated
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.commands.registry import autodiscover, registry
 from raftlog.state_machine.metadata.position import check_position
+from raftlog.state_machine.transactions.write_set import tables_used
 from raftlog.storage import Storage, open_storage
 from raftlog.storage.data_directory import METADATA, MemberCommands, load_members, save_members
 from raftlog.storage.interest import Interest
@@ -324,6 +325,7 @@ class Node:
         machine.on_unknown_entry = service.stop_serving
         service.is_applying = lambda: machine.healthy and not machine.waits_for()
         service.state.proposals.keeps_committed = True
+        service.state.proposals.write_locks.tables_of = tables_used
         self._count_sessions = lambda: machine.session_count
         remembered = load_members(storage.filesystem, storage.directory)
         state = service.state

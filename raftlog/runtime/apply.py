@@ -83,6 +83,7 @@ class StateMachineThread:
         if self._maintenance.has_snapshot:
             self._install()
         with state.monitor:
+            state.apply_pace.began_at = inf  # the last round may have failed
             first_index = state.raft.last_applied + 1
             last_index = min(state.raft.commit_index, state.raft.log.stable_index)
             if state.stopping or self._maintenance.has_snapshot:
@@ -101,6 +102,7 @@ class StateMachineThread:
             # Limit the duration of a batch, because the callers of its first entries wait for all of it.
             last_index = min(last_index, first_index + self._machine.max_entries - 1)
             batch = state.raft.log.slice(first_index, last_index, MAX_APPLY_BYTES)
+            state.apply_pace.began_at = state.monitor.monotonic()
         if batch is None:
             set_status("reading entries from disk")
             try:

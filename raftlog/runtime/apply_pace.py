@@ -9,6 +9,8 @@ from math import inf
 from typing import Final
 
 WITHOUT_CALLERS: Final = 0.010  # seconds between two batches that no caller waits for
+LONG: Final = 1.0  # seconds after which a batch counts as long
+AFTER_LONG: Final = 10.0  # seconds that a node may need for the entries that have queued up behind a long batch
 
 NOW: Final = -inf
 
@@ -19,6 +21,17 @@ class ApplyPace:
     def __init__(self) -> None:
         self.max_entries = 0  # the maximum batch size, or 0 if batching saves nothing
         self.ended_at = -inf  # of the last batch
+        self.began_at = inf  # of the batch that is being applied, if any
+        self._long_ended_at = -inf
+
+    def ended(self, now: float) -> None:
+        if now - self.began_at >= LONG:
+            self._long_ended_at = now
+        self.began_at, self.ended_at = inf, now
+
+    def is_delayed(self, now: float) -> bool:
+        """Whether a long batch explains why this node is behind."""
+        return now - self.began_at >= LONG or now - self._long_ended_at < AFTER_LONG
 
     def due_at(self, count: int, *, is_awaited: bool) -> float:
         """When to apply the `count` entries that are committed."""

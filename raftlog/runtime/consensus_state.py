@@ -369,7 +369,8 @@ class ConsensusState(LogWriter):
     def applied(self, index: int, outcomes: list[ports.Outcome]) -> None:
         """Notify the callers of the entries up to `index`, which have been applied. Monitor: takes it."""
         with self.monitor:
-            now = self.apply_pace.ended_at = self.monitor.monotonic()
+            now = self.monitor.monotonic()
+            self.apply_pace.ended(now)
             self.raft.applied_to(index)
             self.measures.apply.passed(index, now)
             deferred = self.proposals.resolve(outcomes, now, self.measures.total) + self.reads.applied()

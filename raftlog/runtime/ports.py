@@ -59,6 +59,16 @@ class Claim(msgspec.Struct, array_like=True, frozen=True):
     yields: bool = False
     # The index at which the lock was granted, or 0 until then.
     granted_at: int = 0
+    # PostgreSQL: the tables to lock instead of the whole database. A claim that yields only waits until they are free.
+    tables: tuple[str, ...] = ()
+
+    @property
+    def is_table_lock(self) -> bool:
+        """Whether it locks only `tables`, in which case only a release ends it (rule: table locks)."""
+        return bool(self.tables) and not self.yields
+
+
+SCHEMA_CHANGES: Final = ""  # in place of a table: the name that a schema change locks to exclude all others
 
 
 class ClaimStatus(enum.IntEnum):
@@ -67,6 +77,7 @@ class ClaimStatus(enum.IntEnum):
     LOST = 2  # it has lapsed, and others have used it or written since
     UNAVAILABLE = 3  # there is no leader, or this host is behind or has diverged
     STOPPING = 4  # ask again when the node has restarted
+    TABLE_LOCKED = 5  # another transaction has locked one of its tables: ask again later
 
 
 class ClaimAnswer(msgspec.Struct, array_like=True, frozen=True):
@@ -95,6 +106,8 @@ class WriteLockHolder(Message, frozen=True, tag="lh"):
     description: str
     sent_at: float
     is_fresh: bool  # see ClaimAnswer
+    # The same for the report's claims that table locks decide: key -> (index, "") or (0, description of the holder).
+    by_tables: dict[bytes, tuple[int, str]] = {}
 
 
 # The leader's sequences (sequences.py)
@@ -269,6 +282,9 @@ class Sender(Protocol):
 ChannelFactory = Callable[[str], PeerChannel]
 
 
+LONG_ENTRY: Final = b""  # in place of a key: see Proposer.is_being_applied()
+
+
 class Proposer(Protocol):
     """A caller's access to the log: either the node in this process or a client of the host's node.
 
@@ -288,6 +304,8 @@ class Proposer(Protocol):
 
         If so, the proposal stays open beyond its timeout, and the caller may ask again within a second. Also returns
         False if the node does not respond within `timeout` seconds.
+
+        For LONG_ENTRY, return whether the node is applying an entry that takes long, or has just finished one.
         """
 
     def read(self, timeout: float, done: Callable[[int, str], None]) -> None:

@@ -20,7 +20,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.consensus.entries import KEY, SCHEMA, TRANSACTION
+from raftlog.consensus.entries import KEY, RESERVE, SCHEMA, TRANSACTION
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
 from raftlog.exceptions import (
@@ -195,11 +195,11 @@ class Proposals:
         """
         responses: list[ForwardResponse] = []
         answered: DeferredCalls = []
-        for payloads, peer, request_id, _ in self.write_locks.expire(now):
-            keys = [payload[KEY] for payload in payloads]
-            holder = self.write_locks.holder.describe(now) if self.write_locks.holder else ""
-            if peer:
-                responses.append(self._forward_response(peer, request_id, 0, "locked", keys, holder))
+        for refused in self.write_locks.expire(now):
+            keys = [payload[KEY] for payload in refused.payloads]
+            holder = (self.write_locks.holder_against(refused) or self.write_locks.holders[0]).describe(now)
+            if refused.peer:
+                responses.append(self._forward_response(refused.peer, refused.request_id, 0, "locked", keys, holder))
             else:
                 answered += self._locked_out(self._unplace(keys), holder, now)
         while (held_back := self.write_locks.take_released()) is not None:
@@ -212,12 +212,12 @@ class Proposals:
         return responses, answered
 
     def _locked_out(self, keys: list[bytes], holder: str, now: float) -> DeferredCalls:
-        """Fail transactions, whose callers then queue for the write lock. Retry other entries if there is time."""
+        """Fail write sets, whose callers then queue for the write lock. Retry commands if there is time."""
         ended = {
             key
             for key in keys
             if not (waiter := self.waiters[key]).placements
-            and (waiter.payload[0] in (TRANSACTION, SCHEMA) or waiter.deadline < now + 2 * HOLD_LIMIT)
+            and (waiter.payload[0] in (TRANSACTION, SCHEMA, RESERVE) or waiter.deadline < now + 2 * HOLD_LIMIT)
         }
         self._park([key for key in keys if key not in ended], now)
         return self._end([key for key in keys if key in ended], WriteLockHeld, f"{holder}; try again when it has ended")

@@ -363,8 +363,13 @@ class RaftServer:
 
     def is_being_applied(self, key: bytes, timeout: float = 0.0) -> bool:
         """See ports.Proposer. Monitor: takes it."""
-        with self.state.monitor:
-            is_committed = self.state.proposals.is_committed(key)
+        state = self.state
+        with state.monitor:
+            if key == ports.LONG_ENTRY:
+                serves = state.raft.leader_id != "" and not state.not_serving
+                is_committed = serves and state.apply_pace.is_delayed(state.monitor.monotonic())
+            else:
+                is_committed = state.proposals.is_committed(key)
         return is_committed and self.is_applying()
 
     def read(self, timeout: float, done: ReadDone) -> None:

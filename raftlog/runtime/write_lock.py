@@ -57,6 +57,7 @@ class _Claimed:
     confirmed_at: float = -inf
     # The description of another holder, if the leader has named one.
     blocker: str = ""
+    is_table_locked: bool = False  # whether that is the holder of a table lock
     is_lost: bool = False
     is_fresh: bool = False  # see ClaimAnswer
 
@@ -122,7 +123,7 @@ class WriteLocks:
         self._to_answer.clear()
         self.report_at = -inf
         for claimed in self.claims.values():
-            claimed.index, claimed.blocker = 0, ""
+            claimed.index, claimed.blocker, claimed.is_table_locked = 0, "", False
             if not claimed.claim.granted_at:  # or an election would use up the time that it waits for other holders
                 claimed.locked_at = now + claimed.claim.timeout
 
@@ -157,7 +158,8 @@ class WriteLocks:
     def grant(self, now: float) -> list[WriteLockHolder]:
         """On the leader: grant the lock if it is free, and return the answers that other nodes are owed."""
         raft = self._raft
-        if (granted := self._queue.grant(raft.log.last_index, now)) is not None:
+        last_index = raft.log.last_index
+        for granted in filter(None, [*self._queue.grant_tables(last_index, now), self._queue.grant(last_index, now)]):
             self._to_answer.add(granted.node_id)
             raft.expect_commit(granted.node_id, granted.index)  # the holder begins once its host has applied that
         key, index, description = b"", 0, ""
@@ -173,6 +175,7 @@ class WriteLocks:
                 description,
                 report.sent_at,
                 self._leads(report, now),
+                self._by_tables(report, now),
             )
             for node_id, report in self._reports.items()
             if node_id in self._to_answer
@@ -183,6 +186,15 @@ class WriteLocks:
                 self.receive_holder(answer, now)
         return [answer for answer in answers if answer.recipient != raft.node_id]
 
+    def _by_tables(self, report: ClaimsReport, now: float) -> dict[bytes, tuple[int, str]]:
+        queue, decided = self._queue, {}
+        for claim in report.claims if queue.table_holders else ():
+            if (holder := queue.table_holders.get(claim.key)) is not None:
+                decided[claim.key] = holder.index, ""
+            elif (queue.holder is None or queue.holder.claim.key != claim.key) and (holder := queue.blocker_of(claim)):
+                decided[claim.key] = 0, holder.describe(now)
+        return decided
+
     def _leads(self, report: ClaimsReport, now: float) -> bool:
         """Whether no other leader can have committed anything before the report was sent."""
         return has_lease(self._raft, now) or proves_leadership(self._raft, report, report.incarnation)
@@ -191,17 +203,20 @@ class WriteLocks:
         if holder.term != self._raft.current_term:
             return
         for key, claimed in self.claims.items():
+            index, locker = (holder.index, "") if key == holder.key else holder.by_tables.get(key, (0, ""))
             # A delayed report can make the leader grant a lapsed lock again, after writes that its holder has not seen.
-            if key == holder.key and claimed.claim.granted_at in (0, holder.index):
+            if index and claimed.claim.granted_at in (0, index):
                 if not claimed.index and not claimed.claim.granted_at:
                     claimed.deadline = max(claimed.locked_at, now + claimed.patience)
-                claimed.index, claimed.blocker, claimed.is_fresh = holder.index, "", holder.is_fresh
+                claimed.index, claimed.blocker, claimed.is_fresh = index, "", holder.is_fresh
                 claimed.confirmed_at = max(claimed.confirmed_at, holder.sent_at)
             elif holder.sent_at < claimed.since:
                 continue
             elif claimed.claim.granted_at:
-                claimed.is_lost, claimed.blocker = True, holder.description if key != holder.key else ""
-            elif holder.key:
+                claimed.is_lost, claimed.blocker = True, locker or ("" if index else holder.description)
+            elif locker:
+                claimed.index, claimed.blocker, claimed.is_table_locked = 0, locker, True
+            elif holder.key and not claimed.claim.is_table_lock:
                 claimed.index, claimed.blocker, claimed.deadline = 0, holder.description, now + claimed.patience
 
     # Completion
@@ -228,9 +243,14 @@ class WriteLocks:
         raft, granted_at = self._raft, claimed.claim.granted_at
         if claimed.is_lost:
             return ClaimAnswer(ClaimStatus.LOST, reason=claimed.blocker)
-        is_visible = 0 < claimed.index <= raft.commit_index and changes_no_rows(
-            raft.log, raft.last_applied, claimed.index
-        )
+        if claimed.is_table_locked:
+            return ClaimAnswer(ClaimStatus.TABLE_LOCKED, reason=claimed.blocker)
+        if claimed.claim.is_table_lock:  # an entry that only reserves keys uses its table too
+            is_visible = 0 < claimed.index <= raft.last_applied
+        else:
+            is_visible = 0 < claimed.index <= raft.commit_index and changes_no_rows(
+                raft.log, raft.last_applied, claimed.index
+            )
         if (granted_at or is_visible) and now < claimed.confirmed_at + CONFIRMED_FOR:
             return ClaimAnswer(ClaimStatus.HELD, granted_at or claimed.index, is_fresh=claimed.is_fresh)
         if claimed.blocker and claimed.locked_at <= now:

@@ -30,7 +30,18 @@ from raftlog.consensus.entries import KEY
 from raftlog.exceptions import FrameRefused, NodeUnavailable, Overloaded, PayloadTooLarge, TransportError
 from raftlog.runtime import clock, forks
 from raftlog.runtime.backoff import Backoff
-from raftlog.runtime.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Claim, ClaimAnswer, Done, Draw, DrawnKeys, Outcome
+from raftlog.runtime.ports import (
+    LONG_ENTRY,
+    NOT_PROPOSED,
+    REFUSED,
+    UNKNOWN,
+    Claim,
+    ClaimAnswer,
+    Done,
+    Draw,
+    DrawnKeys,
+    Outcome,
+)
 from raftlog.transport.client_calls import LOST, PendingRequest, Proposal, call, end, may_be_restarting, unreachable
 from raftlog.transport.client_messages import (
     CLIENT_CODEC,
@@ -158,9 +169,10 @@ class NodeClient:
         """See ports.Proposer."""
         with self._lock:
             proposal = next((each for each in self._proposals.values() if key in each.payloads), None)
-            if proposal is None or self._connection is None:
+            if (proposal is None and key != LONG_ENTRY) or self._connection is None:
                 return False
-            proposal.deadline = max(proposal.deadline, clock.monotonic() + timeout + GRACE)
+            if proposal is not None:
+                proposal.deadline = max(proposal.deadline, clock.monotonic() + timeout + GRACE)
         try:
             return bool(self.request("is_being_applied", {"key": key}, timeout))
         except (NodeUnavailable, RequestFailed):

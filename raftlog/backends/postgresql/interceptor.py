@@ -129,9 +129,19 @@ class StatementInterceptor(Transaction):
         if info.kind is Kind.SEVERAL:
             self._run_several(call)
         elif not self.applies and (info.kind is Kind.CODE or self._runs_own_code(info)):
-            self._run_code(call)
+            self._with_tables(call, self._run_code)
         else:
-            self._run(call)
+            self._with_tables(call, self._run, is_repeatable=info.kind in (Kind.READ, Kind.WRITE))
+
+    def _with_tables(self, call: Call, run: Callable[[Call], None], *, is_repeatable: bool = False) -> None:
+        """Run a statement. A migration first locks the tables that it uses."""
+        if self.migration is None or (call.info.word in ("SET", "RESET") and "constraints" not in call.info.words):
+            run(call)
+        elif isinstance(call.cursor, psycopg.ServerCursor):  # it cannot be declared twice
+            self.migration.lock_named(call.info)
+            run(call)
+        else:
+            self.migration.run(call.sql, call.info, partial(run, call), is_repeatable=is_repeatable)
 
     def _run_several(self, call: Call) -> None:
         """Run a multi-statement string one statement at a time, leaving all results on the cursor as psycopg does."""
@@ -190,18 +200,22 @@ class StatementInterceptor(Transaction):
             self.context.set("SELECT set_config(%s, %s, false)", setting, lasts=True)
 
     def _before_write(self, info: StatementInfo) -> None:
+        if self.migration is not None or (self.cluster.changes_schema and self.state is not State.OPEN):
+            return  # it locks its tables instead
         was_settled, is_first = self.cluster.is_settled, not self.capture.has_changes
-        if not was_settled and self._draws_keys(info):
+        if has_looked := is_first and not was_settled and self.look():
+            self.cluster.needs = self.schema.named(info.words)
+        if not was_settled and self._draws_keys(info, has_looked=has_looked):
             self.cluster.take()  # no other host reserves keys meanwhile, and this one's sequences are up to date
         elif is_first:
             can_conflict = info.has_targets or bool(self.read_set) or info.inserts_into is None
             self.cluster.before_write(attempt=self._attempt, can_conflict=can_conflict)
-        if is_first and not was_settled and self.cluster.held and self.state is State.OPEN:
+        if not was_settled and self.cluster.held:
             self.renew_snapshot()
 
-    def _draws_keys(self, info: StatementInfo) -> bool:
+    def _draws_keys(self, info: StatementInfo, *, has_looked: bool) -> bool:
         """Return whether a statement may take keys from a sequence, which another host could hand out too."""
-        if info.kind is Kind.CODE or not self.look() or self._runs_own_code(info):
+        if info.kind is Kind.CODE or not (has_looked or self.look()) or self._runs_own_code(info):
             return True
         if info.inserts_into is None:
             return info.kind is Kind.WRITE and (info.word in ("COPY", "MERGE") or "insert" in info.words)
@@ -267,6 +281,8 @@ class StatementInterceptor(Transaction):
                     self._before_write(info)
                 self.ensure_open(writes=info.kind is Kind.WRITE)
                 self.read_set.add(info, None)
+                if self.migration is not None:
+                    self.migration.lock_named(info)
             else:
                 self.wait_until_fresh()
             try:
@@ -298,6 +314,9 @@ class StatementInterceptor(Transaction):
         """Run a statement that every other host will also run."""
         self.raise_if_dead()
         self.ensure_open()
+        self._with_tables(call, self._run_replayed)
+
+    def _run_replayed(self, call: Call) -> None:
         text = replayable(self._merged(call.sql, call.parameters))
         self.capture.before_statement()
         settings = read_settings(self._cursor, self._setting_names)

@@ -10,12 +10,14 @@ Only the connection's thread uses this.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
 from raftlog.backends.postgresql.transaction import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import conflict
-from raftlog.state_machine.transactions.certify import ApplyStatus
+from raftlog.exceptions import WriteLockHeld
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.write_set import Reserve, SequenceSet
 
 # The last key that the sequence gave to any transaction on this host, and whether this transaction has altered,
@@ -36,18 +38,34 @@ def take_keys(transaction: Transaction, table: str, count: int) -> list[int] | N
             return None
         if transaction.applies:
             return transaction.next_keys(table, count)
+        if transaction.migration is not None:
+            transaction.migration.lock([table])
         is_open = transaction.state is State.OPEN
         parameters = (table_schema.sequence, is_open, table_schema.sql_name)
         [(last_drawn, is_locked)] = transaction.applier.cursor.execute(_STATE, parameters).fetchall()
-        # The node cannot see such a table as the transaction does. During a schema change, nobody else takes keys.
-        if is_locked or transaction.capture.has_set_keys or (is_open and transaction.cluster.has_schema_lock):
+        # The node cannot see such a table as the transaction does. Nobody else takes keys of a locked table.
+        if is_locked or transaction.capture.has_set_keys or transaction.migration is not None:
             return _from_the_counter(transaction, table, count, last_drawn)
-        apply_result = transaction.log.reserve(Reserve(table, count, last_drawn))
+        apply_result = _reserve(transaction, Reserve(table, count, last_drawn))
     if apply_result.kind is ApplyStatus.CONFLICT:  # the table no longer exists
         return None
     if apply_result.kind is not ApplyStatus.APPLIED:
         raise conflict(apply_result)
     return list(range(apply_result.first_key, apply_result.first_key + count))
+
+
+def _reserve(transaction: Transaction, reserve: Reserve) -> ApplyResult:
+    """Reserve keys through the log. If a lock holds the reservation back, wait for that lock."""
+    uses = sorted({reserve.table} - transaction.cluster.tables)
+    with suppress(WriteLockHeld):
+        return transaction.log.reserve(reserve, uses)
+    while True:
+        transaction.cluster.give_way()
+        with transaction.cluster.turn([reserve.table]), suppress(WriteLockHeld):
+            apply_result = transaction.log.reserve(reserve, uses)
+            break
+    transaction.renew_snapshot()  # the holder may have changed the table's schema
+    return apply_result
 
 
 def _from_the_counter(transaction: Transaction, table: str, count: int, last_drawn: int) -> list[int]:

@@ -56,6 +56,7 @@ _NO_CODE: Final = frozenset(
         "WHERE",
     )
 )
+_OF_ONE_TABLE: Final = ("TABLE", "INDEX", "VIEW", "MATERIALIZED", "TRIGGER", "RULE", "POLICY")
 _LOCKS: Final = ("UPDATE", "SHARE", "KEY", "NO")
 # With one of these words, a SELECT may not evaluate every call in its select list.
 _MAY_SKIP: Final = ("FROM", "WHERE", "HAVING", "LIMIT", "OFFSET", "FETCH", "CASE", "AND", "OR")
@@ -136,6 +137,8 @@ class StatementInfo:
     sets: tuple[str, ...] = ()
     # TRUNCATE … RESTART IDENTITY, which resets the tables' auto-increment counters.
     restarts: bool = False
+    # A schema statement about something other than a table, such as a type, which may affect tables without a lock.
+    may_change_any_table: bool = False
     # All words and names outside of strings, as PostgreSQL writes names. Those of its tables are among them.
     words: frozenset[str] = frozenset()
     # Names before a parenthesis, which may be functions, excluding the most common ones.
@@ -179,6 +182,7 @@ def describe(sql: str) -> StatementInfo:
         lasting_names=_lasting_names(words) if words.has(("SET_CONFIG",)) else (),
         sets=tuple(_sequences_set(words)),
         restarts=word == "TRUNCATE" and words.has(("RESTART",), ("IDENTITY",)),
+        may_change_any_table=word == "DO" or (word in ("ALTER", "DROP") and words[1] not in _OF_ONE_TABLE),
         words=frozenset(names.values()),
         calls=frozenset(
             names[position] for position in names if words[position + 1] == "(" and words[position] not in _NO_CODE

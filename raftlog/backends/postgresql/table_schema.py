@@ -352,6 +352,10 @@ class Schema:
             self._catalog.names[sql] = frozenset(name for (name,) in self._rows(sql))
         return self._catalog.names[sql]
 
+    def named(self, words: frozenset[str]) -> list[str]:
+        """Return the tables that a statement with these words may name."""
+        return sorted(words & self._names(_NAMES.replace("n.nspname, c.relname", "c.relname", 1)))
+
     def views(self) -> frozenset[str]:
         return frozenset(name for (name,) in self._rows("SELECT relname FROM pg_class WHERE relkind IN ('v', 'm')"))
 

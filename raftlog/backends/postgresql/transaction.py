@@ -1,7 +1,8 @@
 """The life cycle of a transaction on PostgreSQL, from BEGIN to the log (rules: reads before writes, certification).
 
 Transactions run concurrently, at PostgreSQL's REPEATABLE READ level. The first statement reads the index of the last
-applied entry, in the same snapshot as all later statements. An application's connection never commits a row itself.
+applied entry, in the same snapshot as all later statements. Only a migration does not (migrating.py). An application's
+connection never commits a row itself.
 
 As usual in Django, only one thread uses the connection at a time.
 """
@@ -10,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, Final
 
 import psycopg
@@ -22,21 +24,30 @@ from raftlog.backends.postgresql.altering import Altering
 from raftlog.backends.postgresql.apply import TransactionApplier
 from raftlog.backends.postgresql.capture import ROWS, START, Capture
 from raftlog.backends.postgresql.context import Context
+from raftlog.backends.postgresql.locking import TableLocks, tables_to_apply
+from raftlog.backends.postgresql.migrating import Migration
 from raftlog.backends.postgresql.read_set import ADVISORY, LOCKS, Lock, ReadSet
 from raftlog.backends.postgresql.setup import ADVISORY_KEY
-from raftlog.backends.postgresql.statements import ADVISORY_REFUSAL
+from raftlog.backends.postgresql.statements import ADVISORY_REFUSAL, describe
 from raftlog.backends.postgresql.unblocker import Unblocker
-from raftlog.backends.transaction import BaseTransaction, State
+from raftlog.backends.transaction import BaseTransaction, Reads, State
 from raftlog.client import effects
 from raftlog.client.exceptions import NotReplicable, TransactionConflict, UniqueConflict
 from raftlog.client.transaction_log import TransactionLog
+from raftlog.runtime.ports import SCHEMA_CHANGES
 from raftlog.state_machine.transactions.certify import ApplyResult, Refused, check_unchanged_since
 from raftlog.state_machine.transactions.versions import decode_recent
 from raftlog.state_machine.transactions.write_set import StepBuilder, WriteSet
 
-_BEGIN: Final = f"BEGIN ISOLATION LEVEL REPEATABLE READ READ WRITE; SELECT {START}, versions, tableoid FROM "
+_BEGIN: Final = f"BEGIN ISOLATION LEVEL {{}} READ WRITE; SELECT {START}, versions, tableoid FROM "
 ATTEMPTS: Final = 10  # to read the row of raftlog_appliedindex
 _BEGIN_APPLYING: Final = f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SELECT {START}"
+_CHECK_DEFERRED: Final = "SET CONSTRAINTS ALL IMMEDIATE"
+# The session's limits in milliseconds, and whether another process is waiting for this one.
+_WHILE_WAITING: Final = """
+SELECT min(setting::int) FILTER (WHERE setting <> '0'),
+    EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid)))
+FROM pg_settings WHERE name IN ('lock_timeout', 'statement_timeout')"""
 _RETRY: Final = "nothing was changed. Retry the transaction"
 
 
@@ -54,6 +65,7 @@ class Transaction(BaseTransaction):
 
     altering: Altering
     applier: TransactionApplier
+    cluster: TableLocks
     lock_yields = True
 
     def __init__(
@@ -67,6 +79,8 @@ class Transaction(BaseTransaction):
         database: str,
     ) -> None:
         super().__init__(log, max_bytes=max_bytes, snapshot_isolation=snapshot_isolation)
+        self.cluster = TableLocks(log, self._while_waiting)
+        self.migration: Migration | None = None  # while the open transaction may change the schema
         self.connection = connection
         self._cursor: psycopg.Cursor[Any] = psycopg.Cursor(connection, row_factory=tuple_row)
         # The number of open internal() blocks. While any is open, statements bypass the interceptor.
@@ -111,25 +125,31 @@ class Transaction(BaseTransaction):
         if self.state is not State.OPEN:
             self.begin(writes=writes)
 
-    def begin(self, *, writes: bool = False) -> None:
+    def begin(self, *, writes: bool = False, read: Iterable[str] = ()) -> None:
+        """`read` has the tables that the transaction has read before a restart."""
         if self.applies:
             if self.unblocker is not None:
                 self.unblocker.begun()
             self.execute_internally(_BEGIN_APPLYING)
         else:
-            if self.manual or self.state is State.BEGUN:
+            migrates = self.cluster.changes_schema
+            if (self.manual or self.state is State.BEGUN) and not migrates:
                 self.cluster.at_begin()
             self.freshness.begin_work()
             self.wait_until_fresh(writes=writes)
-            self.base = self._see(*self._begin_in_snapshot())
+            self.base = self._see(*self._begin_at("READ COMMITTED" if migrates else "REPEATABLE READ"))
+            if migrates:
+                self.schema.forget()  # without a snapshot, what it loads may not belong in the shared cache
+                with self.internal():
+                    self.migration = Migration(self.applier, self.cluster, self.base, has_snapshot=False, read=read)
         self.applier.begun()
         self.state = State.OPEN
 
-    def _begin_in_snapshot(self) -> Any:
+    def _begin_at(self, isolation: str) -> Any:
         """Send BEGIN, and return the versions in raftlog_appliedindex and the OID of that table."""
         for _ in range(ATTEMPTS):
             try:
-                rows = self.execute_internally(f"{_BEGIN}{self._own}raftlog_appliedindex")
+                rows = self.execute_internally(f"{_BEGIN.format(isolation)}{self._own}raftlog_appliedindex")
             except (errors.UndefinedTable, errors.InvalidSchemaName):
                 rows = [(None, None)]
             if rows and rows[0][-2] is not None:
@@ -215,6 +235,7 @@ class Transaction(BaseTransaction):
 
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         if not self.log.holds_write_lock:
+            self.cluster.needs = write_set.uses or ()
             return self.log.commit(write_set, body, self.applier, self.cluster.held)
         # A connection that applies its own entries must be the only one that does so.
         self.execute_internally(f"SELECT pg_advisory_lock({ADVISORY_KEY})")
@@ -226,7 +247,9 @@ class Transaction(BaseTransaction):
     def _gather(self) -> WriteSet | None:
         if not self.capture.has_changes:
             return None
-        cursor = self._cursor.execute(f"{LOCKS}; SET CONSTRAINTS ALL IMMEDIATE; {ROWS}".encode())
+        if self.migration is not None:  # its entry does not check foreign keys, so their tables must be locked too
+            self.migration.run(_CHECK_DEFERRED, describe(""), partial(self.execute_internally, _CHECK_DEFERRED))
+        cursor = self._cursor.execute(f"{LOCKS}; {_CHECK_DEFERRED}; {ROWS}".encode())
         locks = [Lock(*row) for row in cursor.fetchall()]
         if any(lock.kind == ADVISORY for lock in locks):
             raise NotReplicable(f"a function or trigger took {ADVISORY_REFUSAL}")
@@ -238,6 +261,14 @@ class Transaction(BaseTransaction):
         if not builder.changes_anything:
             return None
         return self.write_set(builder, self.read_set.settle(locks, targets_only=self.snapshot_isolation))
+
+    def write_set(self, builder: StepBuilder, reads: Reads, flags: int = 0) -> WriteSet:
+        write_set = super().write_set(builder, reads, flags)
+        if self.migration is not None:
+            write_set.uses, write_set.bases = [], self.migration.bases
+        else:
+            write_set.uses = sorted(tables_to_apply(write_set, self.schema) - self.cluster.tables)
+        return write_set
 
     def _roll_back_locally(self) -> None:
         # A failed begin() leaves a failed transaction in PostgreSQL even though the state is not OPEN.
@@ -258,7 +289,7 @@ class Transaction(BaseTransaction):
         if self.unblocker is not None:
             self.unblocker.ended()
         self.state = State.IDLE
-        self._death = None
+        self._death = self.migration = None
         self._has_collided = False
         self.context = Context()
         self.named_cursors = 0
@@ -279,27 +310,60 @@ class Transaction(BaseTransaction):
             # After a fork without hooks, Python 3.13 mistakes a thread that was never joined for one of the child's.
             self.unblocker.join(1.0)
 
+    # The cluster's locks
+
     def lock_tables(self, names: Iterable[str]) -> None:
         """Keep others from writing to these tables until the transaction ends, and see all their earlier writes."""
         if self.applies:
             return
-        self.cluster.lock_tables(names)
-        if self.state is State.OPEN and not self.capture.has_changes:
-            self.renew_snapshot()
+        with self.internal():
+            if self.migration is not None:
+                self.migration.lock(names)
+                return
+            # The transaction gives up the write lock, which has protected its earlier writes.
+            locks = map(Lock._make, self.execute_internally(LOCKS) if self.capture.has_changes else ())
+            written = [self.schema.name(lock.schema, lock.table) for lock in locks if lock.mode == "RowExclusiveLock"]
+            self.cluster.lock_tables([*names, *written])
+        self.renew_snapshot()
+
+    def _begin_schema_change(self) -> None:
+        if self.applies or self.log.holds_write_lock or self.migration is not None:
+            return
+        self.raise_if_dead()
+        self.cluster.lock_tables([SCHEMA_CHANGES])
+        self.renew_snapshot()
+        if self.state is State.OPEN and self.migration is None:
+            self.migration = Migration(self.applier, self.cluster, self.base, has_snapshot=True)
+
+    def _while_waiting(self, reason: str, seconds: float) -> None:
+        """Stop waiting for a table at the session's own time limit, or if its holder may be waiting for this one."""
+        ((limit, blocks_others),) = self.execute_internally(_WHILE_WAITING)
+        if limit is not None and seconds * 1000 >= limit:
+            raise errors.LockNotAvailable(f"canceling statement due to lock timeout: {reason}")
+        # A transaction that has locked tables has more to lose, and a migration loses only if it blocks somebody.
+        if not self.cluster.tables:
+            is_deadlock = blocks_others
+        else:
+            is_deadlock = seconds >= self.log.timeout and (blocks_others or self.migration is None)
+        if is_deadlock:
+            self.die(TransactionConflict(f"it may have deadlocked with another transaction ({reason}); {_RETRY}"))
+            self.raise_if_dead()
 
     def renew_snapshot(self) -> None:
-        """Restart on the latest state, after taking the cluster's write lock and before writing anything.
+        """Restart on the latest state, after taking one of the cluster's locks, unless anything was written.
 
         Raises TransactionConflict if anything that the transaction has read has changed. Rule: reads before writes.
         """
+        if self.state is not State.OPEN or self.capture.has_changes or self.migration is not None:
+            return
         ((newest,),) = self.execute_internally("SELECT last_value FROM raftlog.newest")
-        if newest <= self.base or self.named_cursors or self.context.is_opaque:
+        if (newest <= self.base and not self.cluster.changes_schema) or self.named_cursors or self.context.is_opaque:
             return
         base = self.base
         locks = [lock for lock in map(Lock._make, self.execute_internally(LOCKS)) if lock.kind != ADVISORY]
         reads = self.read_set.settle(locks, targets_only=False)
         self.execute_internally("ROLLBACK")
-        self.begin()
+        self.begin(read={*reads.tables, *(name for name, _ in reads.rows)})
         self._send_again(self.context.statements())
         try:
             with self.internal():
@@ -337,7 +401,7 @@ class Transaction(BaseTransaction):
         self.read_set.rolled_back_to_savepoint()
         if self.capture.has_statements:
             self.schema.forget()
-        if self._has_collided and not self.applies:
+        if self._has_collided and not self.applies and (self.migration is None or self.migration.has_snapshot):
             self._has_collided = False
             ((newest,),) = self.execute_internally("SELECT last_value FROM raftlog.newest")
             if newest > self.base:

@@ -22,7 +22,7 @@ import msgspec
 
 from raftlog.state_machine.transactions.table_schema import BaseSchema, ForeignKey, TableSchema
 from raftlog.state_machine.transactions.versions import BaseVersions
-from raftlog.state_machine.transactions.write_set import DrawnFrom
+from raftlog.state_machine.transactions.write_set import DrawnFrom, WriteSet
 
 _encode = msgspec.msgpack.Encoder().encode
 _apply_result_decoder = msgspec.msgpack.Decoder(tuple[int, str, int])
@@ -101,6 +101,14 @@ def check_unchanged_since(
         if (newest := versions.newest_row(name, keys, base)) > base:
             what = "many rows of" if versions.table(name).all_rows == newest else "a row that it read or wrote in"
             raise Refused(ApplyStatus.CONFLICT, f"{what} table {name} changed after entry {base}")
+
+
+def check_tables_unchanged(versions: BaseVersions, write_set: WriteSet) -> None:
+    """Raise Refused if a table that a migration used has changed since it saw that table (rule: table locks)."""
+    bases = write_set.bases or {}
+    used = {*bases, *write_set.read_tables, *dict(write_set.tables), *(each.table for each in write_set.altered)}
+    for name in sorted(used):
+        check_unchanged_since(versions, bases.get(name, write_set.base), [name], (), ())
 
 
 def check_keys_in_order(versions: BaseVersions, drawn: DrawnFrom, counter: Callable[[str], int]) -> None:

@@ -24,6 +24,7 @@ from raftlog.state_machine.transactions.certify import (
     Refused,
     Unexplained,
     check_keys_in_order,
+    check_tables_unchanged,
     check_unchanged_since,
     related_tables,
 )
@@ -134,7 +135,10 @@ class TransactionEntry(ABC):
             return  # nothing has changed since its base
         if write_set.flags & SOLE_WRITER:  # rule: cluster's write lock
             raise Refused(ApplyStatus.CONFLICT, f"others have written since entry {base}")
-        if self.is_schema:
+        if write_set.bases is not None and recent.last_schema <= base:
+            check_tables_unchanged(self.versions, write_set)
+            return
+        if self.is_schema or write_set.bases is not None:
             raise Refused(ApplyStatus.CONFLICT, f"rows or schema changed after entry {base}, on which it is based")
         rows = [(write_set.tables[number][0], tuple(key)) for number, *key in write_set.read_rows]
         for step in write_set.steps:

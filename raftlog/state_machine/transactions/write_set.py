@@ -14,10 +14,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
+from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from raftlog.consensus.entries import HEADER_BYTES, WRITE_SET_KINDS
 from raftlog.exceptions import InvalidEntry
 from raftlog.state_machine.transactions.table_schema import TableSchema
 
@@ -186,6 +188,10 @@ class WriteSet(msgspec.Struct, array_like=True):
     locked_tables: list[str] = []
     locked_rows: list[list[Any]] = []
     drawn: list[DrawnFrom] = []
+    # PostgreSQL (rule: table locks). The tables that applying it uses, except for those that its origin has locked.
+    uses: list[str] | None = None
+    # For a migration: each table that it has locked, and the entry as of which it saw that table.
+    bases: dict[str, int] | None = None
 
     @property
     def is_schema(self) -> bool:
@@ -202,6 +208,10 @@ class WriteSet(msgspec.Struct, array_like=True):
 
 _write_set_encoder = msgspec.msgpack.Encoder()
 _write_set_decoder = msgspec.msgpack.Decoder(WriteSet)
+_BEFORE_USES: Final = [(name, msgspec.Raw) for name in takewhile("uses".__ne__, WriteSet.__struct_fields__)]
+_uses_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(
+    msgspec.defstruct("Uses", [*_BEFORE_USES, ("uses", list[str] | None)], array_like=True)
+)
 
 
 def encode_write_set(write_set: WriteSet) -> bytes:
@@ -225,9 +235,17 @@ def decode_write_set(body: bytes) -> WriteSet:
     return write_set
 
 
-def reservation(step: Reserve | Checksum) -> bytes:
+def reservation(step: Reserve | Checksum, uses: list[str] | None = None) -> bytes:
     """Return the body of a RESERVE entry. It has no base, so it never conflicts."""
-    return encode_write_set(WriteSet(FORMAT, 0, 0, [], [step], [], []))
+    return encode_write_set(WriteSet(FORMAT, 0, 0, [], [step], [], [], uses=uses))
+
+
+def tables_used(payload: bytes) -> list[str] | None:
+    """Return the `uses` of an entry without decoding its rows, or None if it may use any table."""
+    try:
+        return _uses_decoder.decode(memoryview(payload)[HEADER_BYTES:]).uses if payload[0] in WRITE_SET_KINDS else None
+    except msgspec.MsgspecError:
+        return None
 
 
 def is_same(left: Value, right: Value) -> bool:

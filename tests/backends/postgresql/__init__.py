@@ -179,10 +179,10 @@ class Host(Running):
         self.cluster.entries.append(body)
         return self.catch_up()
 
-    def take_write_lock(self, user, timeout, *, is_schema_lock, yields):
+    def take_write_lock(self, user, timeout, **kind):
         """Locks nothing, because these tests are about conflicts."""
 
-    def reserve(self, reserve) -> ApplyResult:
+    def reserve(self, reserve, uses) -> ApplyResult:
         self.cluster.entries.append(reservation(reserve))
         return self.catch_up()
 
