@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import enum
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -204,14 +204,21 @@ class BaseTransaction(ABC):
         if not self.in_autocommit:
             self._begin_schema_change()
             run()
-        elif self.cluster.is_settled or self.cluster.has_schema_lock or self.applies:
-            self.alone(run, sql)
         else:
-            self.cluster.lock_schema()
-            try:
+            with self.changing_schema():
                 self.alone(run, sql)
-            finally:
-                self.cluster.unlock_schema()
+
+    @contextmanager
+    def changing_schema(self) -> Iterator[None]:
+        """Hold the schema lock outside a transaction, unless a schema editor already does."""
+        if self.cluster.is_settled or self.cluster.has_schema_lock or self.applies:
+            yield
+            return
+        self.cluster.lock_schema()
+        try:
+            yield
+        finally:
+            self.cluster.unlock_schema()
 
     def _begin_schema_change(self) -> None:
         if not self.applies:

@@ -339,6 +339,10 @@ class Node:
         scanner = Scanner(service, machine.watch, comparison, self._peers.ask, service.died)
         yield scanner
         yield lost_writes
+        if connections[settings.database].vendor == "postgresql":
+            from raftlog.node.index_builder import IndexBuilder  # noqa: PLC0415  (psycopg is optional)
+
+            yield IndexBuilder(settings, service, self._peers.ask)
         yield Digests(
             node_id, service.died, comparison.open_reader, lambda: machine.watch.diverged or state.not_serving
         )

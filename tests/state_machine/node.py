@@ -55,6 +55,9 @@ class OneNode:
             if twice:  # as if a change of leader had left two copies in the log
                 self._work.put((payloads, lambda outcomes: None))
 
+    def is_being_applied(self, key, timeout):
+        return False
+
     def read(self, timeout, done):
         """Confirm a read at once, at the last applied entry."""
         if self.unavailable:

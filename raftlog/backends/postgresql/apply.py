@@ -9,7 +9,7 @@ This runs in the connection's thread, without a lock.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
@@ -64,6 +64,8 @@ class TransactionApplier(BaseApplier):
         self.is_entered: bool | None = False
         # The search path while is_entered, or None if it is unknown.
         self.path: str | None = None
+        # Called with each error before it becomes a result. ApplyPort.cancel_blockers() sets it.
+        self.on_error: Callable[[psycopg.Error], None] = lambda error: None
 
     def make_tables(self) -> None:
         """Create raftlog's own tables, with fingerprints of any existing rows. Call this outside a transaction."""
@@ -111,6 +113,7 @@ class TransactionApplier(BaseApplier):
         self.schema.forget()
 
     def apply_result_of(self, error: psycopg.Error) -> ApplyResult:
+        self.on_error(error)
         # The server's message is localized, but an apply result must be identical on every node.
         diagnostics = error.diag
         if isinstance(error, (errors.UniqueViolation, errors.ExclusionViolation)):

@@ -5,9 +5,12 @@ Runs in the connection's thread, which owns all fields.
 
 from __future__ import annotations
 
+from functools import partial
+
 import psycopg
 
 from raftlog.backends.apply_port import BaseApplyPort
+from raftlog.backends.postgresql.concurrent_index import rule_out_unfinished
 from raftlog.backends.postgresql.interceptor import StatementInterceptor
 from raftlog.backends.postgresql.setup import READ_ONLY
 from raftlog.backends.postgresql.unblocker import Unblocker
@@ -47,6 +50,7 @@ class ApplyPort(BaseApplyPort):
             interceptor._cursor.execute("SET statement_timeout = 0; SET lock_timeout = 0; SET transaction_timeout = 0"
                                     if interceptor.connection.info.server_version >= 170000
                                     else "SET statement_timeout = 0; SET lock_timeout = 0")  # fmt: skip
+        interceptor.applier.on_error = partial(rule_out_unfinished, interceptor.connection)
         interceptor.unblocker = Unblocker(interceptor.connection)
         interceptor.unblocker.start()
 

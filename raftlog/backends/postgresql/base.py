@@ -101,16 +101,8 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         port.cancel_blockers()
         return port
 
-    @contextlib.contextmanager
-    def unblocking(self, raw: psycopg.Connection[Any]) -> Iterator[None]:
-        unblocker = Unblocker(raw)
-        unblocker.start()
-        unblocker.begun()
-        try:
-            yield
-        finally:
-            unblocker.stop()
-            unblocker.join()
+    def unblocking(self, raw: psycopg.Connection[Any]) -> contextlib.AbstractContextManager[None]:
+        return Unblocker(raw).watching()
 
     def table_reader(self) -> TableReader:
         return TableReader({**self.get_connection_params(), "cursor_factory": psycopg.Cursor})

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 import psycopg
 from psycopg import sql as psycopg_sql
 
+from raftlog.backends.postgresql.concurrent_index import ConcurrentIndex
 from raftlog.backends.postgresql.keys import take_keys
 from raftlog.backends.postgresql.settings import own_names
 from raftlog.backends.postgresql.settings import read as read_settings
@@ -33,7 +34,8 @@ from raftlog.backends.statements import Kind
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
 from raftlog.client.retry import pause
-from raftlog.state_machine.transactions.write_set import SequenceSet, Statement
+from raftlog.state_machine.transactions.certify import ApplyStatus
+from raftlog.state_machine.transactions.write_set import FORMAT, SequenceSet, Statement, Step, WriteSet, encode_write_set
 
 
 class Call(NamedTuple):
@@ -83,6 +85,8 @@ class StatementInterceptor(Transaction):
         match call.info.kind:
             case Kind.READ | Kind.SESSION | Kind.MAINTENANCE if self.in_autocommit:
                 self._read_alone(call)
+            case Kind.SCHEMA if call.info.is_concurrent:
+                self._run_concurrently(call)
             case Kind.SCHEMA:
                 self.replay_in_entry(partial(self._replay, call), call.sql)
             case Kind.BEGIN:
@@ -316,8 +320,43 @@ class StatementInterceptor(Transaction):
         self.ensure_open()
         self._with_tables(call, self._run_replayed)
 
+    def _run_concurrently(self, call: Call) -> None:
+        """Run a statement with CONCURRENTLY (rule: concurrent indexes)."""
+        if not self.in_autocommit and call.info.word != "REFRESH":
+            self._inside(call)  # PostgreSQL raises its own error
+            return
+        sql = self._merged(call.sql, call.parameters)
+        index = ConcurrentIndex(sql)
+        is_alone = self.log.holds_write_lock or self.applies  # a test database has no node
+        if not (is_alone or index.obstacle):
+            with self.changing_schema():
+                if not index.exists(self._cursor) and self._build_ahead(index):
+                    return
+        self.replay_in_entry(partial(self._replay, call._replace(sql=replayable(sql), parameters=None)), sql)
+        if index.obstacle and not is_alone:
+            index.warn("", index.obstacle)
+
+    def _build_ahead(self, index: ConcurrentIndex) -> bool:
+        """Have the nodes build an index, and propose the entry that adopts it. Returns False if this node could not."""
+        self.look()
+        settings = read_settings(self._cursor, self._setting_names)
+        missing = index.build(settings, self.base)
+        if index.obstacle:
+            return False
+        for node_id, reason in missing.items():
+            index.warn(f" on host {node_id}", f"it could not build the index ahead of the log ({reason})")
+        # No result depends on an index that is not unique, so the entry uses no table and leaves all versions alone.
+        steps: list[Step] = [Statement(index.adoption(self.connection), [], settings)]
+        write_set = WriteSet(FORMAT, self.base, 0, [], steps, [], [], uses=[], bases={})
+        try:
+            if (result := self.apply_result_of(write_set, encode_write_set(write_set))).kind is not ApplyStatus.APPLIED:
+                raise self._refused(result)
+        finally:
+            self._reset()
+        return True
+
     def _run_replayed(self, call: Call) -> None:
-        text = replayable(self._merged(call.sql, call.parameters))
+        text = self._merged(call.sql, call.parameters)
         self.capture.before_statement()
         settings = read_settings(self._cursor, self._setting_names)
         with self.altering.statement():

@@ -30,13 +30,13 @@ FROM unnest(ARRAY['role'] || %s::text[]) AS given (name)
 WHERE current_setting(given.name, true) IS DISTINCT FROM 'none'"""
 _SET: Final = f"""
 WITH given AS (SELECT * FROM unnest(%s::text[], %s::text[]) AS given (name, value)),
-own AS (SELECT set_config(given.name, given.value, true) FROM given
+own AS (SELECT set_config(given.name, given.value, %s) FROM given
         WHERE given.name LIKE '%%.%%' AND given.name NOT IN (SELECT name FROM pg_settings))
-SELECT set_config(s.name, coalesce(given.value, s.boot_val), true)
+SELECT set_config(s.name, coalesce(given.value, s.boot_val), %s)
 FROM pg_settings s LEFT JOIN given ON given.name = s.name
 WHERE s.setting IS DISTINCT FROM coalesce(given.value, s.boot_val) AND {_AFFECTS_RESULTS.replace("%", "%%")}
 UNION ALL SELECT count(*)::text FROM own"""
-_ROLE: Final = "SELECT set_config('role', %s, true)"
+_ROLE: Final = "SELECT set_config('role', %s, %s)"
 _OWN_NAME: Final = re.compile(r"\b[A-Za-z_]\w*\.[A-Za-z_]\w*\b")
 _SETS: Final = re.compile(r"\bset", re.IGNORECASE)
 
@@ -56,8 +56,8 @@ def read(cursor: psycopg.Cursor[Any], names: Iterable[str]) -> dict[str, str]:
     return {name: value for name, value in found if value is not None}
 
 
-def set_all(cursor: psycopg.Cursor[Any], settings: Mapping[str, str]) -> None:
-    """Set these for the rest of the transaction, and all others to PostgreSQL's built-in values. The role is none."""
-    cursor.execute(_SET.encode(), (list(settings), list(settings.values())))
+def set_all(cursor: psycopg.Cursor[Any], settings: Mapping[str, str], *, lasting: bool = False) -> None:
+    """Set these, and all others to PostgreSQL's built-in values, for the transaction or session. The role is none."""
+    cursor.execute(_SET.encode(), (list(settings), list(settings.values()), not lasting, not lasting))
     if "role" in settings:
-        cursor.execute(_ROLE, (settings["role"],))
+        cursor.execute(_ROLE, (settings["role"], not lasting))

@@ -137,6 +137,7 @@ class StatementInfo:
     sets: tuple[str, ...] = ()
     # TRUNCATE … RESTART IDENTITY, which resets the tables' auto-increment counters.
     restarts: bool = False
+    is_concurrent: bool = False  # a schema statement with CONCURRENTLY
     # A schema statement about something other than a table, such as a type, which may affect tables without a lock.
     may_change_any_table: bool = False
     # All words and names outside of strings, as PostgreSQL writes names. Those of its tables are among them.
@@ -182,6 +183,7 @@ def describe(sql: str) -> StatementInfo:
         lasting_names=_lasting_names(words) if words.has(("SET_CONFIG",)) else (),
         sets=tuple(_sequences_set(words)),
         restarts=word == "TRUNCATE" and words.has(("RESTART",), ("IDENTITY",)),
+        is_concurrent=_concurrently(words) >= 0,
         may_change_any_table=word == "DO" or (word in ("ALTER", "DROP") and words[1] not in _OF_ONE_TABLE),
         words=frozenset(names.values()),
         calls=frozenset(
@@ -306,11 +308,14 @@ def savepoint_name(sql: str) -> str:
     return f'"{last.text.lower()}"' if last.kind == TokenKind.WORD else sql[last.start : last.stop]
 
 
+def _concurrently(words: Words) -> int:
+    return words.find(("CONCURRENTLY",)) if words[0] in ("CREATE", "DROP", "ALTER", "REFRESH") else -1
+
+
 def replayable(sql: str) -> str:
-    """Return a schema statement as it is replicated: an index is built in the transaction, not concurrently."""
+    """Return a schema statement as it runs in an entry, which is one transaction and so cannot be concurrent."""
     words = Words(postgresql_tokens(sql))
-    position = words.find(("CONCURRENTLY",))
-    if words[0] not in ("CREATE", "DROP", "ALTER", "REFRESH") or position < 0:
+    if (position := _concurrently(words)) < 0:
         return sql
     token = words.tokens[position]
     return sql[: token.start].rstrip() + sql[token.stop :]

@@ -385,6 +385,7 @@ class Transaction(BaseTransaction):
             with self.internal():
                 yield
         except psycopg.Error as error:
+            self.applier.on_error(error)
             is_open = self.state is not State.IDLE or self.manual or self._attempt
             conflict = _conflict_of(error) if is_open and not self.applies else None
             if conflict is None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import logging
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, Final
 
 import psycopg
@@ -26,6 +28,11 @@ FROM pg_stat_activity a WHERE a.pid = ANY(pg_blocking_pids(%s))
     AND coalesce(a.backend_type, 'client backend') = 'client backend'"""
 
 
+def parameters_of(connection: psycopg.Connection[Any]) -> dict[str, Any]:
+    """Return the parameters for another connection to the same database."""
+    return connection.info.get_parameters() | {"password": connection.info.password}
+
+
 class Unblocker(threading.Thread):
     """Cancels transactions that block one connection for longer than PATIENCE. The application sees a conflict.
 
@@ -35,7 +42,7 @@ class Unblocker(threading.Thread):
     def __init__(self, connection: psycopg.Connection[Any]) -> None:
         super().__init__(name="raftlog-unblocker", daemon=True)
         self._pid = connection.info.backend_pid
-        self._parameters: dict[str, Any] = connection.info.get_parameters() | {"password": connection.info.password}
+        self._parameters = parameters_of(connection)
         self._stopping = threading.Event()
         # A new object for each open transaction; None: none is open. The connection's thread assigns it, with no lock.
         self._open: object = None
@@ -48,6 +55,17 @@ class Unblocker(threading.Thread):
 
     def stop(self) -> None:
         self._stopping.set()
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Run the thread for the duration of one block."""
+        self.start()
+        self.begun()
+        try:
+            yield
+        finally:
+            self.stop()
+            self.join()
 
     def run(self) -> None:
         while not self._stopping.is_set():

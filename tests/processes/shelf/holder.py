@@ -1,15 +1,19 @@
-"""An application process that a test controls. Each line of standard input is SQL, or "compute SECONDS".
+"""An application process that a test controls.
 
-It answers each with a line of JSON: the rows, or the name of the exception.
+Each line of standard input is SQL, "compute SECONDS", "keys TABLE" or "warnings". It answers each with a line of
+JSON: the rows, or the name of the exception.
 """
 
 import json
 import subprocess
 import sys
 import time
+import warnings
 
 import django
-from django.db import OperationalError, connection
+from django.db import DatabaseError, connection
+
+caught = []  # the texts of warnings
 
 
 class Application:
@@ -53,14 +57,20 @@ def compute(seconds):
 def answer(line):
     if line.startswith("compute "):
         return compute(float(line.split()[1]))
+    if line.startswith("keys "):
+        return connection.automatic_keys(line.split()[1], 1)
+    if line == "warnings":
+        return [caught.pop() for _ in caught[:]]
     try:
         with connection.cursor() as cursor:
-            return cursor.execute(line).fetchall()
-    except OperationalError as error:
+            cursor.execute(line)
+            return cursor.fetchall() if cursor.description else []
+    except DatabaseError as error:
         return type(error).__name__
 
 
 if __name__ == "__main__":
     django.setup()
+    warnings.showwarning = lambda message, *_: caught.append(str(message))
     for line in sys.stdin:
         print(json.dumps(answer(line.strip())), flush=True)
