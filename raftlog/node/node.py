@@ -340,7 +340,7 @@ class Node:
         yield scanner
         yield lost_writes
         if connections[settings.database].vendor == "postgresql":
-            from raftlog.node.index_builder import IndexBuilder  # noqa: PLC0415  (psycopg is optional)
+            from raftlog.node.index_builder import IndexBuilder
 
             yield IndexBuilder(settings, service, self._peers.ask)
         yield Digests(

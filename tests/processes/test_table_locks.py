@@ -149,8 +149,8 @@ def test_a_migration_succeeds_on_busy_tables_that_it_reaches_late_and_indirectly
 
 def test_reads_and_writes_wait_for_a_node_that_applies_a_long_entry(site):
     """Only the nodes sleep: they are the connections that may write by default."""
-    slow = f"CASE current_setting('default_transaction_read_only') WHEN 'off' THEN {2 * TIMEOUT + 3} END"
-    site.first["a"].send(f"CREATE TABLE slow AS SELECT pg_sleep({slow}) IS NULL AND false AS x")
+    slow = f"CASE current_setting('default_transaction_read_only') WHEN 'off' THEN {2 * TIMEOUT + 3} ELSE 0 END"
+    site.first["a"].send(f"CREATE TABLE slow AS SELECT pg_sleep({slow})::text <> '' AS x")
     with site.raw("b") as raw:
         sleeps = "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND datname = current_database()"
         wait_until(lambda: raw.execute(sleeps).rowcount, "the node applies the entry")

@@ -7,7 +7,6 @@ or "snapshot".
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
 from typing import Any
 
 import psycopg

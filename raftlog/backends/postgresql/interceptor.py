@@ -35,7 +35,14 @@ from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
 from raftlog.client.retry import pause
 from raftlog.state_machine.transactions.certify import ApplyStatus
-from raftlog.state_machine.transactions.write_set import FORMAT, SequenceSet, Statement, Step, WriteSet, encode_write_set
+from raftlog.state_machine.transactions.write_set import (
+    FORMAT,
+    SequenceSet,
+    Statement,
+    Step,
+    WriteSet,
+    encode_write_set,
+)
 
 
 class Call(NamedTuple):
