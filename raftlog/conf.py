@@ -118,7 +118,7 @@ class Settings:
     compact_log_bytes: int = _option(512 * MIB, 64 * KIB, 1 << 50, "bytes")
     compact_log_entries: int = _option(5_000_000, 1, 1 << 50, "entries")
     compact_log_age: float = _option(7 * 86_400.0, 1, 100 * 366 * 86_400, "seconds")
-    # Compaction keeps at least this many bytes and entries, for followers that were briefly offline.
+    # Within the limits in bytes and age, compaction keeps this much for followers that were briefly offline.
     keep_log_bytes: int = _option(128 * MIB, 0, 1 << 50, "bytes")
     keep_log_entries: int = _option(100_000, 0, 1 << 50, "entries")
     # Approximate number of entries that the change feed retains; 0 disables it.

@@ -85,7 +85,7 @@ class Snapshots(Component):
         self.puller.stop()
 
     def requests(self) -> dict[str, Request]:
-        return requests_of(self.server) | requests_of(self.puller)
+        return requests_of(self.server) | requests_of(self.puller) | requests_of(self.compactor)
 
     def status(self) -> dict[str, Any]:
         snapshots = {

@@ -7,6 +7,8 @@ snapshot's base is done by the log-sync thread, like any other write.
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -64,10 +66,7 @@ def compact(state: ConsensusState, index: int) -> int:
     Monitor: takes it; the files are removed outside.
     """
     with state.monitor:
-        state.log_writer_wanted = True
-        while state.log_writer_busy and not state.stopping:
-            state.log_writer_idle.wait_until(inf)
-        state.log_writer_wanted = False
+        _wait_for_writer(state)
         raft = state.raft
         index = min(index, raft.compaction_floor(state.monitor.monotonic()), raft.log.stable_index)
         index = state.log_store.compactable_to(index)
@@ -79,15 +78,39 @@ def compact(state: ConsensusState, index: int) -> int:
         state.log_writer_busy = True
         state.log_write_began_at = state.monitor.monotonic()
         raft.log.compact_to(base)
+    return index if _write(state, partial(state.log_store.compact_to, base)) else 0
+
+
+def seal(state: ConsensusState) -> None:
+    """Seal the log's open file, so that compact() can remove it. Raises StorageFailed. Monitor: takes it."""
+    with state.monitor:
+        _wait_for_writer(state)
+        if state.stopping:
+            return
+        state.log_writer_busy = True
+        state.log_write_began_at = state.monitor.monotonic()
+    _write(state, state.log_store.seal)
+
+
+def _wait_for_writer(state: ConsensusState) -> None:
+    state.log_writer_wanted = True
+    while state.log_writer_busy and not state.stopping:
+        state.log_writer_idle.wait_until(inf)
+    state.log_writer_wanted = False
+
+
+def _write(state: ConsensusState, write: Callable[[], None]) -> bool:
+    """Write as the log's writer, and then release the log. Returns False if the disk is full."""
+    succeeded = True
     try:
-        state.log_store.compact_to(base)
+        write()
     except DiskFull as error:
         logger.warning(
             "the log could not be compacted; will retry: %s",
             error,
             extra=log_fields("compaction_failed", node=state.raft.node_id, reason=str(error)),
         )
-        index = 0
+        succeeded = False
     except StorageFailed:
         state.log_is_lost = True  # `log_writer_busy` stays set, as after a failed write
         raise
@@ -95,4 +118,4 @@ def compact(state: ConsensusState, index: int) -> int:
         state.end_log_write(None, succeeded=True)
         deferred = state.settle(state.monitor.monotonic())
     run(deferred)
-    return index
+    return succeeded

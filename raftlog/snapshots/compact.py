@@ -1,14 +1,19 @@
-"""Log compaction. Each node discards the start of its own log when the log grows too large or too old.
+"""Log compaction. Each node discards the start of its own log when that grows too large or too old, or on request.
 
-Three kinds of entries are kept:
+The most recent entries are kept, so that a follower can catch up after a brief outage without a snapshot, but only
+within the limits in bytes and age. Three kinds of entries are kept even beyond those:
 
 - those whose changes the database would lose in a power failure;
 - those that Raft needs for a follower that is pulling a snapshot;
-- the most recent ones, so that a follower can catch up after a brief outage without a snapshot.
+- those that have not been archived.
+
+Only whole, sealed files are removed. On a quiet site the open file could take years to fill, so it is sealed at half
+the age limit. Its newest entry is then half that age by the time its oldest one is due.
 """
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import threading
 from collections.abc import Callable
@@ -19,6 +24,7 @@ from raftlog.conf import Settings
 from raftlog.exceptions import LogCompacted, LogTruncated, SnapshotError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock, snapshots
+from raftlog.runtime.component import request
 from raftlog.runtime.consensus_state import ConsensusState
 
 logger = logging.getLogger("raftlog.snapshots")
@@ -31,27 +37,30 @@ class LogFile(NamedTuple):
 
     first_index: int
     bytes: int
+    age: float = 0.0  # of its oldest entry, in seconds; 0 if it has none
 
 
-def why_compact(settings: Settings, files: list[LogFile], last_index: int, age: float) -> str:
-    """Describe the limit that the log exceeds, or return "". `age` is that of the oldest entry, in seconds."""
-    size = sum(file.bytes for file in files)
+def why_compact(settings: Settings, files: list[LogFile], last_index: int) -> str:
+    """Describe the limit that the log exceeds, or return ""."""
+    size, age = sum(file.bytes for file in files), max((file.age for file in files), default=0.0)
     entries = last_index - files[0].first_index + 1 if files else 0
     if size > settings.compact_log_bytes:
         return f"{size} bytes"
     if entries > settings.compact_log_entries:
         return f"{entries} entries"
-    return f"entries {age:.0f} s old" if entries and age > settings.compact_log_age else ""
+    return f"entries {age:.0f} s old" if age > settings.compact_log_age else ""
 
 
 def keep_from(settings: Settings, files: list[LogFile], last_index: int) -> int:
     """Return the first index that the settings retain for followers that were briefly offline."""
     kept, size = last_index + 1, 0
     for file in reversed(files):
-        if size >= settings.keep_log_bytes:
+        is_enough = size >= settings.keep_log_bytes and last_index + 1 - kept >= settings.keep_log_entries
+        size += file.bytes
+        if is_enough or size > settings.compact_log_bytes or file.age > settings.compact_log_age:
             break
-        kept, size = file.first_index, size + file.bytes
-    return max(1, min(kept, last_index + 1 - settings.keep_log_entries))
+        kept = file.first_index
+    return kept
 
 
 @dataclass
@@ -60,17 +69,32 @@ class Compactor:
 
     _state: ConsensusState
     _settings: Settings
-    _files: Callable[[], list[LogFile]]  # returns the log's files in order; thread-safe
+    _files: Callable[[], list[LogFile]]  # returns the log's files in order, without their ages; thread-safe
     _make_durable: Callable[[], int]  # make.make_durable() for the node's database
     _stopping: threading.Event  # ends main()
     # One callable for each other component that needs the log, such as the archive. It returns the index after which
     # entries must be kept. The node adds these before main() starts.
     floors: list[Callable[[], int]] = field(default_factory=list)
-    _problem: str = ""  # why the last look() failed, if it did; written by main()
+    _asked_to: int = 0  # the last entry that `raft compact` has asked to remove; written by its request
+    # main() writes the fields below.
+    _problem: str = ""  # why the last look() failed, if it did
+    _kept_for: str = ""  # what made the last look() keep more entries than the settings or the request allow
+    _log_times: dict[int, int] = field(default_factory=dict)  # of the first entry of each file, by index
 
     def status(self) -> dict[str, Any]:
         files = self._files()
-        return {"log_bytes": sum(file.bytes for file in files), "files": len(files), "problem": self._problem}
+        return {
+            "log_bytes": sum(file.bytes for file in files),
+            "files": len(files),
+            "first_index": files[0].first_index if files else 0,
+            "problem": self._problem,
+            "kept_for": self._kept_for,
+        }
+
+    @request("compact_log")
+    def _ask(self, arguments: dict[str, Any]) -> None:
+        """Remove the entries up to "index" as soon as possible. The status shows how far that has got."""
+        self._asked_to = max(self._asked_to, int(arguments["index"]))
 
     def main(self, set_status: Callable[[str], None]) -> None:
         """Check the log periodically until the node stops. Acquires the monitor. Raises StorageFailed."""
@@ -95,39 +119,55 @@ class Compactor:
                 return
 
     def look(self) -> int:
-        """Compact the log if it exceeds a limit. Return the index of the new base, or 0 if nothing changed."""
-        files = self._files()
-        with self._state.monitor:
-            last_index = self._state.raft.log.stable_index
-            floor = self._state.raft.compaction_floor(self._state.monitor.monotonic())
-        reason = why_compact(self._settings, files, last_index, self._age())
-        if not reason:
+        """Compact the log if that is due. Return the index of the new base, or 0 if nothing changed."""
+        state, settings, store = self._state, self._settings, self._state.log_store
+        asked_to = self._asked_to if self._asked_to > store.base.index else 0
+        files = self._aged_files()
+        newest = files[-1] if files else LogFile(store.last_index + 1, 0)
+        if newest.age > settings.compact_log_age / 2 or newest.first_index <= asked_to <= store.last_index:
+            snapshots.seal(state)
+            files = self._aged_files()
+        with state.monitor:
+            raft, now = state.raft, state.monitor.monotonic()
+            last_index = raft.log.stable_index
+            floors = {"entries that are not applied yet": raft.last_applied}
+            floors["a follower that is pulling a snapshot"] = raft.compaction_floor(now)
+            heard = [each for each in raft.progress.values() if now - each.acked_at < raft.settings.catch_up_timeout]
+            sent_to_all = min((each.match_index for each in heard), default=last_index)
+        reason = why_compact(settings, files, last_index)
+        wanted = keep_from(settings, files, last_index) - 1 if reason else 0
+        ends = [file.first_index - 1 for file in files]
+        asked_end = min((end for end in ends if end >= asked_to), default=0) if asked_to else 0
+        if asked_end > wanted:  # a request, unlike a limit, is no reason to make a running follower pull a snapshot
+            floors["a follower that is catching up"] = max(wanted, sent_to_all)
+            reason, wanted = "on request", asked_end
+        if (wanted := store.compactable_to(wanted)) <= store.base.index:
+            self._kept_for = ""
             return 0
-        kept_after = [needs() for needs in self.floors]
-        index = min(floor, keep_from(self._settings, files, last_index) - 1, *kept_after)
-        index = self._state.log_store.compactable_to(index)
-        if index <= self._state.log_store.base.index:
+        floors["the archive"] = min((needs() for needs in self.floors), default=wanted)
+        name, floor = min(floors.items(), key=lambda item: item[1])
+        self._kept_for = name if floor < wanted else ""
+        if (index := store.compactable_to(min(wanted, floor))) <= store.base.index:
             return 0
         # make_durable() is called last because it syncs to disk.
-        base = snapshots.compact(self._state, min(index, self._make_durable()))
+        base = snapshots.compact(state, min(index, self._make_durable()))
         if base:
             logger.info(
                 "%s: compacted the log (%s); it now begins after entry %d",
-                self._state.raft.node_id,
+                raft.node_id,
                 reason,
                 base,
-                extra=log_fields("log_compacted", node=self._state.raft.node_id, index=base, reason=reason),
+                extra=log_fields("log_compacted", node=raft.node_id, index=base, reason=reason),
             )
         return base
 
-    def _age(self) -> float:
-        """Return the age of the oldest entry in seconds, or 0 if the log is empty."""
-        store = self._state.log_store
-        first_index = store.first_index
-        if first_index > store.last_index:
-            return 0.0
-        try:
-            log_time = store.read(first_index, first_index, 1).runs[0].log_time
-        except (LogCompacted, LogTruncated):
-            return 0.0
-        return (clock.wall_microseconds() - log_time) / 1e6
+    def _aged_files(self) -> list[LogFile]:
+        store, files, times = self._state.log_store, self._files(), {}
+        now = clock.wall_microseconds()
+        for file in files:
+            index = max(file.first_index, store.first_index)
+            with contextlib.suppress(LogCompacted, LogTruncated):
+                known = self._log_times.get(file.first_index)
+                times[file.first_index] = store.read(index, index, 1).runs[0].log_time if known is None else known
+        self._log_times = times
+        return [file._replace(age=(now - times.get(file.first_index, now)) / 1e6) for file in files]

@@ -36,6 +36,7 @@ from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.snapshots.file import SnapshotHeader
 from raftlog.snapshots.heal import Healing
 from raftlog.snapshots.incoming import About, Incoming, RateLimit
+from raftlog.snapshots.serve import KEEP
 from raftlog.snapshots.space import Need, Size, require_space
 from raftlog.snapshots.tally import DONE, FAILED, GIVEN_UP, Tally
 from raftlog.transport.client_messages import RequestFailed
@@ -136,11 +137,14 @@ class Puller:
         self._incoming.load()
         with suppress(_Stopping):
             self._finish_earlier()
+            wanted_at = self._state.monitor.monotonic()
             while not self._stopping.is_set():
                 self._step = ""
                 wanted = snapshots.wanted(self._state)
                 if wanted is None:
                     set_status("waiting until a snapshot is needed")
+                    if self._incoming.about.snapshot and self._state.monitor.monotonic() > wanted_at + KEEP:
+                        self._drop(_Overtaken("it is incomplete, and no longer needed"))  # it may hold deleted rows
                     self._stopping.wait(POLL)
                     continue
                 try:
@@ -150,6 +154,7 @@ class Puller:
                     self._pause(POLL)
                 except (SnapshotError, OSError) as error:
                     self._has_failed(str(error))
+                wanted_at = self._state.monitor.monotonic()
 
     def _set_step(self, step: str, *, is_busy: bool = False) -> None:
         self._report(Transfer(is_busy=is_busy), is_due=True)

@@ -53,6 +53,9 @@ class LogStore(Protocol):
         Raises StorageFailed, or DiskFull if even the reserved space is used up.
         """
 
+    def seal(self) -> None:
+        """Start a new file, so that all entries so far become compactable. Raises DiskFull or StorageFailed."""
+
     def compactable_to(self, index: int) -> int:
         """Highest index at or below `index` to which compacting frees disk space; base.index if there is none."""
 

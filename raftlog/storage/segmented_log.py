@@ -182,6 +182,13 @@ class SegmentedLog:
         segment.cut(index)
         self._publish()
 
+    def seal(self) -> None:
+        self.sync()
+        if self._unclean:
+            self._clean()
+        if self._open.first_index <= self.last_index:
+            self._roll_over(self._segment_sectors)
+
     def compactable_to(self, index: int) -> int:
         """The end of the last sealed segment at or below `index`: only whole segments free disk space."""
         last = [segment.last_index for segment in self._contents.sealed if segment.last_index <= index]
@@ -317,19 +324,18 @@ class SegmentedLog:
         return self._view
 
     def _with_room(self, sectors: int, batches: int, term_runs: int, configurations: int, spare: int) -> OpenSegment:
-        """Return a segment with room for `sectors`. If the open one is too full, seal it and start a new one.
-
-        The new file is created first, so that DiskFull leaves everything unchanged.
-        """
+        """Return a segment with room for `sectors`. If the open one is too full, seal it and start a new one."""
         if self._unclean:
             self._clean()
-        old = self._open
-        if old.has_room(sectors, batches, term_runs, configurations, spare):
-            return old
-        last_index = old.table.last_index
+        if self._open.has_room(sectors, batches, term_runs, configurations, spare):
+            return self._open
         size = 1 + sectors + footer_sectors(batches, 1 + term_runs, configurations) + 1 + TRUNCATION_ROOM
-        size = max(self._segment_sectors, -(-size // 8) * 8)  # whole pages of 4 KiB
-        new = self._create(old.sequence + 1, last_index + 1, self._base.value.oldest, size)
+        return self._roll_over(max(self._segment_sectors, -(-size // 8) * 8))  # whole pages of 4 KiB
+
+    def _roll_over(self, sectors: int) -> OpenSegment:
+        """Seal the open segment. Its successor is created first, so that DiskFull leaves everything unchanged."""
+        old, last_index = self._open, self._open.table.last_index
+        new = self._create(old.sequence + 1, last_index + 1, self._base.value.oldest, sectors)
         self._seal(old, new)
         self._publish_segment(new)
         self._contents.sealed.append(Segment(old.sequence, old.path, old.sectors, old.first_index, last_index))

@@ -1,35 +1,56 @@
 """A node compacts its log when that passes a limit. It keeps all entries that it or another node may need."""
 
+import threading
 from types import SimpleNamespace
-from unittest.mock import patch
+from unittest.mock import MagicMock, Mock, patch
 
 import pytest
 
+from raftlog.conf import load_settings
+from raftlog.consensus.entries import EntryBatch, Run
+from raftlog.consensus.log_base import LogBase
+from raftlog.consensus.settings import RaftSettings
 from raftlog.exceptions import ApplyStopped, DiskFull, SnapshotError
-from raftlog.snapshots.compact import LogFile, keep_from, why_compact
+from raftlog.node.snapshots import log_files
+from raftlog.runtime import clock
+from raftlog.runtime.component import requests_of
+from raftlog.snapshots.compact import Compactor, LogFile, keep_from, why_compact
 from raftlog.snapshots.heal import refuse_lost
+from raftlog.storage import open_storage
 from tests.snapshots.cluster import SnapshotCluster
 
-FILES = [LogFile(first_index, bytes=100) for first_index in (1, 11, 31, 41)]
+FILES = [LogFile(first_index, bytes=100, age=61 - first_index) for first_index in (1, 11, 31, 41)]
 LAST_INDEX = 50
 
 
 @pytest.mark.parametrize(
     ("max_bytes", "max_entries", "age", "reason"),
-    [(400, 50, 60, ""), (399, 50, 60, "400 bytes"), (400, 49, 60, "50 entries"), (400, 50, 61, "entries 61 s old")],
+    [(400, 50, 60, ""), (399, 50, 60, "400 bytes"), (400, 49, 60, "50 entries"), (400, 50, 59, "entries 60 s old")],
 )
 def test_the_log_is_compacted_where_it_passes_one_of_three_limits(max_bytes, max_entries, age, reason):
-    settings = SimpleNamespace(compact_log_bytes=max_bytes, compact_log_entries=max_entries, compact_log_age=60)
-    assert why_compact(settings, FILES, LAST_INDEX, age) == reason
+    settings = SimpleNamespace(compact_log_bytes=max_bytes, compact_log_entries=max_entries, compact_log_age=age)
+    assert why_compact(settings, FILES, LAST_INDEX) == reason
 
 
 @pytest.mark.parametrize(
     ("keep_bytes", "keep_entries", "first_kept"),
-    [(0, 0, 51), (1, 0, 41), (100, 0, 41), (101, 0, 31), (0, 15, 36), (101, 15, 31), (100, 15, 36), (10_000, 0, 1)],
+    [(0, 0, 51), (1, 0, 41), (100, 0, 41), (101, 0, 31), (0, 15, 31), (101, 15, 31), (100, 10, 41), (10_000, 0, 1)],
 )
 def test_compaction_keeps_a_minimum_of_bytes_and_entries(keep_bytes, keep_entries, first_kept):
-    """It keeps whole files until they have `keep_bytes`, and at least `keep_entries` entries."""
-    settings = SimpleNamespace(keep_log_bytes=keep_bytes, keep_log_entries=keep_entries)
+    """It keeps whole files until they have `keep_bytes` and `keep_entries`."""
+    settings = SimpleNamespace(
+        keep_log_bytes=keep_bytes, keep_log_entries=keep_entries, compact_log_bytes=400, compact_log_age=60
+    )
+    assert keep_from(settings, FILES, LAST_INDEX) == first_kept
+
+
+@pytest.mark.parametrize(
+    ("max_bytes", "age", "first_kept"), [(399, 60, 11), (250, 60, 31), (400, 49, 31), (400, 1, 51)]
+)
+def test_the_limits_in_bytes_and_age_win_over_what_is_to_be_kept(max_bytes, age, first_kept):
+    settings = SimpleNamespace(
+        keep_log_bytes=999, keep_log_entries=999, compact_log_bytes=max_bytes, compact_log_age=age
+    )
     assert keep_from(settings, FILES, LAST_INDEX) == first_kept
 
 
@@ -102,3 +123,41 @@ def test_an_only_member_without_its_database_gets_an_error_with_the_ways_out(tmp
         refuse_lost(raft, raft.log.base.index)
         with pytest.raises(ApplyStopped, match="raft restore"):
             refuse_lost(raft, 3)
+
+
+@pytest.fixture
+def quiet(tmp_path, monkeypatch):
+    """A node's compactor with the default settings, and a log on disk whose only file has a secret."""
+    storage = open_storage(tmp_path, node_id="a", cluster="c", new_incarnation="i", segment_bytes=65_536)
+    storage.log.append(EntryBatch(1, [Run(3, 1, 1)], [b"\0a secret"] * 3))
+    storage.log.sync()
+    raft = Mock(last_applied=3, progress={}, compaction_floor=lambda now: 3, settings=RaftSettings())
+    raft.log = Mock(stable_index=3, base=LogBase())
+    raft.base_at = lambda index: LogBase(index, 1)
+    state = MagicMock(raft=raft, log_store=storage.log, log_writer_busy=False, stopping=False)
+    state.end_log_write = lambda *_, **__: setattr(state, "log_writer_busy", False)
+    state.monitor.monotonic, state.settle = lambda: 100.0, lambda now: []
+    made = Compactor(state, load_settings(), lambda: log_files(storage), lambda: 3, threading.Event())
+    made.days = 0
+    monkeypatch.setattr(clock, "wall_microseconds", lambda: made.days * 86_400 * 10**6)
+    yield made
+    storage.close()
+
+
+def has_secret(directory):
+    return any(b"a secret" in file.read_bytes() for file in directory.glob("log-*"))
+
+
+def test_a_quiet_site_seals_its_only_file_and_removes_it_at_the_age_limit(quiet, tmp_path):
+    seen = []
+    for quiet.days in (3, 4, 6, 8, 20):
+        seen.append((quiet.look(), quiet.status()["files"], has_secret(tmp_path)))
+    assert seen == [(0, 1, True), (0, 2, True), (0, 2, True), (3, 1, False), (0, 1, False)]
+
+
+def test_a_request_waits_for_a_running_follower_but_not_for_one_that_is_down(quiet, tmp_path):
+    follower = quiet._state.raft.progress["b"] = Mock(match_index=2, acked_at=99.0)
+    requests_of(quiet)["compact_log"]({"index": 2})
+    assert (quiet.look(), quiet.status()["kept_for"]) == (0, "a follower that is catching up")
+    follower.acked_at = 0.0
+    assert (quiet.look(), quiet.status()["first_index"], has_secret(tmp_path)) == (3, 4, False)

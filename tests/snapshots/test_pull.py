@@ -8,6 +8,7 @@ import pytest
 from raftlog.exceptions import NodeUnavailable, NotLeader, TransportError
 from raftlog.snapshots import pull as pulling
 from raftlog.snapshots import serve as serving
+from raftlog.snapshots.incoming import About, Incoming
 from tests.snapshots.cluster import SnapshotCluster
 
 
@@ -378,3 +379,14 @@ def test_a_snapshot_is_not_pulled_without_the_space_to_install_it(cluster):
     assert not cluster.chunks
     puller._space_to_install = lambda size: []
     wait_healed(cluster, follower)
+
+
+def test_the_part_of_a_snapshot_that_is_no_longer_needed_is_removed(cluster, monkeypatch):
+    monkeypatch.setattr(pulling, "KEEP", 0.0)
+    follower = cluster.followers()[0]
+    cluster.stop(follower)
+    incoming = Incoming(cluster.folder / follower / "incoming")
+    incoming.begin(About("left", 5, 100))
+    incoming.append(b"rows")
+    cluster.start(follower)
+    cluster.wait(lambda: not incoming.received, "the part is removed")

@@ -75,6 +75,9 @@ class MemoryLog:
         self._entries = self._entries[: index - self.first_index]
         self.sync()
 
+    def seal(self) -> None:
+        self.sync()
+
     def compactable_to(self, index: int) -> int:
         return max(min(index, self.last_index), self.base.index)
 

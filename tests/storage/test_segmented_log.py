@@ -13,7 +13,7 @@ from raftlog.consensus.entries import EntryBatch, Run
 from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.state import TermRun
 from raftlog.exceptions import InvalidEntry, LogCompacted, LogTruncated, StorageFailed
-from raftlog.storage import open_for_reading
+from raftlog.storage import open_for_reading, open_storage
 from tests.simulation.crash_disk import CrashDisk
 from tests.storage.helpers import all_entries, base_at, batch, compact, configuration_batch, opened, powered_off
 from tests.storage.memory import MemoryLog
@@ -313,6 +313,19 @@ def test_compactable_to_returns_the_end_of_a_whole_segment(storage):
     assert log.compactable_to(5) == 0
     log.compact_to(base_at(log, point))
     assert log.compactable_to(5) == point
+
+
+def test_a_log_that_was_sealed_and_compacted_completely_continues_after_a_restart(tmp_path):
+    for index in (1, 11):
+        with open_storage(tmp_path, node_id="a", cluster="c", new_incarnation="i", segment_bytes=65_536) as storage:
+            log = storage.log
+            assert (log.first_index, log.last_index) == (index, index - 1)
+            log.append(batch(index, count=10, size=100))
+            log.seal()
+            log.seal()  # an empty file stays open
+            assert len(list(tmp_path.glob("*.segment"))) == 2
+            log.compact_to(base_at(log, log.compactable_to(index + 9)))
+            assert len(list(tmp_path.glob("*.segment"))) == 1
 
 
 def test_a_full_disk_can_be_compacted():
