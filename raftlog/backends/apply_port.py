@@ -15,6 +15,7 @@ from raftlog.state_machine.port import TransactionPort
 from raftlog.state_machine.transactions.applier import BaseApplier
 from raftlog.state_machine.transactions.certify import Unexplained
 from raftlog.state_machine.transactions.fingerprint import Unhashed
+from raftlog.state_machine.transactions.write_set import UpkeepStatement
 
 
 class BaseApplyPort(TransactionPort):
@@ -33,6 +34,11 @@ class BaseApplyPort(TransactionPort):
         found: Unhashed = versions.unhashed
         versions.unhashed = {}
         return found
+
+    def take_upkeep(self) -> list[UpkeepStatement]:
+        applier: BaseApplier = self._transaction.applier
+        statements, applier.upkeep = applier.upkeep, []
+        return statements
 
     def close_versions(self, index: int) -> bytes:
         with self._transaction.internal():

@@ -16,17 +16,18 @@ class Kind(enum.Enum):
     ROLLBACK_TO = "rollback to"
     SAVEPOINT = "savepoint"
     RELEASE = "release"
+    # VACUUM, ANALYZE and the like, which affect how rows are stored and found.
+    MAINTENANCE = "maintenance"
 
-    # SQLite only. EXPLAIN does not run its statement. OTHER covers PRAGMA, ANALYZE and unknown keywords, which are left
-    # to the authorizer.
+    # SQLite only. EXPLAIN does not run its statement. OTHER covers PRAGMA and unknown keywords, which are left to the
+    # authorizer.
     EXPLAIN = "explain"
     OTHER = "other"
 
     # PostgreSQL only. CODE (DO, CALL) can do anything. SESSION (SET, LISTEN, NOTIFY) affects this connection.
-    # MAINTENANCE (VACUUM, ANALYZE, REINDEX) affects how this host stores rows. SEVERAL is a multi-statement string.
+    # SEVERAL is a multi-statement string.
     CODE = "code"
     SESSION = "session"
-    MAINTENANCE = "maintenance"
     SEVERAL = "several"
 
 

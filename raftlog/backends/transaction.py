@@ -6,6 +6,7 @@ The local transaction is never committed. On commit it is rolled back, and its c
 from __future__ import annotations
 
 import enum
+import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
@@ -28,13 +29,23 @@ from raftlog.client.exceptions import (
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.write_lock import lost
 from raftlog.exceptions import NotProposed, WriteLockHeld
+from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.state_machine.commands.context import is_applying, runs_command
 from raftlog.state_machine.transactions.altered import KeptTable
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.row_ids import Key, is_packed, pack
 from raftlog.state_machine.transactions.versions import MAX_VERSIONED_ROWS
-from raftlog.state_machine.transactions.write_set import FORMAT, SNAPSHOT, StepBuilder, WriteSet, encode_write_set
+from raftlog.state_machine.transactions.write_set import (
+    FORMAT,
+    SNAPSHOT,
+    StepBuilder,
+    Upkeep,
+    WriteSet,
+    encode_write_set,
+)
+
+logger = logging.getLogger("raftlog.backends")
 
 MAX_ATTEMPTS: Final = 50  # for a single statement in autocommit mode
 MAX_PACKED_BYTES: Final = 32 << 20  # of the keys that a transaction has read; enough for 3.7 million
@@ -113,6 +124,7 @@ class BaseTransaction(ABC):
         self.base = 0
         # Why the state is DEAD, or None in any other state.
         self._death: Exception | None = None
+        self._upkeep: list[Callable[[], None]] = []  # see when_committed(); _reset() clears it
 
     @abstractmethod
     def internal(self) -> AbstractContextManager[None]:
@@ -231,6 +243,37 @@ class BaseTransaction(ABC):
 
     def unlock_schema(self) -> None:
         self.cluster.unlock_schema()
+
+    # Statistics (rule: upkeep)
+
+    def when_committed(self, upkeep: Callable[[], None]) -> None:
+        """Call `upkeep` now or, inside a transaction, once that has committed."""
+        if self.state is State.IDLE:
+            upkeep()
+        else:
+            self._upkeep.append(upkeep)
+
+    @contextmanager
+    def committing(self) -> Iterator[None]:
+        """Wrap a commit. A failure of the upkeep after it must not make the transaction look failed."""
+        due = list(self._upkeep)
+        yield
+        for upkeep in due:
+            try:
+                upkeep()
+            except Exception as error:  # noqa: BLE001  (of any driver)
+                text = "a transaction has committed, but its ANALYZE then failed: %s. Run that again"
+                logger.warning(text, error, extra=log_fields("upkeep_failed", reason=str(error)))
+
+    def propose_upkeep(self, step: Upkeep) -> None:
+        """Outside a transaction, send a step that changes no rows. It has no base, so it never conflicts."""
+        write_set = WriteSet(FORMAT, 0, 0, [], [step], [], [])
+        try:
+            apply_result = self.apply_result_of(write_set, encode_write_set(write_set))
+        finally:
+            self._abandon()
+        if apply_result.kind is not ApplyStatus.APPLIED:
+            raise self._refused(apply_result)
 
     # Commit and rollback
 

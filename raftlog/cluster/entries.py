@@ -25,7 +25,9 @@ from raftlog.state_machine.transactions.write_set import (
     Reserve,
     SequenceSet,
     Statement,
+    Statistics,
     Updates,
+    UpkeepStatement,
     VirtualWrite,
     WriteSet,
     decode_write_set,
@@ -107,8 +109,10 @@ def _write_set(write_set: WriteSet, columns_of: ColumnsOf, arguments: bool) -> d
         if isinstance(step, Inserts | Updates | Deletes):
             table, digest = write_set.tables[step.table]
             changes += _rows(step, table, columns_of(table, digest), arguments)
-        elif isinstance(step, Statement | VirtualWrite):
+        elif isinstance(step, Statement | VirtualWrite | UpkeepStatement):
             changes.append({"operation": "statement", "sql": step.sql})
+        elif isinstance(step, Statistics):
+            changes += [{"operation": "statement", "sql": f"ANALYZE {table}"} for table in step.tables]
         elif isinstance(step, SequenceSet):
             changes.append({"operation": "counter", "table": step.table, "value": step.value})
         elif isinstance(step, Reserve):

@@ -40,6 +40,7 @@ from raftlog.node.history import History
 from raftlog.node.lost_writes import LostWrites
 from raftlog.node.snapshots import Snapshots
 from raftlog.node.status import node_status
+from raftlog.node.upkeep import Upkeep
 from raftlog.runtime import clock, staleness
 from raftlog.runtime.component import Component, Request, requests_of
 from raftlog.runtime.known_commands import IDEMPOTENCY_KEYS, KnownCommands
@@ -350,6 +351,7 @@ class Node:
         if backups is not None:
             snapshots.compactor.floors.append(backups.log_must_keep_after)
         yield snapshots
+        yield Upkeep(service, machine)
 
     def _websockets(self, peer_id: str) -> PeerChannel:
         return self.peer_channel(

@@ -404,6 +404,16 @@ class ConsensusState(LogWriter):
 
         self.call_locked(note)
 
+    def note_busy(self, work: str) -> None:
+        """Have another voter lead during this work, until a call with "". Monitor: takes it."""
+
+        def note(raft: Raft, now: float) -> None:
+            self.busy = work
+            if not (self.disk_full or self.disk_stalled):
+                raft.set_ineligible(self.damaged or work, now, takes_entries=True)
+
+        self.call_locked(note)
+
     def stop(self, text: str) -> None:
         """Tell every thread to exit, and fail every waiting call. Monitor: takes it."""
         with self.monitor:

@@ -52,6 +52,8 @@ class LogWriter:
         self.disk_stalled = ""
         # The scrubber's newest finding, or "" (note_damage()). A damaged node leads only if no other one can.
         self.damaged = ""
+        # Long work that keeps this node from applying entries, or "" (note_busy()). It has the same effect.
+        self.busy = ""
         self.measures = Measures()
         self._election_timeout = raft.settings.election_timeout
 
@@ -144,7 +146,7 @@ class LogWriter:
         if self.disk_full:
             self.raft.set_ineligible("its disk is full", now)
         else:
-            self.raft.set_ineligible(self.damaged, now, takes_entries=True)
+            self.raft.set_ineligible(self.damaged or self.busy, now, takes_entries=True)
         if not succeeded:
             self.unwritten = work
         elif work is not None and (last_id := work.last_id) is not None:

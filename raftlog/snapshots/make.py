@@ -35,6 +35,7 @@ from raftlog.snapshots.signing import signing_keys
 from raftlog.snapshots.space import Need, Size
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata.applied import SCHEMA_VERSION
+from raftlog.state_machine.transactions.write_set import UpkeepStatement
 
 # Maps the (index, term) of the last applied entry to the base of a log that continues from it. Called once, before
 # anything is copied. If it raises, no snapshot is created.
@@ -173,6 +174,20 @@ def make_durable(alias: str) -> int:
     Can be called from any thread. Raises SnapshotError, OSError.
     """
     return int(_vendor(alias).make_durable(alias))
+
+
+def vacuum(alias: str, on_progress: Progress = ignore_progress) -> tuple[int, int]:
+    """Rewrite `DATABASES[alias]` without its free space, and return its size in bytes before and after.
+
+    This thread must have no transaction open on `alias`. Raises SnapshotError, OSError, which leave the rows intact.
+    """
+    before, after = _vendor(alias).vacuum(alias, on_progress)
+    return before, after
+
+
+def run_upkeep(alias: str, statement: UpkeepStatement, meanwhile: Callable[[], None]) -> None:
+    """Run a statement on PostgreSQL, calling `meanwhile` periodically, which may raise. Raises SnapshotError."""
+    _vendor(alias).run_upkeep(alias, statement, meanwhile)
 
 
 def estimated_size(alias: str) -> Size:

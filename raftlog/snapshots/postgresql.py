@@ -24,6 +24,8 @@ import shutil
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -40,6 +42,7 @@ from raftlog.snapshots.space import Need, Size
 from raftlog.snapshots.sql_dump import load
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.transactions.table_schema import quoted
+from raftlog.state_machine.transactions.write_set import UpkeepStatement
 
 POLL: Final = 0.2  # seconds between progress reports
 OLD: Final = "raftlog_replaced_"  # prefix of schemas that are about to be dropped
@@ -65,6 +68,10 @@ _SIZE: Final = "pg_database_size(current_database())"
 _OWN_RELATIONS: Final = (
     "string_agg(oid::regclass::text, ', ') FROM pg_class WHERE relkind IN ('r', 'p', 'm') "
     f"AND relnamespace::regnamespace::text !~ '^(pg_|information_schema$|{OLD})'"
+)
+_STORED: Final = (
+    "SELECT oid::regclass::text, pg_total_relation_size(oid) FROM pg_class WHERE relkind IN ('r', 'm') "
+    "AND relnamespace::regnamespace::text !~ '^(pg_|information_schema$)' ORDER BY 2"
 )
 _TABLES: Final = (
     "SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind = 'r' "
@@ -185,6 +192,45 @@ def estimated_size(alias: str) -> Size:
 def space_to_install(alias: str, size: Size) -> list[Need]:
     """PostgreSQL does not report the free space of its server's disks."""
     return []
+
+
+# Upkeep
+
+
+def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
+    """Rewrite one table at a time. Like apply, this cancels the transactions that block it. Raises SnapshotError."""
+    with _session(alias, f"DATABASES[{alias!r}] could not be vacuumed") as connection:
+        before, tables = _value(connection, _SIZE), connection.execute(_STORED).fetchall()
+        done, total = 0, sum(size for _, size in tables)
+        with port_of(connections[alias]).unblocking(connection):
+            for name, size in tables:
+                _run(connection, f"VACUUM (FULL, ANALYZE) {name}", partial(on_progress, done, total))
+                done += size
+        return before, _value(connection, _SIZE)
+
+
+def run_upkeep(alias: str, statement: UpkeepStatement, meanwhile: Callable[[], None]) -> None:
+    """Apply cancels the statement if it blocks a schema entry, so it gets a second attempt."""
+    with _session(alias, f"{statement.sql} failed") as connection:
+        connection.execute("SELECT set_config('search_path', %s, false)", (statement.search_path,))
+        try:
+            _run(connection, statement.sql, meanwhile)
+        except psycopg.errors.QueryCanceled:
+            _run(connection, statement.sql, meanwhile)
+
+
+def _run(connection: psycopg.Connection[Any], sql: str, meanwhile: Callable[[], object]) -> None:
+    """Run a long statement, and cancel it if `meanwhile` raises."""
+    meanwhile()
+    with ThreadPoolExecutor(1, "raftlog-statement") as pool:
+        running = pool.submit(connection.execute, sql.encode())
+        try:
+            while wait([running], POLL).not_done:
+                meanwhile()
+        except BaseException:
+            connection.cancel()
+            raise
+        running.result()
 
 
 # The old content

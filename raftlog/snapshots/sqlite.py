@@ -48,7 +48,8 @@ from raftlog.storage.access import make_database
 
 STEP_PAGES: Final = 1_024  # copied by one call of the backup API, after which progress is reported
 BUSY_TIMEOUT_MS: Final = 60_000
-LARGE_WAL: Final = 64 << 20  # bytes
+READERS_TIMEOUT_MS: Final = 2_000  # how long a vacuum waits for readers of the old pages before it returns
+PROGRESS_STEPS: Final = 20_000  # SQLite virtual machine steps between reports of progress
 
 
 def make(alias: str, path: Path, started: Callable[[Position], None], on_progress: Progress) -> Contents:
@@ -140,6 +141,40 @@ def dry_run(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
         return read_position(restored, str(path), sqlite3.OperationalError)
 
 
+def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
+    """Install a compact copy of the database in its place. Raises SnapshotError, OSError.
+
+    A plain VACUUM renumbers the rows of tables without a primary key. VACUUM INTO does not in practice, but SQLite
+    makes no promise, so the copy is checked first.
+    """
+    name = _name(alias)
+    with _errors(f"{name} could not be vacuumed"), contextlib.ExitStack() as stack:
+        stack.enter_context(port_of(connections[alias]).host_write_lock())
+        target = stack.enter_context(contextlib.closing(connect(alias, name, "rw")))
+        before, size = _bytes(target), _bytes(target, "page_count - freelist_count")
+        copy = stack.enter_context(_scratch(Path(f"{name}-vacuum")))
+        require_space("a vacuum", [(copy, 2 * size)])  # the copy, and the WAL
+
+        def report() -> None:
+            on_progress(min(copy.stat().st_size, size), 2 * size)
+
+        target.set_progress_handler(report, PROGRESS_STEPS)
+        target.execute("VACUUM INTO ?", (str(copy),))
+        target.set_progress_handler(None, 0)
+        source = stack.enter_context(contextlib.closing(connect(alias, copy, "ro")))
+        if table := _renumbered_table(source, Path(name)):
+            raise SnapshotError(
+                f"{name} was not vacuumed, because SQLite {sqlite3.sqlite_version} would change the rowids of {table} "
+                "on this host only. Give that table an INTEGER PRIMARY KEY"
+            )
+        target.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
+        target.execute("PRAGMA synchronous = FULL")
+        _copy(source, target, lambda done, total: on_progress(total + done, 2 * total))
+        target.execute(f"PRAGMA busy_timeout = {READERS_TIMEOUT_MS}")
+        target.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        return before, _bytes(target)
+
+
 def make_durable(alias: str) -> int:
     """Return the applied index that would survive a power failure. Raises SnapshotError, OSError."""
     name = _name(alias)
@@ -149,16 +184,12 @@ def make_durable(alias: str) -> int:
         if name.startswith("file:"):
             return int(index)
         # Sync the WAL first. Its pages are part of the database even if a reader blocks the checkpoint below.
-        wal = Path(f"{name}-wal")
-        mode = "PASSIVE"
-        if wal.exists():
+        if (wal := Path(f"{name}-wal")).exists():
             make_durable_file(wal)
-            # An installed snapshot or a long reader can leave the WAL large. TRUNCATE frees its space.
-            mode = "TRUNCATE" if wal.stat().st_size > LARGE_WAL else "PASSIVE"
         connection.execute("PRAGMA busy_timeout = 0")
         # A checkpoint syncs the WAL and then the database. This code must not open the database file to sync it:
         # closing the descriptor would drop the locks of all connections of this process (POSIX).
-        connection.execute(f"PRAGMA wal_checkpoint({mode})").fetchall()
+        connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
         return int(index)
 
 
@@ -192,10 +223,9 @@ def _copy(source: sqlite3.Connection, target: sqlite3.Connection, on_progress: P
     source.backup(target, pages=STEP_PAGES, progress=report)
 
 
-def _bytes(connection: sqlite3.Connection) -> int:
-    return int(
-        connection.execute("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size").fetchone()[0]
-    )
+def _bytes(connection: sqlite3.Connection, pages: str = "page_count") -> int:
+    sql = f"SELECT ({pages}) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size"
+    return int(connection.execute(sql).fetchall()[0][0])
 
 
 def _damage(connection: sqlite3.Connection, check: str) -> str:
@@ -220,14 +250,7 @@ def _staged(alias: str, path: Path, staged: Path, on_progress: Progress) -> Iter
 
     SQLite finds a row's index entry by recomputing it, so an entry from another release can look like corruption.
     """
-
-    def remove() -> None:
-        for suffix in ("", "-wal", "-shm", "-journal"):
-            Path(f"{staged}{suffix}").unlink(missing_ok=True)
-
-    remove()
-    try:
-        make_database(str(staged))
+    with _scratch(staged):
         with _connect(path, "ro") as source, _connect(staged, "rw") as target:
             require_space("restoring a snapshot", [(staged, _bytes(source))])
             target.execute("PRAGMA synchronous = OFF")
@@ -243,6 +266,20 @@ def _staged(alias: str, path: Path, staged: Path, on_progress: Progress) -> Iter
                         "Install the release that created the snapshot; `raft backup --show` prints its version"
                     ) from error
         yield staged
+
+
+@contextlib.contextmanager
+def _scratch(path: Path) -> Iterator[Path]:
+    """Create an empty database file, replacing one that a killed process has left. Remove it on exit."""
+
+    def remove() -> None:
+        for suffix in ("", "-wal", "-shm", "-journal"):
+            Path(f"{path}{suffix}").unlink(missing_ok=True)
+
+    remove()
+    try:
+        make_database(str(path))
+        yield path
     finally:
         remove()
 
@@ -266,20 +303,27 @@ def _with_pages_of(
         snapshot.execute(f"PRAGMA page_size = {wanted}")
         snapshot.execute("VACUUM INTO ?", (str(converted.absolute()),))
     made = stack.enter_context(contextlib.closing(connect(alias, converted, "ro")))
-    made.execute("ATTACH ? AS snapshot", (f"{path.absolute().as_uri()}?mode=ro",))
-    schema = Schema(made)
+    if table := _renumbered_table(made, path):
+        raise SnapshotError(
+            f"this host's database has pages of {wanted} bytes, but the snapshot has pages of {given}, and SQLite "
+            f"{sqlite3.sqlite_version} changes the rowids of {table} when converting. Stop this host's "
+            "processes and run `manage.py raft repair --database`. Then create the new file with "
+            f"`sqlite3 FILE 'PRAGMA page_size = {given}; VACUUM'`, and start the node"
+        )
+    return made
+
+
+def _renumbered_table(copy: sqlite3.Connection, original: Path) -> str:
+    """Return a table whose rowids matter and differ between the two databases, or "" if there is none."""
+    copy.execute("ATTACH ? AS snapshot", (file_uri(original.absolute(), "ro"),))
+    schema = Schema(copy)
     for table in schema.supported_tables():
         # A full-text index identifies rows by rowid, even if the table has another key.
         is_indexed = table.watched is not None and "WITHOUT ROWID" not in schema.definition(table.name)
-        if (table.hidden_key or is_indexed) and _has_other_rowids(made, table):
-            raise SnapshotError(
-                f"this host's database has pages of {wanted} bytes, but the snapshot has pages of {given}, and SQLite "
-                f"{sqlite3.sqlite_version} changes the rowids of {table.name} when converting. Stop this host's "
-                "processes and run `manage.py raft repair --database`. Then create the new file with "
-                f"`sqlite3 FILE 'PRAGMA page_size = {given}; VACUUM'`, and start the node"
-            )
-    made.execute("DETACH snapshot")
-    return made
+        if (table.hidden_key or is_indexed) and _has_other_rowids(copy, table):
+            return table.name
+    copy.execute("DETACH snapshot")
+    return ""
 
 
 def _has_other_rowids(connection: sqlite3.Connection, table: TableSchema) -> bool:

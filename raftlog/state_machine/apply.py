@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import logging
 import threading
+from collections import deque
 from collections.abc import Callable
 from typing import Final
 
@@ -50,6 +51,7 @@ from raftlog.state_machine.metadata.running_hash import History
 from raftlog.state_machine.metadata.sessions import read_sessions
 from raftlog.state_machine.metadata.tables import ensure_tables, read_diverged, write_diverged
 from raftlog.state_machine.port import Mode, RetryBatch, port_of
+from raftlog.state_machine.transactions.write_set import UpkeepStatement
 
 __all__ = ["DatabaseStateMachine", "is_applying"]
 logger = logging.getLogger("raftlog.apply")
@@ -81,6 +83,10 @@ class DatabaseStateMachine:
         # Called with the reason when this node's code is too old for an entry; apply() then waits until the node stops.
         # If None, apply() raises instead. The node sets it once, before apply starts.
         self.on_unknown_entry: Callable[[str, type[NotProposed]], None] | None = None
+        # Called with each statement that should run in the background. The node sets it once, before apply starts.
+        self.on_upkeep: Callable[[UpkeepStatement], None] = lambda statement: None
+        # Work that needs the database to itself and changes no rows. Any thread may append some.
+        self.chores: deque[Callable[[], None]] = deque()
         self._commands = commands
         self.session_count = 0  # how many sessions are open. Changes: _load(), _finish()
         # None until _open() or reopen() first needs it, and after close().
@@ -247,6 +253,8 @@ class DatabaseStateMachine:
                 raise RetryBatch(Mode.ALONE) from error
             run = self._transact_failed(database, batch, Rejection(error, is_certain))
         self._finish(run)
+        for statement in database.transactions.take_upkeep():
+            self.on_upkeep(statement)
         return run
 
     def _transact_failed(self, database: ApplyConnection, batch: EntryBatch, rejection: Rejection) -> Run:
@@ -301,6 +309,11 @@ class DatabaseStateMachine:
                 self._is_divergence_saved = True
             if database.was_changed_elsewhere():
                 self.watch.changed_elsewhere(self.last_applied)
+            database.transactions.release_space()
+            while self.chores:
+                database.close()
+                self.chores.popleft()()
+                self._open()[0].was_changed_elsewhere()  # or the chore would count as another program
             if self.last_error == self._check_error:
                 self.healthy, self.last_error = True, ""
             self.watch.raise_if_snapshot_wanted()

@@ -17,6 +17,7 @@ from raftlog.exceptions import ApplyStopped
 from raftlog.state_machine.metadata.changes import Group
 from raftlog.state_machine.transactions.certify import ApplyResult, Unexplained
 from raftlog.state_machine.transactions.fingerprint import Unhashed
+from raftlog.state_machine.transactions.write_set import UpkeepStatement
 
 
 class Mode(enum.Enum):
@@ -81,6 +82,13 @@ class TransactionPort:
     def take_unhashed(self) -> Unhashed:
         """Return and clear the tables that entries have left unhashed, or whose checksums they have completed."""
         return {}
+
+    def take_upkeep(self) -> list[UpkeepStatement]:
+        """Return and clear the statements that the applied entries want run in the background."""
+        return []
+
+    def release_space(self) -> None:
+        """Shrink files that have grown only temporarily. Called often, between transactions."""
 
     def unexplained(self) -> Unexplained | None:
         """Return why the last entry was rejected, or None if an entry since its base explains the rejection.

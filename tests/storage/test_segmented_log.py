@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
+from contextlib import closing
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -317,7 +318,8 @@ def test_compactable_to_returns_the_end_of_a_whole_segment(storage):
 
 def test_a_log_that_was_sealed_and_compacted_completely_continues_after_a_restart(tmp_path):
     for index in (1, 11):
-        with open_storage(tmp_path, node_id="a", cluster="c", new_incarnation="i", segment_bytes=65_536) as storage:
+        storage = open_storage(tmp_path, node_id="a", cluster="c", new_incarnation="i", segment_bytes=65_536)
+        with closing(storage):
             log = storage.log
             assert (log.first_index, log.last_index) == (index, index - 1)
             log.append(batch(index, count=10, size=100))

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 import psycopg
 from psycopg import sql as psycopg_sql
 
+from raftlog.backends.postgresql import upkeep
 from raftlog.backends.postgresql.concurrent_index import ConcurrentIndex
 from raftlog.backends.postgresql.keys import take_keys
 from raftlog.backends.postgresql.settings import own_names
@@ -82,6 +83,8 @@ class StatementInterceptor(Transaction):
         with self.request():
             self._leave_entries()
             self._handle(Call(sql, parameters, info, cursor, send))
+            if info.word in upkeep.WORDS and not self.applies:
+                upkeep.after_statement(self, self._merged(sql, parameters))
 
     def _leave_entries(self) -> None:
         """Restore the connection's own settings before each statement of a command, including its savepoints."""

@@ -23,7 +23,7 @@ _KINDS: Final = {
     "START": Kind.BEGIN,
     "ABORT": Kind.ROLLBACK,
     **dict.fromkeys(("SET", "RESET", "LISTEN", "UNLISTEN", "NOTIFY", "DISCARD"), Kind.SESSION),
-    **dict.fromkeys(("VACUUM", "ANALYZE", "REINDEX", "CLUSTER", "CHECKPOINT"), Kind.MAINTENANCE),
+    **dict.fromkeys(("VACUUM", "ANALYZE", "ANALYSE", "REINDEX", "CLUSTER", "CHECKPOINT"), Kind.MAINTENANCE),
 }
 
 # Django writes these words before a parenthesis. None of them can be a project's function.

@@ -202,7 +202,7 @@ class Transaction(BaseTransaction):
         """End the transaction, through the log if it changed anything. Raises an error unless the entry is applied."""
         self.check_end(has_changes=self.capture.has_changes)
         try:
-            with self.request():
+            with self.committing(), self.request():
                 if self.state is State.DEAD:
                     self._end_dead()
                 elif self.state is State.OPEN:
@@ -290,6 +290,7 @@ class Transaction(BaseTransaction):
             self.unblocker.ended()
         self.state = State.IDLE
         self._death = self.migration = None
+        self._upkeep.clear()
         self._has_collided = False
         self.context = Context()
         self.named_cursors = 0

@@ -6,6 +6,8 @@ Only the connection's thread uses this. internal() takes the connection's lock.
 from __future__ import annotations
 
 import contextlib
+import os
+import sqlite3
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, Final
@@ -14,12 +16,15 @@ from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
 from raftlog.backends.apply_port import BaseApplyPort
 from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.runtime import clock
 from raftlog.state_machine.port import Mode, RetryBatch
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.write_set import WriteSet, decode_write_set
 
 NO_LIMIT: Final = 1 << 62  # bytes
+LARGE_WAL: Final = 16 << 20  # bytes; four times the size at which SQLite checkpoints by default
+RELEASE_INTERVAL: Final = 1.0  # seconds between checks of the files' sizes
 
 
 class _OwnCursor(SQLiteCursorWrapper):
@@ -39,6 +44,7 @@ class ApplyPort(BaseApplyPort):
     def __init__(self, transaction: Transaction) -> None:
         super().__init__(transaction)
         self._data_version = -1  # PRAGMA data_version at the last was_changed_elsewhere(), or -1
+        self._releases_at = 0.0  # when release_space() next looks at the files
         # Whether short_transaction() is open.
         self._is_short = False
         transaction.applies = transaction.authorizer.applies = transaction.write_lock.goes_first = True
@@ -48,6 +54,8 @@ class ApplyPort(BaseApplyPort):
         self._own = transaction.connection.cursor(_OwnCursor)
         self._own.row_factory = None
         with transaction.internal():
+            if transaction.cursor.execute("PRAGMA journal_size_limit").fetchall() == [(-1,)]:
+                transaction.cursor.execute(f"PRAGMA journal_size_limit = {LARGE_WAL}").fetchall()
             if not transaction.database.tables_exist():
                 transaction.write_lock.take()
                 try:
@@ -136,6 +144,29 @@ class ApplyPort(BaseApplyPort):
                     index, transaction.capture.sink.changes, transaction.capture.sink.table_schemas
                 )
             transaction.capture.sink.cut(0)
+
+    def release_space(self) -> None:
+        """Truncate a large WAL, and the end of a vacuumed file. SQLite itself waits for later writes to do so.
+
+        Any other connection's truncation would look like a write to was_changed_elsewhere().
+        """
+        transaction, path = self._transaction, self._transaction.file.path
+        if not path or clock.monotonic() < self._releases_at:
+            return
+        self._releases_at = clock.monotonic() + RELEASE_INTERVAL
+        run, timeout = transaction.cursor.execute, transaction.database.pragma("busy_timeout")
+        with contextlib.suppress(OSError, sqlite3.Error), transaction.internal():  # the next call retries
+            [(pages,)], page_size = run("PRAGMA page_count").fetchall(), transaction.database.pragma("page_size")
+            if os.path.getsize(f"{path}-wal") <= LARGE_WAL and os.path.getsize(path) <= pages * page_size:
+                return
+            [(_, frames, copied)] = run("PRAGMA wal_checkpoint(PASSIVE)").fetchall()  # this blocks nobody
+            if frames == copied and transaction.write_lock.take_if_free():
+                try:
+                    run("PRAGMA busy_timeout = 0").fetchall()
+                    run("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+                finally:
+                    transaction.write_lock.release()
+                    run(f"PRAGMA busy_timeout = {timeout}").fetchall()
 
     def was_changed_elsewhere(self) -> bool:
         """Raises DatabaseReplaced if the database file has been replaced or removed."""

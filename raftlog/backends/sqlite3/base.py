@@ -117,7 +117,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
                 max_bytes=max_transaction_bytes(),
                 snapshot_isolation=self._snapshot_isolation,
             )
-            connection.transaction, connection.interceptor = transaction, StatementInterceptor(transaction)
+            connection.transaction, connection.interceptor = transaction, StatementInterceptor(transaction, self.alias)
             transaction.belongs_to_node = self._makes_file
             transactions.add(transaction)
         return connection

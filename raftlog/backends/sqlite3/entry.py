@@ -24,6 +24,7 @@ from raftlog.state_machine.transactions.write_set import (
     Inserts,
     SequenceSet,
     Statement,
+    Statistics,
     Updates,
     VirtualWrite,
     row_hash,
@@ -71,6 +72,15 @@ def first_free_key(cursor: sqlite3.Cursor, table_schema: Table) -> int:
     sql = f"SELECT max({quoted(table_schema.autoincrement)}) FROM main.{quoted(table_schema.name)}"
     [(highest,)] = cursor.execute(sql).fetchall()
     return max(counter_of(cursor, table_schema.name), highest or 0) + 1
+
+
+def read_statistics(cursor: sqlite3.Cursor) -> dict[str, list[tuple[str | None, str]]]:
+    """Return the rows of sqlite_stat1 by table."""
+    found: dict[str, list[tuple[str | None, str]]] = {}
+    if cursor.execute("SELECT 1 FROM main.sqlite_master WHERE name = 'sqlite_stat1'").fetchall():
+        for table, index, stat in cursor.execute("SELECT tbl, idx, stat FROM main.sqlite_stat1 ORDER BY 1, 2"):
+            found.setdefault(table, []).append((index, stat))
+    return found
 
 
 class SqliteEntry(TransactionEntry):
@@ -191,6 +201,19 @@ class SqliteEntry(TransactionEntry):
         before = self.counter(step.table)
         self.set_counter(step.table, step.value)
         (self.set_back if step.value is None or step.value < before else self.raised).add(step.table)
+
+    def statistics(self, step: Statistics) -> None:
+        """Recreate sqlite_stat1, because only a change of the schema makes open connections read it again.
+
+        Only some builds of SQLite use sqlite_stat4, so it would give the hosts different plans.
+        """
+        tables, run = read_statistics(self.cursor) | step.tables, self.cursor.execute
+        run("DROP TABLE IF EXISTS main.sqlite_stat1")
+        run("DROP TABLE IF EXISTS main.sqlite_stat4")
+        run("ANALYZE main.sqlite_master")  # this creates the table, and the second one loads it
+        rows = [(table, *row) for table in sorted(tables) for row in tables[table]]
+        self.cursor.executemany("INSERT INTO main.sqlite_stat1 VALUES (?, ?, ?)", rows)
+        run("ANALYZE main.sqlite_master")
 
     def first_free_key(self, table_schema: Any) -> int | None:
         return first_free_key(self.cursor, table_schema) if table_schema.autoincrement else None

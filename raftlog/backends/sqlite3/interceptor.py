@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
+from raftlog.backends.sqlite3 import upkeep
 from raftlog.backends.sqlite3.connection import GuardedCursor
 from raftlog.backends.sqlite3.fast_insert import FastInsert
 from raftlog.backends.sqlite3.statements import StatementInfo, describe, savepoint_name
@@ -29,8 +30,9 @@ MAX_STATEMENTS: Final = 4096  # the size of the StatementInfo cache
 class StatementInterceptor:
     """Dispatches every statement of one raw connection. Each public method takes the connection's lock."""
 
-    def __init__(self, transaction: Transaction) -> None:
+    def __init__(self, transaction: Transaction, alias: str) -> None:
         self.transaction = transaction
+        self._alias = alias
         self.fast_insert = FastInsert(transaction)
         self._writer = Writer(transaction)
         # Whether statements are replicated as SQL, as a table copy is. DatabaseWrapper.replaying() sets it.
@@ -52,7 +54,9 @@ class StatementInterceptor:
                 return
             if kind is Kind.OTHER:  # perhaps a PRAGMA
                 sql = self._before_pragma(sql, info)
-            if self.replays_next or kind is Kind.SCHEMA:
+            if kind is Kind.MAINTENANCE:
+                upkeep.run(transaction, self._alias, cursor, sql, parameters)
+            elif self.replays_next or kind is Kind.SCHEMA:
                 self._schema(cursor, sql, parameters, info)
             elif kind is Kind.READ or kind is Kind.OTHER:
                 self._read(cursor, sql, parameters, info)

@@ -24,7 +24,8 @@ _FIXED: Final[dict[str, tuple[str, ...]]] = {
     "user_version": (),
 }
 # These change no query's result, but would write to the file without the host's write lock. Capture switches
-# recursive_triggers itself, and the project's triggers always behave as if it were off.
+# recursive_triggers itself, and the project's triggers always behave as if it were off. upkeep.py handles
+# the statement PRAGMA optimize, so only its other forms get here.
 _SKIPPED_SETTINGS: Final = ("auto_vacuum", "page_size", "recursive_triggers")
 _SKIPPED_ACTIONS: Final = ("incremental_vacuum", "optimize")
 

@@ -23,7 +23,10 @@ _KINDS: Final = KINDS | {
     "REPLACE": Kind.WRITE,
     "REINDEX": Kind.SCHEMA,
     "EXPLAIN": Kind.EXPLAIN,
+    "ANALYZE": Kind.MAINTENANCE,
+    "VACUUM": Kind.MAINTENANCE,
 }
+_OPTIMIZE: Final = r"(?i)\s*PRAGMA\W+(?:main\W+)?optimize\b"
 
 # Statements, in the form that Django generates, that filter one table by column conditions joined with AND. An UPDATE
 # may have any expression without SELECT before its last WHERE, because such an expression sees only the row itself.
@@ -102,12 +105,9 @@ def describe(sql: str) -> StatementInfo:
     words = Words(tokens)
     verb = words.main_keyword()
     word = words[verb]
-    if word == "VACUUM":
-        raise ValueError(
-            "VACUUM is not supported, because it would renumber the rows of tables without a primary key on this "
-            "host only; SQLite reuses free pages without it"
-        )
     kind = _KINDS.get(word, Kind.OTHER)
+    if word == "PRAGMA" and re.match(_OPTIMIZE, without_comments(sql, tokens)):
+        kind = Kind.MAINTENANCE
     if kind is Kind.ROLLBACK and words.has(("TO",)):
         kind = Kind.ROLLBACK_TO
     clause = words[verb + 2] if words[verb + 1] == "OR" else ""

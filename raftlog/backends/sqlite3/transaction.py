@@ -332,7 +332,7 @@ class Transaction(BaseTransaction):
 
     def commit(self) -> None:
         """End the transaction, through the log if it changed anything. Raises an error unless the entry is applied."""
-        with self.lock:
+        with self.lock, self.committing():
             self.check_end(has_changes=bool(self.capture.sink.changes))
             try:
                 if self.state is not State.IDLE:
@@ -414,6 +414,7 @@ class Transaction(BaseTransaction):
     def _reset(self) -> None:
         self.state = State.IDLE
         self._death = None
+        self._upkeep.clear()
         self.savepoints.open.clear()
         self.authorizer.modules.clear()
         self.capture.sink.clear()

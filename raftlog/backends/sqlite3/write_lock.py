@@ -77,6 +77,11 @@ class WriteLock:
         self.held = True
         return True
 
+    def take_if_free(self) -> bool:
+        """Take the lock of a database file for a moment, unless that would mean waiting."""
+        self.held = self._write_lock.try_take()
+        return self.held
+
     def _take_queued(self, deadline: float, ahead: bool) -> bool:
         if not ahead:
             self._queue.take()

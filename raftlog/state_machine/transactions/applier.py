@@ -19,7 +19,14 @@ from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus,
 from raftlog.state_machine.transactions.entry import TransactionEntry
 from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.versions import BaseVersions
-from raftlog.state_machine.transactions.write_set import FAST_INSERT, FORMAT, Captured, WriteSet, decode_write_set
+from raftlog.state_machine.transactions.write_set import (
+    FAST_INSERT,
+    FORMAT,
+    Captured,
+    UpkeepStatement,
+    WriteSet,
+    decode_write_set,
+)
 
 
 class BaseApplier(ABC):
@@ -34,6 +41,7 @@ class BaseApplier(ABC):
         # record_captured() also sets `effects`, and the backend's port clears it.
         self.effects: tuple[bytes, list[Group]] = b"", []
         self.unexplained: Unexplained | None = None
+        self.upkeep: list[UpkeepStatement] = []  # applied since the last TransactionPort.take_upkeep()
 
     @property
     def applied_index(self) -> int:

@@ -52,7 +52,10 @@ from raftlog.state_machine.transactions.write_set import (
     SearchPath,
     SequenceSet,
     Statement,
+    Statistics,
     Updates,
+    Upkeep,
+    UpkeepStatement,
     VirtualWrite,
     WriteSet,
 )
@@ -62,6 +65,7 @@ _LAST_KEY: Final = 2**63 - 1
 _STEPS: Final[dict[type, str]] = {Inserts: "insert", Updates: "update", Deletes: "delete", Statement: "statement"}
 _STEPS.update({VirtualWrite: "write_virtual", SequenceSet: "sequence", Reserve: "reserve", SearchPath: "search_path"})
 _STEPS[Checksum] = "checksum"
+_STEPS.update({Statistics: "statistics", UpkeepStatement: "upkeep"})
 
 
 class TransactionEntry(ABC):
@@ -220,6 +224,9 @@ class TransactionEntry(ABC):
     def checksum(self, step: Checksum) -> None:
         self.versions.establish(step.table, Remainder(step.since, step.sum))
 
+    def upkeep(self, step: UpkeepStatement) -> None:
+        self.applier.upkeep.append(step)
+
     def assign_keys(self, table_schema: Any, count: int, above: int = 0) -> int:
         """Return the first of the table's next `count` keys, which becomes part of the result."""
         first = self.first_free_key(table_schema)
@@ -294,8 +301,8 @@ class TransactionEntry(ABC):
         for name, difference in self.differences.items():
             many = len(self.written[name]) > MAX_VERSIONED_ROWS
             self.versions.fold(name, self.index, difference, all_rows=many)
-        if not self.written and all(isinstance(step, Reserve | Checksum) for step in self.write_set.steps):
-            return  # it only advanced a counter or completed a checksum, which certification ignores
+        if not self.written and all(isinstance(step, Reserve | Checksum | Upkeep) for step in self.write_set.steps):
+            return  # it changed nothing that certification looks at
         self._record_rows()
 
     def _record_rows(self) -> None:

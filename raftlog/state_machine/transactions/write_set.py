@@ -110,6 +110,21 @@ class SearchPath(msgspec.Struct, array_like=True, frozen=True, tag=7):
     schemas: str
 
 
+class Statistics(msgspec.Struct, array_like=True, tag=20):
+    """SQLite: the new rows of sqlite_stat1 for these tables, as (index, statistics)."""
+
+    tables: dict[str, list[tuple[str | None, str]]]
+
+
+class UpkeepStatement(msgspec.Struct, array_like=True, frozen=True, tag=21):
+    """PostgreSQL: an ANALYZE or VACUUM that has run on the node `origin`. The others run it in the background."""
+
+    sql: str
+    search_path: str
+    origin: str
+
+
+Upkeep = Statistics | UpkeepStatement
 Captured = RowChange | tuple[Any, ...] | Statement | SequenceSet | VirtualWrite | SearchPath
 
 
@@ -138,7 +153,7 @@ class Deletes(msgspec.Struct, array_like=True, tag=2):
     rows: list[list[Any]]
 
 
-Step = Inserts | Updates | Deletes | Statement | SequenceSet | Reserve | Checksum | VirtualWrite | SearchPath
+Step = Inserts | Updates | Deletes | Statement | SequenceSet | Reserve | Checksum | VirtualWrite | SearchPath | Upkeep
 
 
 class Altered(msgspec.Struct, array_like=True, frozen=True):

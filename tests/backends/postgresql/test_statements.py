@@ -10,6 +10,7 @@ import pytest
 from django.db import DatabaseError, transaction
 from django.test.utils import CaptureQueriesContext
 
+from raftlog.backends.postgresql.upkeep import without_full
 from raftlog.client.exceptions import NotReplicable, TransactionConflict
 from tests.backends.postgresql import SCHEMA, Cluster, Database, connect
 
@@ -277,3 +278,18 @@ def test_a_trigger_may_make_the_table_for_its_rows(database):
             database.run("INSERT INTO measured VALUES (%s, 30)", day)
     found = "SELECT * FROM measured_1 UNION ALL SELECT * FROM measured_2 UNION ALL SELECT * FROM measured_3"
     assert database.run(found) == [(1, 10), (2, 20), (2, 30), (3, 30)]
+
+
+@pytest.mark.parametrize(
+    ("sql", "elsewhere"),
+    [
+        ("VACUUM ANALYZE worded", "VACUUM ANALYZE worded"),
+        ("vacuum full analyze worded", "VACUUM analyze worded"),
+        ("VACUUM (FULL, ANALYZE) worded (n)", "VACUUM (FULL, ANALYZE, FULL false) worded (n)"),
+    ],
+)
+def test_other_hosts_vacuum_without_full(database, sql, elsewhere):
+    assert without_full(sql) == elsewhere
+    before = database.run("SELECT pg_relation_filenode('worded')")
+    database.run(elsewhere)
+    assert database.run("SELECT pg_relation_filenode('worded')") == before

@@ -276,7 +276,6 @@ def test_a_failed_schema_change_leaves_nothing(database):
         ("INSERT OR ROLLBACK INTO plain VALUES (1, 2)", "OR ROLLBACK"),
         ("UPDATE raftlog_appliedindex SET applied_index = 7", "belongs to raftlog"),
         ("SAVEPOINT alone", "savepoint"),
-        ("VACUUM", "VACUUM"),
     ],
 )
 def test_what_cannot_be_replicated_is_refused_with_words(database, sql, words):

@@ -1,0 +1,33 @@
+"""ANALYZE and VACUUM. They run here as usual, and then in the background on every other host (rule: upkeep)."""
+
+from __future__ import annotations
+
+import re
+
+from raftlog.backends.postgresql.transaction import Transaction
+from raftlog.conf import load_settings
+from raftlog.state_machine.tokens import postgresql_tokens, without_comments
+from raftlog.state_machine.transactions.write_set import UpkeepStatement
+
+WORDS = ("ANALYZE", "ANALYSE", "VACUUM")
+
+
+def after_statement(transaction: Transaction, sql: str) -> None:
+    """Call this once the statement has succeeded on this connection."""
+    ((search_path,),) = transaction.execute_internally("SHOW search_path")
+    is_undone = not transaction.in_autocommit  # the local transaction is rolled back even if it commits
+
+    def send() -> None:
+        if is_undone:
+            transaction.execute_internally(sql)
+        if not transaction.log.holds_write_lock:
+            transaction.propose_upkeep(UpkeepStatement(without_full(sql), search_path, load_settings().node_id))
+
+    transaction.when_committed(send)
+
+
+def without_full(sql: str) -> str:
+    """Remove the FULL option, because it would lock the tables on all hosts at the same time."""
+    sql = without_comments(sql, postgresql_tokens(sql))
+    sql = re.sub(r"(?i)^\s*VACUUM\s+FULL\b", "VACUUM", sql)
+    return re.sub(r"(?i)^(\s*VACUUM\s*\([^)]*)\)", r"\1, FULL false)", sql)  # the last value of an option counts

@@ -1,0 +1,105 @@
+"""The node component that vacuums this host's database, and runs the ANALYZE statements of other hosts."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from typing import Any, Final
+
+from raftlog.exceptions import RaftlogError, SnapshotError
+from raftlog.log_fields import log_fields
+from raftlog.runtime.component import Component, request
+from raftlog.runtime.server import RaftServer
+from raftlog.snapshots.make import run_upkeep, vacuum
+from raftlog.state_machine.apply import DatabaseStateMachine
+from raftlog.state_machine.transactions.write_set import UpkeepStatement
+
+logger = logging.getLogger("raftlog.node")
+
+VACUUMING: Final = "its database is being vacuumed"
+
+
+class Upkeep(Component):
+    """A vacuum runs on the apply thread, which has to pause for it anyway. Statements run on the `upkeep` thread."""
+
+    def __init__(self, service: RaftServer, machine: DatabaseStateMachine) -> None:
+        super().__init__(service.state.raft.node_id, service.died)
+        self._state = service.state
+        self._machine = machine
+        # Guards the two fields below, and is notified when a statement is due or the node stops.
+        self._lock = threading.Condition()
+        self._due: dict[UpkeepStatement, None] = {}  # in order. A node that catches up runs each only once
+        self._vacuum: dict[str, Any] | None = None  # the state of the latest vacuum; replaced as a whole
+        machine.on_upkeep = self._add
+        self.add_thread("upkeep", self._main)
+
+    def ask_to_stop(self) -> None:
+        with self._lock:
+            super().ask_to_stop()
+            self._lock.notify()
+
+    def status(self) -> dict[str, Any]:
+        latest = self._vacuum
+        is_running = latest is not None and not latest["is_over"]
+        return {"vacuum": latest, "problems": [f"{VACUUMING}, so it applies no entries meanwhile"] * is_running}
+
+    # Vacuum
+
+    @request("vacuum")
+    def _start_vacuum(self, arguments: dict[str, Any]) -> None:
+        """Start a vacuum unless one is running. The status shows its progress and its result."""
+        if not self._machine.healthy:
+            raise RaftlogError(f"it cannot apply {self._machine.last_error}. See `manage.py raft status`")
+        with self._lock:
+            if self._vacuum is None or self._vacuum["is_over"]:
+                self._vacuum = {"is_over": False, "done": 0, "total": 0}
+                self._machine.chores.append(self._run_vacuum)
+
+    def _run_vacuum(self) -> None:
+        self._state.note_busy(VACUUMING)
+        try:
+            before, after = vacuum(self._machine.alias, self._on_progress)
+            result = {"bytes_before": before, "bytes": after, "error": ""}
+            fields = log_fields("database_vacuumed", node=self._node_id, bytes=after)
+            logger.info("%s: vacuumed the database from %d to %d bytes", self._node_id, before, after, extra=fields)
+        except (SnapshotError, OSError) as error:
+            result = {"error": str(error)}
+        finally:
+            self._state.note_busy("")
+        self._vacuum = {"is_over": True, **result}
+
+    def _on_progress(self, done: int, total: int) -> None:
+        self._vacuum = {"is_over": False, "done": done, "total": total}
+        self._raise_if_stopping()
+
+    def _raise_if_stopping(self) -> None:
+        if self.stopping.is_set():
+            raise SnapshotError("the node is stopping")
+
+    # Statements (PostgreSQL)
+
+    def _add(self, statement: UpkeepStatement) -> None:
+        if statement.origin != self._node_id:
+            with self._lock:
+                self._due[statement] = None
+                self._lock.notify()
+
+    def _main(self, set_status: Callable[[str], None]) -> None:
+        while True:
+            set_status("waiting for an ANALYZE or VACUUM of another host")
+            with self._lock:
+                self._lock.wait_for(lambda: self._due or self.stopping.is_set())
+                if self.stopping.is_set():
+                    return
+                del self._due[statement := next(iter(self._due))]
+            set_status(f"running {statement.sql}")
+            try:
+                run_upkeep(self._machine.alias, statement, self._raise_if_stopping)
+            except SnapshotError as error:
+                logger.warning(
+                    "%s: %s. Run the statement again, or leave the work to autovacuum",
+                    self._node_id,
+                    error,
+                    extra=log_fields("upkeep_failed", node=self._node_id, reason=str(error)),
+                )

@@ -1,0 +1,79 @@
+"""ANALYZE, `raft vacuum` and `raft compact` reach every host of a running cluster (rule: upkeep)."""
+
+import json
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from raftlog.testing.processes import ProcessCluster
+from tests.backends.postgresql import connect
+from tests.processes.test_orm_postgresql import cluster_of, server
+from tests.waiting import wait_until
+
+__all__ = ["server"]  # the fixture
+
+pytestmark = pytest.mark.processes
+
+BOUND = 120
+WORK = """
+from django.db import connection, transaction
+run = connection.cursor().execute
+run("CREATE TABLE note (number integer, text text)")
+run("CREATE INDEX note_number ON note (number)")
+for number in range(20):
+    text = ("a secret" if number % 10 else "harmless") + os.urandom(50_000).hex()
+    run("INSERT INTO note VALUES (%s, %s)", [number, text])
+run("DELETE FROM note WHERE number % 10 > 0")
+with transaction.atomic():
+    run("ANALYZE note")
+"""
+
+
+def shell(node, code):
+    return node.manage("shell", "-v", "0", "-c", f"import os\n{code}", timeout=BOUND)
+
+
+def raft(node, subcommand):
+    return json.loads(node.manage("raft", subcommand, "--noinput", "--json", timeout=BOUND).splitlines()[-1])["nodes"]
+
+
+def files_with_the_secret(cluster):
+    files = [file for node in cluster for file in node.directory.rglob("*") if file.is_file()]
+    return {file.suffix for file in files if b"a secret" in file.read_bytes()}
+
+
+def test_sqlite_hosts_get_statistics_and_forget_deleted_rows(tmp_path):
+    with ProcessCluster(3, tmp_path, settings_module="tests.processes.orm_settings") as cluster:
+        cluster.start()
+        leader = cluster.wait_for_leader(BOUND)
+        shell(cluster["a"], WORK)
+        assert ".segment" in files_with_the_secret(cluster)
+        assert all(node["compacted"] for node in raft(cluster["b"], "compact").values())
+        vacuumed = raft(cluster["b"], "vacuum")
+        assert list(vacuumed)[-1] == leader
+        assert all(node["bytes"] < 1_000_000 < node["bytes_before"] for node in vacuumed.values())
+        shell(
+            cluster["c"], "from django.db import connection\nconnection.cursor().execute('UPDATE note SET number = 1')"
+        )
+        cluster.wait_all_applied(timeout=BOUND)
+        assert files_with_the_secret(cluster) == set()
+        for node in cluster:
+            with closing(sqlite3.connect(node.database)) as file:
+                assert file.execute("SELECT stat FROM sqlite_stat1 WHERE tbl = 'note'").fetchall() == [("2 1",)]
+                assert file.execute("SELECT rowid, number FROM note").fetchall() == [(1, 1), (11, 1)]
+
+
+def test_postgresql_hosts_get_statistics_and_shrink(tmp_path, server):
+    def value(node, selected):
+        with connect({**server[0], "NAME": f"{server[1]}_{node.node_id}"}) as connection:
+            return connection.execute(f"SELECT {selected}").fetchone()[0]
+
+    with cluster_of(server, tmp_path) as cluster:
+        cluster.start()
+        cluster.wait_for_leader(BOUND)
+        shell(cluster["a"], WORK)
+        rows = "(SELECT reltuples FROM pg_class WHERE relname = 'note')"
+        wait_until(lambda: all(value(node, rows) == 2 for node in cluster), "every host has statistics")
+        assert not any(node["error"] for node in raft(cluster["b"], "vacuum").values())
+        assert all(value(node, "pg_total_relation_size('note')") < 500_000 for node in cluster)
