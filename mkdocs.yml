@@ -33,6 +33,7 @@ nav:
       - Compatibility and limits: compatibility.md
   - How-to guides:
       - Transactions: howto/transactions.md
+      - Large tables: howto/large-tables.md
       - Commands: howto/commands.md
       - Idempotency: howto/exactly-once.md
       - Reads: howto/reads.md

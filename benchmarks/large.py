@@ -214,7 +214,9 @@ def idle(run: Run, engine: str) -> Row:
             client.call("create_idle")
         site.replicate()
         site.cluster.wait_for(
-            lambda found: all(status and "waiting" in status["threads"]["raftlog-scan"]["doing"] for status in found.values()),
+            lambda found: all(
+                status and "waiting" in status["threads"]["raftlog-scan"]["doing"] for status in found.values()
+            ),
             TIMEOUT,
             "the first scan has ended",
         )

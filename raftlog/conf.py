@@ -88,8 +88,8 @@ class Settings:
     heartbeat_interval: float = _option(0.1, 0.005, 200, "seconds")
     # Largest encoded command.
     max_command_bytes: int = _option(MIB, KIB, 64 * MIB, "bytes")
-    # Largest encoded transaction or schema entry.
-    max_transaction_bytes: int = _option(64 * MIB, 64 * KIB, 1024 * MIB, "bytes")
+    # Largest encoded transaction that this host proposes. It guards the disks; memory does not depend on it.
+    max_transaction_bytes: int = _option(8192 * MIB, 64 * KIB, 1 << 50, "bytes")
     # Size of a log file, preallocated.
     segment_bytes: int = _option(64 * MIB, 64 * KIB, 1024 * MIB, "bytes")
     # How fast the scrubber verifies the data directory; 0 disables it.
@@ -372,12 +372,12 @@ def _conflicts(settings: Settings) -> Iterator[tuple[str, str, str, str]]:
             f"ELECTION_TIMEOUT ({settings.election_timeout} s)."
         )
         yield "E009", "HEARTBEAT_INTERVAL", message, f"Set it to at most {limit:.4g}, or raise ELECTION_TIMEOUT."
-    if settings.max_uncommitted_bytes < max(settings.max_command_bytes, settings.max_transaction_bytes):
+    if settings.max_uncommitted_bytes < settings.max_command_bytes:
         message = (
-            f"RAFTLOG['MAX_UNCOMMITTED_BYTES'] is {settings.max_uncommitted_bytes}, less than the largest entry "
-            f"(MAX_TRANSACTION_BYTES {settings.max_transaction_bytes}, MAX_COMMAND_BYTES {settings.max_command_bytes})."
+            f"RAFTLOG['MAX_UNCOMMITTED_BYTES'] is {settings.max_uncommitted_bytes}, less than MAX_COMMAND_BYTES "
+            f"({settings.max_command_bytes})."
         )
-        hint = "Raise it, or lower MAX_TRANSACTION_BYTES and MAX_COMMAND_BYTES."
+        hint = "Raise it, or lower MAX_COMMAND_BYTES."
         yield "E004", "MAX_UNCOMMITTED_BYTES", message, hint
     for unit in ("BYTES", "ENTRIES"):
         kept, limit = (getattr(settings, f"{name}_log_{unit.lower()}") for name in ("keep", "compact"))

@@ -54,7 +54,12 @@ def test_bind_says_where_to_listen(bind, expected):
         ({"MEMBERS": {"node1": 5}}, "E003", "MEMBERS", ["5"]),
         ({"ELECTION_TIMEOUT": 0.001}, "E004", "ELECTION_TIMEOUT", ["0.001", "0.05", "seconds"]),
         ({"MAX_COMMAND_BYTES": 1}, "E004", "MAX_COMMAND_BYTES", ["1024", "bytes"]),
-        ({"MAX_UNCOMMITTED_BYTES": 2 << 20}, "E004", "MAX_UNCOMMITTED_BYTES", ["MAX_TRANSACTION_BYTES"]),
+        (
+            {"MAX_UNCOMMITTED_BYTES": 2 << 20, "MAX_COMMAND_BYTES": 3 << 20},
+            "E004",
+            "MAX_UNCOMMITTED_BYTES",
+            ["MAX_COMMAND_BYTES"],
+        ),
         ({"CLUSTER": "my shop"}, "E004", "CLUSTER", ["'my shop'", "letters"]),
         ({"STATE_MACHINE": "none"}, "E004", "STATE_MACHINE", ["'none'"]),
         ({"MEMBERS": MEMBERS}, "E005", "NODE_ID", ["'node1'", "a, b, c"]),

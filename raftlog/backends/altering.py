@@ -1,18 +1,21 @@
 """Finds the tables that a transaction's schema statements have altered, so that its entry can describe them.
 
-The tables are found by asking the database, not by parsing SQL, because functions can alter tables too. This runs in
+The tables are found by asking the database, not by parsing SQL, because functions can alter tables too. A table's rows
+are read only if they may differ between hosts, or if there are few (rule: the origin's rows). This runs in
 the connection's thread, which on SQLite holds the connection's lock.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any
 
 from raftlog.state_machine.transactions.altered import KeptTable, needs_dry_run
 from raftlog.state_machine.transactions.certify import APPLIED, ApplyResult, ApplyStatus
-from raftlog.state_machine.transactions.write_set import WriteSet
+from raftlog.state_machine.transactions.table_schema import Definition
+from raftlog.state_machine.transactions.write_set import Altered, WriteSet
 
 
 class BaseAltering(ABC):
@@ -24,39 +27,73 @@ class BaseAltering(ABC):
 
     def clear(self) -> None:
         # Table -> its definition before the first schema statement, or None if there has been no such statement.
-        self._before: dict[str, str] | None = None
-        # Tables whose rows a schema statement changed, as the vendor identifies them. The subclass fills this.
-        self._written: set[Any] = set()
+        self._before: dict[str, Definition] | None = None
+        # Tables, as the vendor identifies them, whose row images a schema statement may have changed, and those of
+        # them that may have computed values.
+        self._changed: set[Any] = set()
+        self._computed: set[Any] = set()
+
+    @property
+    def has_computed(self) -> bool:
+        """Whether some values may differ between hosts until the end of the entry."""
+        return bool(self._computed)
 
     def note_definitions(self) -> None:
         """Record the table definitions, unless that was done already. Call this before each schema statement."""
         if self._before is None:
             self._before = self._applier.schema.definitions()
 
-    def keep(self) -> list[KeptTable]:
-        """Save the current rows of every table that was altered, created or dropped."""
+    def note_effects(self, filled: set[Any], reshaped: set[Any], computes: Callable[[], bool]) -> None:
+        """Record the effects of a statement.
+
+        Args:
+            filled: The tables into which it has written rows. Those may stem from values that were computed earlier.
+            reshaped: The tables whose columns it has changed in place.
+            computes: Returns whether the statement may compute values.
+        """
+        changed = filled | reshaped
+        self._changed |= changed
+        if self._computed:
+            self._computed |= filled
+        if changed and computes():
+            self._computed |= self._with_rows(changed)
+
+    def settle(self) -> tuple[list[Altered], list[KeptTable]]:
+        """Return the tables that were altered, created or dropped: those that need no reading, and the others."""
         schema, before = self._applier.schema, self._before or {}
         schema.forget()
         after = schema.definitions()
-        names = {name for name in before.keys() | after.keys() if before.get(name) != after.get(name)}
-        names |= self._written_names() & after.keys()
-        rows = self._rows()
-        return [KeptTable(rows, name) for name in sorted(names)]
+        changed, computed = self._names(self._changed) & after.keys(), self._names(self._computed)
+        names = changed | {name for name in before.keys() | after.keys() if before.get(name) != after.get(name)}
+        rows, unread, kept = self._rows(), [], []
+        for name in sorted(names):
+            table_schema = rows.table_schema_of(name)
+            if table_schema is None or name in computed:
+                kept.append(KeptTable(rows, name))
+            elif name in before and name not in changed and before[name].rows == after[name].rows:
+                unread.append(Altered(name, None, is_unchanged=True))
+            elif rows.is_small(table_schema):
+                kept.append(KeptTable(rows, name))
+            else:
+                unread.append(Altered(name, None))
+        return unread, kept
 
-    def dry_run(self, write_set: WriteSet, kept: list[KeptTable], *, applies_inline: bool) -> ApplyResult:
+    def dry_run(
+        self, write_set: WriteSet, unread: list[Altered], kept: list[KeptTable], *, applies_inline: bool
+    ) -> ApplyResult:
         """Apply the entry as every host will, then roll it back. Raises the database's own errors.
 
-        This adds the rows that the altered tables must contain to the write set. Call it outside a transaction, holding
-        the host's write lock.
+        This adds the result of settle() to the write set, with the rows that the altered tables must contain. Call it
+        outside a transaction, holding the host's write lock.
         """
-        write_set.altered = [table.altered(None) for table in kept]
+        write_set.altered = unread + [table.altered(None) for table in kept]
         if not needs_dry_run(kept, applies_inline=applies_inline):
             return APPLIED
         applier = self._applier
         with self._rolled_back(kept):
             apply_result: ApplyResult = applier.apply(max(applier.applied_index, write_set.base) + 1, write_set)
             if apply_result.kind is ApplyStatus.APPLIED:
-                write_set.altered = [table.altered(applier.rows) for table in kept]
+                write_set.altered = unread + [table.altered(applier.rows) for table in kept]
         return apply_result
 
     def _rows(self) -> Any:
@@ -64,8 +101,12 @@ class BaseAltering(ABC):
         return self._applier.rows
 
     @abstractmethod
-    def _written_names(self) -> set[str]:
-        """Names of the tables in `_written`."""
+    def _names(self, tables: set[Any]) -> set[str]:
+        """Return the current names of these tables."""
+
+    @abstractmethod
+    def _with_rows(self, tables: set[Any]) -> set[Any]:
+        """Return those of these tables that may have rows."""
 
     @abstractmethod
     def _rolled_back(self, kept: list[KeptTable]) -> AbstractContextManager[None]:

@@ -40,6 +40,9 @@ class BaseApplyPort(TransactionPort):
         statements, applier.upkeep = applier.upkeep, []
         return statements
 
+    def has_replayed(self) -> bool:
+        return bool(self._transaction.applier.has_replayed)
+
     def close_versions(self, index: int) -> bytes:
         with self._transaction.internal():
             return bytes(self._transaction.applier.versions.close(index))

@@ -108,4 +108,4 @@ def max_transaction_bytes() -> int:
     try:
         return load_settings().max_transaction_bytes
     except ImproperlyConfigured:  # the system checks report the error
-        return 64 * MIB
+        return 8192 * MIB

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import enum
 import logging
+import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -18,11 +19,12 @@ from raftlog.backends.freshness import Freshness
 from raftlog.backends.locking import TransactionWriteLock
 from raftlog.client import effects, retry
 from raftlog.client.exceptions import (
+    DatabaseLocked,
     NotReplicable,
     ReadNotConfirmed,
     TransactionConflict,
     TransactionNotProposed,
-    TransactionTooLarge,
+    WriteLockLost,
     conflict,
     too_large,
 )
@@ -32,14 +34,14 @@ from raftlog.exceptions import NotProposed, WriteLockHeld
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.state_machine.commands.context import is_applying, runs_command
-from raftlog.state_machine.transactions.altered import KeptTable
+from raftlog.state_machine.transactions import fragments
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.row_ids import Key, is_packed, pack
+from raftlog.state_machine.transactions.step_builder import StepBuilder
 from raftlog.state_machine.transactions.versions import MAX_VERSIONED_ROWS
 from raftlog.state_machine.transactions.write_set import (
     FORMAT,
     SNAPSHOT,
-    StepBuilder,
     Upkeep,
     WriteSet,
     encode_write_set,
@@ -291,52 +293,63 @@ class BaseTransaction(ABC):
     def _commit_changes(self) -> None:
         """Commit through the log if anything changed. Raises an error unless the entry is applied."""
         try:
-            write_set, body = self._make_entry()
+            write_set = self._make_entry()
             self._roll_back_locally()
-            if (
-                write_set is not None
-                and (apply_result := self.apply_result_of(write_set, body)).kind is not ApplyStatus.APPLIED
-            ):
+            if write_set is not None and (apply_result := self._send(write_set)).kind is not ApplyStatus.APPLIED:
                 raise self._refused(apply_result)
         finally:
             self._abandon()
 
-    def _make_entry(self) -> tuple[WriteSet | None, bytes]:
+    def _make_entry(self) -> WriteSet | None:
         write_set = self._gather()
-        if write_set is None:
-            return None, b""
-        if write_set.is_schema:
+        if write_set is not None and write_set.is_schema:
             self._dry_run(write_set)
-        body = encode_write_set(write_set)
-        if len(body) > self.max_bytes:
-            raise self.too_large(write_set.row_count, len(body))
-        return write_set, body
+        return write_set
+
+    def _send(self, write_set: WriteSet) -> ApplyResult:
+        """Propose the write set as one entry or, if it is large, in fragments (rule: fragments)."""
+        steps = write_set.steps
+        body = b"" if isinstance(steps, fragments.Parts) else encode_write_set(write_set)
+        size = steps.size if isinstance(steps, fragments.Parts) else len(body)
+        if size > self.max_bytes:
+            raise too_large(size, self.max_bytes, (name for name, _ in write_set.tables))
+        if body and size <= fragments.FRAGMENT_BYTES:
+            return self.apply_result_of(write_set, body)
+        stream = os.urandom(16)
+        try:
+            for entry in fragments.cut(write_set, stream):
+                if not entry.is_fragment:
+                    return self.apply_result_of(entry, encode_write_set(entry))
+                self._commit_entry(entry, encode_write_set(entry))
+        except (DatabaseLocked, WriteLockLost):
+            self._discard(stream)
+            raise
+        raise AssertionError("the fragments have no entry that commits them: this is a bug in raftlog")
+
+    def _discard(self, stream: bytes) -> None:
+        """Have the fragments deleted now. After any other failure the log may be out of reach, and they expire."""
+        entry = fragments.discard(stream)
+        with suppress(TransactionNotProposed):
+            self._commit_entry(entry, encode_write_set(entry))
 
     def write_set(self, builder: StepBuilder, reads: Reads, flags: int = 0) -> WriteSet:
         def named(rows: Mapping[tuple[str, tuple[Any, ...]], Any]) -> list[list[Any]]:
             return [[builder.table_of(table_schema), *key] for (_, key), table_schema in rows.items()]
 
         rows = named(reads.rows)
-        flags |= SNAPSHOT if self.snapshot_isolation else 0
-        write_set = WriteSet(FORMAT, self.base, flags, builder.tables, builder.steps, sorted(reads.tables), rows)
+        flags |= builder.flags | (SNAPSHOT if self.snapshot_isolation else 0)
+        tables = sorted(reads.tables | builder.read_tables)
+        write_set = WriteSet(FORMAT, self.base, flags, builder.tables, builder.all_steps(), tables, rows)
         if self.snapshot_isolation:
             write_set.locked_tables, write_set.locked_rows = sorted(reads.locked_tables), named(reads.locked_rows)
         return write_set
 
-    def too_large(self, rows: int, size: int) -> TransactionTooLarge:
-        return too_large(rows, size, self.max_bytes)
-
     def _dry_run(self, write_set: WriteSet) -> None:
         """Apply a schema entry as every host will, then roll it back. Raises the error that the log would cause."""
-        kept: list[KeptTable] = []
-        try:
-            with self.internal():
-                kept = self.altering.keep()
-                self._roll_back_locally()
-                apply_result = self.altering.dry_run(write_set, kept, applies_inline=self.log.holds_write_lock)
-        finally:
-            for table in kept:
-                table.close()
+        with self.internal():
+            unread, kept = self.altering.settle()
+            self._roll_back_locally()
+            apply_result = self.altering.dry_run(write_set, unread, kept, applies_inline=self.log.holds_write_lock)
         if apply_result.kind is not ApplyStatus.APPLIED:
             raise self._refused(apply_result)
 

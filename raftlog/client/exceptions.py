@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 
 from django.db import utils
 from django.db.utils import IntegrityError, OperationalError
@@ -74,12 +75,12 @@ class DatabaseMissing(exceptions.RaftlogError, OperationalError):
     """The local node has not created the database file yet."""
 
 
-def too_large(rows: int, size: int, max_bytes: int, table: str = "") -> TransactionTooLarge:
-    fits = max(1, rows * max_bytes // size // 2)
-    where = f" so far, the last in {table}" if table else ""
+def too_large(size: int, max_bytes: int, tables: Iterable[str]) -> TransactionTooLarge:
     return TransactionTooLarge(
-        f"the transaction changes {rows} rows{where}, {size} bytes, over RAFTLOG['MAX_TRANSACTION_BYTES'] = "
-        f"{max_bytes}. Split it into transactions of about {fits} rows (batch_size={fits})."
+        f"the changes to {', '.join(sorted(set(tables))) or 'the schema'} take {size} bytes, more than "
+        f"RAFTLOG['MAX_TRANSACTION_BYTES'] = {max_bytes}; nothing was changed. Raise that setting on this host, if "
+        f"each host has three times as much free disk space, or divide the rows among {size // max_bytes + 1} or more "
+        "transactions"
     )
 
 

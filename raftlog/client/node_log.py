@@ -13,7 +13,7 @@ from raftlog.client.session import ClientSession
 from raftlog.client.transaction_log import Applier, InlineLog, TransactionLog
 from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock
 from raftlog.conf import load_settings
-from raftlog.consensus.entries import RESERVE, SCHEMA, TRANSACTION
+from raftlog.consensus.entries import FRAGMENT, RESERVE, SCHEMA, TRANSACTION
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError, WriteLockHeld
 from raftlog.runtime import forks
 from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Draw, DrawnKeys, Outcome
@@ -41,10 +41,21 @@ class NodeLog:
         self._drawing = threading.BoundedSemaphore(MAX_DRAWING)
 
     def commit(self, write_set: WriteSet, body: bytes, applier: Applier, lock: HeldWriteLock | None) -> ApplyResult:
+        if write_set.is_fragment:
+            return self._send_fragment(body)
         apply_result = self._propose(SCHEMA if write_set.is_schema else TRANSACTION, body, lock)
         if lock is not None:
             lock.applied()
         return apply_result
+
+    def _send_fragment(self, body: bytes) -> ApplyResult:
+        try:
+            return self._propose(FRAGMENT, body)
+        except TransactionOutcomeUnknown as error:  # a fragment commits nothing
+            reason = f"a fragment of the transaction got no answer within {self.timeout:g} s"
+            failure = TransactionNotProposed(f"nothing was done: {reason}. Try again")
+            effects.note_failure(failure)
+            raise failure from error
 
     def take_write_lock(
         self, user: object, timeout: float, *, is_schema_lock: bool, yields: bool, tables: tuple[str, ...] = ()

@@ -21,11 +21,14 @@ from raftlog.state_machine.metadata.sessions import program_of
 from raftlog.state_machine.transactions.write_set import (
     Checksum,
     Deletes,
+    Fragment,
     Inserts,
+    Replay,
     Reserve,
     SequenceSet,
     Statement,
     Statistics,
+    Step,
     Updates,
     UpkeepStatement,
     VirtualWrite,
@@ -41,6 +44,7 @@ KIND_NAMES: Final = {
     kinds.TRANSACTION: "transaction",
     kinds.SCHEMA: "schema",
     kinds.RESERVE: "reserve",
+    kinds.FRAGMENT: "fragment",
     kinds.TIME_SET_BACK: "time set back",
 }
 SHOWN: Final = 60  # characters of a value in a line
@@ -109,16 +113,11 @@ def _write_set(write_set: WriteSet, columns_of: ColumnsOf, arguments: bool) -> d
         if isinstance(step, Inserts | Updates | Deletes):
             table, digest = write_set.tables[step.table]
             changes += _rows(step, table, columns_of(table, digest), arguments)
-        elif isinstance(step, Statement | VirtualWrite | UpkeepStatement):
-            changes.append({"operation": "statement", "sql": step.sql})
-        elif isinstance(step, Statistics):
-            changes += [{"operation": "statement", "sql": f"ANALYZE {table}"} for table in step.tables]
-        elif isinstance(step, SequenceSet):
-            changes.append({"operation": "counter", "table": step.table, "value": step.value})
-        elif isinstance(step, Reserve):
-            changes.append({"operation": "reserve", "table": step.table, "count": step.count})
-        elif isinstance(step, Checksum):
-            changes.append({"operation": "checksum", "table": step.table})
+        else:
+            changes += _other_changes(step, arguments)
+    if stored := write_set.fragments:
+        commit = {"operation": "commit", "stream": stored.stream.hex(), "bytes": stored.size}
+        changes += [commit | {"table": name} for name in sorted(dict(write_set.tables))] or [commit]
     return {
         "base": write_set.base,
         "rows": write_set.row_count,
@@ -127,6 +126,24 @@ def _write_set(write_set: WriteSet, columns_of: ColumnsOf, arguments: bool) -> d
         "read_tables": write_set.read_tables,
         "read_rows": len(write_set.read_rows),
     }
+
+
+def _other_changes(step: Step, arguments: bool) -> Iterator[dict[str, Any]]:
+    if isinstance(step, Statement | VirtualWrite | UpkeepStatement):
+        yield {"operation": "statement", "sql": step.sql}
+    elif isinstance(step, Statistics):
+        yield from [{"operation": "statement", "sql": f"ANALYZE {table}"} for table in step.tables]
+    elif isinstance(step, Replay):
+        sql = step.sql if arguments else "…"  # on PostgreSQL it contains the parameters
+        yield {"operation": "statement", "table": step.table, "sql": sql, "count": step.count}
+    elif isinstance(step, Fragment):
+        yield {"operation": "fragment", "stream": step.stream.hex(), "bytes": len(step.data)}
+    elif isinstance(step, SequenceSet):
+        yield {"operation": "counter", "table": step.table, "value": step.value}
+    elif isinstance(step, Reserve):
+        yield {"operation": "reserve", "table": step.table, "count": step.count}
+    elif isinstance(step, Checksum):
+        yield {"operation": "checksum", "table": step.table}
 
 
 def _rows(
@@ -188,6 +205,9 @@ def _change_line(change: dict[str, Any]) -> str:
     operation = change["operation"]
     if operation == "statement":
         return " ".join(change["sql"].split())
+    if "stream" in change:
+        what = f"{operation} {change.get('table', '')}".rstrip()
+        return f"{what} ({change['bytes']} bytes of stream {change['stream'][:8]})"
     if operation == "counter":
         return f"counter of {change['table']} = {change['value']}"
     if operation == "reserve":

@@ -37,11 +37,13 @@ SCHEMA: Final = 5
 RESERVE: Final = 6
 # The only kind of entry whose log time may be earlier than its predecessor's (log_time.py).
 TIME_SET_BACK: Final = 7
+# Some bytes of a large transaction, which a later entry commits. It changes no rows.
+FRAGMENT: Final = 8
 
-KINDS: Final = frozenset({NO_OP, CONFIGURATION, OPEN_SESSION, COMMAND, TRANSACTION, SCHEMA, RESERVE, TIME_SET_BACK})
-CLIENT_KINDS: Final = frozenset({OPEN_SESSION, COMMAND, TRANSACTION, SCHEMA, RESERVE})
 # Kinds that go to a database as a write set.
-WRITE_SET_KINDS: Final = frozenset({TRANSACTION, SCHEMA, RESERVE})
+WRITE_SET_KINDS: Final = frozenset({TRANSACTION, SCHEMA, RESERVE, FRAGMENT})
+CLIENT_KINDS: Final = WRITE_SET_KINDS | {OPEN_SESSION, COMMAND}
+KINDS: Final = CLIENT_KINDS | {NO_OP, CONFIGURATION, TIME_SET_BACK}
 
 NO_OP_PAYLOAD: Final = bytes([NO_OP])
 TIME_SET_BACK_PAYLOAD: Final = bytes([TIME_SET_BACK])

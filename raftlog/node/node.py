@@ -70,7 +70,7 @@ STOP_TIMEOUT = 10.0  # seconds
 POLL_INTERVAL = 0.01  # seconds between attempts to lock the data directory
 STABILIZATION_PERIOD = 10  # election timeouts: see RaftSettings.stabilization_period
 COMMIT_DELAY = 0.01  # seconds: see RaftSettings.commit_delay and batch_delay
-MESSAGE_OVERHEAD = 4 << 20  # bytes allowed in a message in addition to its largest entry
+MAX_PAYLOAD_BYTES = 64 << 20  # the largest command. It leaves room in a message of MAX_MESSAGE_BYTES
 
 
 class Node:
@@ -303,7 +303,7 @@ class Node:
             machine,
             self._channel_to,
             max_waiting_proposals=MAX_WAITING_PROPOSALS,
-            max_payload_bytes=settings.max_transaction_bytes,
+            max_payload_bytes=MAX_PAYLOAD_BYTES,
             peers=first_peers(settings, log),
             rng=rng,
             on_event=self._events.put,
@@ -359,7 +359,6 @@ class Node:
             partial(self.peer_addresses.next, peer_id),
             self.identity,
             client_tls=partial(client_tls, self.settings),
-            max_message_bytes=max_message_bytes(self.settings),
             on_proved=self.peer_addresses.answers,
             on_hello=self._has_connected,
             on_refused=partial(self.refusals.record, is_frame=True),
@@ -475,11 +474,6 @@ def first_peers(settings: Settings, log: RaftLog) -> list[str]:
     if log.configurations or settings.node_id not in settings.members:
         return []
     return [node_id for node_id in settings.members if node_id != settings.node_id]
-
-
-def max_message_bytes(settings: Settings) -> int:
-    """Return the maximum size of a peer message: the largest entry, or many small ones, plus overhead."""
-    return settings.max_transaction_bytes + MESSAGE_OVERHEAD
 
 
 def vendor_of(settings: Settings) -> str:

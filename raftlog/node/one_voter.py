@@ -23,7 +23,7 @@ from raftlog.consensus.entries import KEY
 from raftlog.consensus.raft import Raft
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable, RaftlogError, StorageFailed
 from raftlog.log_fields import log_fields
-from raftlog.node.node import STOP_TIMEOUT, Node, max_message_bytes
+from raftlog.node.node import STOP_TIMEOUT, Node
 from raftlog.node.run import is_listening
 from raftlog.runtime import clock, forks
 from raftlog.runtime.ports import NOT_PROPOSED, Claim, ClaimAnswer, ClaimStatus, Draw, DrawnKeys, Outcome, Proposer
@@ -72,7 +72,7 @@ class HostProposer:
         self._start_over()
 
     def _new_client(self) -> NodeClient:
-        return connect(self.settings, max_message_bytes=max_message_bytes(self.settings))
+        return connect(self.settings)
 
     def _start_over(self) -> None:
         """Reset the state, at startup and in a forked child, which has neither the parent's node nor its threads."""

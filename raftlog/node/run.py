@@ -20,7 +20,7 @@ from raftlog.exceptions import DirectoryInUse, TransportError
 from raftlog.log_fields import log_fields
 from raftlog.node.allocator import use_few_heaps
 from raftlog.node.live import Live
-from raftlog.node.node import STOP_TIMEOUT, Node, max_message_bytes, vendor_of
+from raftlog.node.node import STOP_TIMEOUT, Node, vendor_of
 from raftlog.node.requests import NodeRequests
 from raftlog.runtime import clock
 from raftlog.runtime.component import Request, requests_of
@@ -75,7 +75,6 @@ def run_node(
         admit=node.peer_addresses.admit,
         on_hello=node.was_connected,
         refusals=node.refusals,
-        max_message_bytes=max_message_bytes(settings),
         requests=node.requests() | requests_of(answers) | requests_of(live) | dict(requests),
         deferred_requests={"read_index": answers.read_index} | to_leader.deferred(),
         client_gone=to_leader.gone,

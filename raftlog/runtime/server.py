@@ -350,7 +350,7 @@ class RaftServer:
                 elif len(payload) > self._max_payload_bytes:
                     text = (
                         f"the payload has {len(payload)} bytes; the limit is {self._max_payload_bytes}: "
-                        "write less at once, or raise RAFTLOG['MAX_TRANSACTION_BYTES'] on all nodes"
+                        "split the command into smaller ones"
                     )
                     refused.append(ports.not_proposed(payload[KEY], PayloadTooLarge, text))
                 else:

@@ -195,8 +195,8 @@ class DatabaseStateMachine:
             try:
                 run = self._apply_some(batch.slice(self.last_applied + 1, batch.last_index), mode)
                 outcomes += run.outcomes
-                if run.schema_index:
-                    self.watch.confirm(run.schema_index)
+                if run.statement_index:
+                    self.watch.confirm(run.statement_index)
                 self._stop_if_diverged()
                 mode = Mode.ALONE if run.cut else Mode.GUARDED if mode is Mode.ALONE else mode
                 delay = FIRST_RETRY

@@ -8,7 +8,16 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.consensus.entries import COMMAND, NO_OP, OPEN_SESSION, RESERVE, TRANSACTION, ClientHeader, EntryBatch
+from raftlog.consensus.entries import (
+    COMMAND,
+    FRAGMENT,
+    NO_OP,
+    OPEN_SESSION,
+    RESERVE,
+    TRANSACTION,
+    ClientHeader,
+    EntryBatch,
+)
 from raftlog.exceptions import ApplyStopped
 from raftlog.log_fields import log_fields
 from raftlog.runtime.ports import APPLIED, Outcome
@@ -24,7 +33,7 @@ from raftlog.state_machine.transactions.fingerprint import EMPTY, Unhashed
 logger = logging.getLogger("raftlog.apply")
 
 # Entry kinds that neither run project code nor change the schema.
-SHORT: Final = frozenset({TRANSACTION, RESERVE, NO_OP, OPEN_SESSION})
+SHORT: Final = frozenset({TRANSACTION, RESERVE, FRAGMENT, NO_OP, OPEN_SESSION})
 
 
 class Entry(msgspec.Struct, frozen=True):
@@ -51,8 +60,8 @@ class Run:
         self.commands: list[CommandContext] = []
         # The project's on_commit hooks.
         self.hooks: list[Callable[[], Any]] = []
-        # Index of a schema entry, which is always alone in its transaction. 0: there is none.
-        self.schema_index = 0
+        # Index of an entry that runs statements, which is always alone in its transaction. 0: there is none.
+        self.statement_index = 0
         # Why the next entry is not part of this transaction, or None if the whole batch is.
         self.cut: RetryBatch | ApplyStopped | None = None
         # The running hash after the entries so far, and what each of them did to it. Changes: fold(), passed().

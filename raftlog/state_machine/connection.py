@@ -15,7 +15,7 @@ from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog.consensus.entries import COMMAND, HEADER_BYTES, WRITE_SET_KINDS
 from raftlog.exceptions import ApplyStopped, DatabaseReplaced, InvalidEntry
-from raftlog.state_machine.batch import SHORT
+from raftlog.state_machine.batch import SHORT, Entry
 from raftlog.state_machine.commands.context import runs_command
 from raftlog.state_machine.commands.foreign_keys import Guard, make_guard
 from raftlog.state_machine.failures import is_infrastructure
@@ -151,12 +151,12 @@ class ApplyConnection:
         with self.connection.wrap_database_errors:
             self.transactions.record(index)
 
-    def apply_transaction(self, index: int, body: bytes, mode: Mode) -> ApplyResult:
+    def apply_transaction(self, entry: Entry, mode: Mode) -> ApplyResult:
         """Apply a transaction or schema entry. Raises RetryBatch, ApplyStopped, database errors."""
         try:
-            apply_result = self.transactions.apply(index, body, mode)
+            apply_result = self.transactions.apply(entry.index, entry.payload[HEADER_BYTES:], mode, entry.log_time)
         except InvalidEntry as error:
-            raise ApplyStopped(f"entry {index}: {error}") from error
+            raise ApplyStopped(f"entry {entry.index}: {error}") from error
         self.guard.forget_entry()  # certification has already checked the entry's foreign keys
         return apply_result
 

@@ -152,12 +152,12 @@ class Dispatcher:
             cause = self._rejection.cause
             apply_result = ApplyResult(ApplyStatus.REFUSED, cause.reason)
         else:
-            apply_result = self._database.apply_transaction(entry.index, entry.payload[HEADER_BYTES:], self._run.mode)
+            apply_result = self._database.apply_transaction(entry, self._run.mode)
             cause = self._database.transactions.unexplained()
         status = APPLIED if apply_result.kind is ApplyStatus.APPLIED else FAILED
         result = Result(status, entry.index, encode_apply_result(apply_result))
-        if entry.payload[0] == SCHEMA:
-            self._run.schema_index = entry.index
+        if entry.payload[0] == SCHEMA or self._database.transactions.has_replayed():
+            self._run.statement_index = entry.index
         if cause is not None and status == FAILED:
             self._hold_until_confirmed(entry, result, cause)
         elif cause is not None and self._watch.has_peers():

@@ -61,12 +61,16 @@ class TransactionPort:
         """Configure foreign key enforcement around the transaction of an entry that is applied alone."""
         return contextlib.nullcontext()
 
-    def apply(self, index: int, body: bytes, mode: Mode) -> ApplyResult:
+    def apply(self, index: int, body: bytes, mode: Mode, log_time: int = 0) -> ApplyResult:
         """Apply a transaction or schema entry. Raises RetryBatch, InvalidEntry, ApplyStopped, the driver's errors."""
         raise ApplyStopped(
             f"entry {index} is a transaction, which this database cannot apply: set its ENGINE to "
             "raftlog.backends.sqlite3 or raftlog.backends.postgresql"
         )
+
+    def has_replayed(self) -> bool:
+        """Whether the last entry ran a large statement, whose result the other hosts must confirm."""
+        return False
 
     def record(self, index: int) -> None:
         """Attribute the rows changed since the last call to the command at `index`."""

@@ -24,10 +24,14 @@ def main() -> int:
     parser.add_argument(
         "--fault", metavar="NAME", help="put back a fault of faults.py; stop at the first seed finding it"
     )
+    parser.add_argument(
+        "--large", action="store_true", help="treat nearly every statement, table and transaction as large"
+    )
     options = parser.parse_args()
     first, _, last = options.seeds.partition("-")
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.settings")
     django.setup()
+    from tests.backends.sizes import low_thresholds
     from tests.differential.faults import FAULTS, put_back
     from tests.differential.run import run_seed, run_steps
     from tests.differential.shrinking import shrink
@@ -41,7 +45,10 @@ def main() -> int:
         for seed in seeds:
             print(f"{engine}, seed {seed}", end="\r", file=sys.stderr, flush=True)
             faulthandler.dump_traceback_later(LONGEST, exit=True)  # even if a thread holds the interpreter's lock
-            with put_back(options.fault) if options.fault else nullcontext():
+            with (
+                put_back(options.fault) if options.fault else nullcontext(),
+                low_thresholds() if options.large else nullcontext(),
+            ):
                 found = run_seed(engine, seed)
                 if found is not None and not options.whole:
                     found = shrink(found, lambda steps, engine=engine: run_steps(engine, steps))

@@ -16,6 +16,7 @@ from django.db import connections, migrations, models, transaction
 from django.db.migrations.state import ProjectState
 
 from raftlog.backends.transaction import State
+from raftlog.state_machine.transactions.write_set import Replay
 from tests.backends import cluster as sqlite_cluster
 from tests.backends import postgresql
 from tests.differential.steps import APP, NAMES, Step
@@ -166,7 +167,8 @@ class Raftlog(Side):
 
     def be_slow(self, alias: str) -> None:
         local = connections[alias].local_transaction
-        if local.state is State.WRITING:
+        has_lock = any(isinstance(change, Replay) for change in local.capture.sink.changes)  # it is never paused then
+        if local.state is State.WRITING and not has_lock:
             local.pausing.pause()
 
     def raw(self) -> list[Any]:

@@ -1,9 +1,11 @@
 """Half a minute of generated projects: Django's own backend and two hosts with raftlog do the same."""
 
 import time
+from contextlib import nullcontext
 
 import pytest
 
+from tests.backends.sizes import low_thresholds
 from tests.differential.faults import FAULTS, put_back
 from tests.differential.run import run_seed, run_steps
 from tests.differential.shrinking import Difference, shrink
@@ -11,18 +13,19 @@ from tests.differential.steps import Step
 
 pytestmark = pytest.mark.seeds
 
-SECONDS = 12  # for each engine
+SECONDS = 8  # for each engine, with the usual thresholds and with low ones
 SEEDS = 200  # of which one must find a fault
 
 
+@pytest.mark.parametrize("option", ["", " --large"])
 @pytest.mark.parametrize("engine", ["sqlite3", "postgresql"])
-def test_generated_projects_do_the_same_with_raftlog(engine, django_db_blocker):
+def test_generated_projects_do_the_same_with_raftlog(engine, option, django_db_blocker):
     until = time.monotonic() + SECONDS
     seed = 0
-    with django_db_blocker.unblock():
+    with django_db_blocker.unblock(), low_thresholds() if option else nullcontext():
         while time.monotonic() < until:
             found = run_seed(engine, seed)
-            assert found is None, f"python -m tests.differential --engine {engine} --seeds {seed}\n{found}"
+            assert found is None, f"python -m tests.differential --engine {engine} --seeds {seed}{option}\n{found}"
             seed += 1
 
 

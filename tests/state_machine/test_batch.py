@@ -12,7 +12,7 @@ from raftlog.consensus.entries import SCHEMA, client_payload
 from raftlog.runtime.ports import APPLIED, FAILED
 from raftlog.state_machine.apply import DatabaseStateMachine, Mode
 from raftlog.state_machine.sqlite import guard
-from raftlog.state_machine.transactions.write_set import FORMAT, Statement, WriteSet, encode_write_set
+from raftlog.state_machine.transactions.write_set import FORMAT, HAS_STATEMENTS, Statement, WriteSet, encode_write_set
 from tests.state_machine.log import SESSION, apply_all, dump, empty, opened, value_or_failure
 from tests.state_machine.metadata.test_applied import replicated
 from tests.state_machine.warehouse import commands
@@ -180,7 +180,9 @@ def replicated_outcomes(replicated_sqlite, payloads, sizes=(), schema=()):
 
 def test_references_are_watched_after_a_schema_entry_that_changed_nothing(replicated_sqlite):
     log = opened()
-    body = encode_write_set(WriteSet(FORMAT, 3, 0, [], [Statement("DROP TABLE IF EXISTS missing", [])], [], []))
+    body = encode_write_set(
+        WriteSet(FORMAT, 3, HAS_STATEMENTS, [], [Statement("DROP TABLE IF EXISTS missing", [])], [], [])
+    )
     log.raw(client_payload(SCHEMA, SESSION, 1, 0, body))
     log.add(commands.order, sequence=2, item_id=6, quantity=1)
     log.add(commands.add_item, name="late")

@@ -16,14 +16,18 @@ import psycopg
 from raftlog.backends.altering import BaseAltering
 from raftlog.backends.postgresql.apply import TransactionApplier
 from raftlog.backends.postgresql.capture import START
-from raftlog.backends.postgresql.table_schema import REPLICATED
+from raftlog.backends.postgresql.replayable import computes
+from raftlog.backends.postgresql.table_schema import WITH_ROWS
+from raftlog.state_machine.tokens import Words, postgresql_tokens
 from raftlog.state_machine.transactions.altered import KeptTable
 from raftlog.state_machine.transactions.table_schema import quoted
 
-_CHANGED_ROWS: Final = f"""
-SELECT c.oid::bigint, pg_stat_get_xact_tuples_inserted(c.oid) + pg_stat_get_xact_tuples_updated(c.oid)
-    + pg_stat_get_xact_tuples_deleted(c.oid)
-FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {REPLICATED}"""
+# For each table: its number of columns, its file, and the number of rows that this transaction has changed.
+_STATES: Final = f"""
+SELECT c.oid::bigint, c.relnatts, c.relfilenode, pg_stat_get_xact_tuples_inserted(c.oid)
+    + pg_stat_get_xact_tuples_updated(c.oid) + pg_stat_get_xact_tuples_deleted(c.oid)
+FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {WITH_ROWS}"""
+_NOT_EMPTY: Final = "SELECT oid::bigint FROM unnest(%s::oid[]) AS oid WHERE pg_relation_size(oid) > 0"
 
 
 class Altering(BaseAltering):
@@ -36,23 +40,32 @@ class Altering(BaseAltering):
         self._cursor: psycopg.Cursor[Any] = applier.cursor
 
     @contextmanager
-    def statement(self) -> Iterator[None]:
-        """Wrap a schema statement. The rows it changes are not captured, because it runs on every host."""
+    def statement(self, sql: str) -> Iterator[None]:
+        """Wrap a schema statement."""
         self.note_definitions()
-        before = dict(self._cursor.execute(_CHANGED_ROWS.encode()).fetchall())
-        row = self._cursor.execute("SELECT current_setting('raftlog.rows'), set_config('raftlog.rows', '-', true)")
-        ((held, _),) = row.fetchall()
+        before = self._states()
         yield
-        self._cursor.execute("SELECT set_config('raftlog.rows', %s, true)", (held,))
-        after = self._cursor.execute(_CHANGED_ROWS.encode()).fetchall()
-        self._written.update(oid for oid, count in after if count != before.get(oid, 0))
+        changed = {oid: state for oid, state in self._states().items() if state != before.get(oid)}
+        filled = {oid for oid, state in changed.items() if oid not in before or state[1:] != before[oid][1:]}
+        self.note_effects(filled, changed.keys() - filled, lambda: self._computes(Words(postgresql_tokens(sql))))
+
+    def _states(self) -> dict[int, list[int]]:
+        return {oid: state for oid, *state in self._cursor.execute(_STATES.encode()).fetchall()}
+
+    def _computes(self, words: Words) -> bool:
+        """An event trigger may do anything."""
+        has_triggers = self._cursor.execute("SELECT 1 FROM pg_event_trigger WHERE evtenabled <> 'D'").fetchall()
+        return (words[0], words[1]) != ("ALTER", "TABLE") or bool(has_triggers) or computes(self._cursor, words)
+
+    def _with_rows(self, tables: set[int]) -> set[int]:
+        return {oid for (oid,) in self._cursor.execute(_NOT_EMPTY, (list(tables),)).fetchall()}
 
     def _rows(self) -> Any:
         self._applier.enter()
         return super()._rows()
 
-    def _written_names(self) -> set[str]:
-        return self._applier.schema.names_of(self._written)
+    def _names(self, tables: set[int]) -> set[str]:
+        return self._applier.schema.names_of(tables)
 
     @contextmanager
     def _rolled_back(self, kept: list[KeptTable]) -> Iterator[None]:

@@ -16,6 +16,7 @@ from typing import Any, Final
 import psycopg
 from psycopg import errors
 
+from raftlog.backends.postgresql.proof import run_proved
 from raftlog.backends.postgresql.rows import TableRows
 from raftlog.backends.postgresql.settings import set_all
 from raftlog.backends.postgresql.setup import CANONICAL, make_tables
@@ -32,6 +33,7 @@ from raftlog.state_machine.transactions.write_set import (
     INSERT,
     Captured,
     Deletes,
+    Replay,
     SearchPath,
     SequenceSet,
     Statement,
@@ -58,7 +60,7 @@ class TransactionApplier(BaseApplier):
 
     def __init__(self, cursor: psycopg.Cursor, project_schema: str) -> None:
         schema = Schema(cursor, project_schema)
-        super().__init__(cursor, schema, TableRows(cursor, schema), Versions(cursor, project_schema))
+        super().__init__(cursor, schema, TableRows(cursor, schema), Versions(cursor, project_schema), binary=True)
         self.entry_class = _Entry
         # Whether the settings for applying entries are in effect, or None if that is uncertain.
         self.is_entered: bool | None = False
@@ -69,7 +71,7 @@ class TransactionApplier(BaseApplier):
 
     def make_tables(self) -> None:
         """Create raftlog's own tables, with fingerprints of any existing rows. Call this outside a transaction."""
-        make_tables(self.cursor, lambda: self.versions.make_tables(self._scan))
+        make_tables(self.cursor, lambda: self.create_tables(self._scan))
         self.schema.forget()
 
     def _scan(self) -> dict[str, bytes]:
@@ -163,14 +165,13 @@ class _References(ForeignKeyCheck):
         for key, values in self._suspects:
             by_key.setdefault(key, []).append(values)
         for key, found in by_key.items():
-            if values := self._first_dangling(key, found):
-                yield key, values
+            yield from ((key, values) for values in self._dangling(key, found))
 
-    def _first_dangling(self, key: ForeignKey, found: Sequence[tuple[Any, ...]]) -> tuple[Any, ...]:
+    def _dangling(self, key: ForeignKey, found: Sequence[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
         try:
             child = self._schema.table(key.table)
         except KeyError:  # this entry has dropped the table
-            return ()
+            return []
         types = [child.types[child.positions[column]] for column in key.columns]
         arrays = ", ".join(f"%s::text[]::{kind}[]" for kind in types)
         names = ", ".join(f"k{number}" for number in range(len(types)))
@@ -179,11 +180,10 @@ class _References(ForeignKeyCheck):
         sql = (
             f"SELECT number FROM unnest({arrays}) WITH ORDINALITY AS given ({names}, number) "
             f"WHERE NOT EXISTS (SELECT 1 FROM {self._schema.sql_name(key.parent)} p WHERE {is_parent}) "
-            f"AND EXISTS (SELECT 1 FROM ONLY {child.sql_name} c WHERE {is_child}) ORDER BY number LIMIT 1"
+            f"AND EXISTS (SELECT 1 FROM ONLY {child.sql_name} c WHERE {is_child}) ORDER BY number"
         )
         columns = [list(column) for column in zip(*found, strict=True)]
-        row: Any = self._cursor.execute(sql, columns).fetchone()
-        return found[row[0] - 1] if row else ()
+        return [found[number - 1] for (number,) in self._cursor.execute(sql, columns).fetchall()]
 
 
 class _Entry(TransactionEntry):
@@ -315,6 +315,16 @@ class _Entry(TransactionEntry):
         self.schema.forget()
         self.references.forget()
 
+    def run_proved(self, table_schema: Table, step: Replay) -> tuple[int, int]:
+        set_all(self.cursor, step.settings)
+        self.applier.is_entered = None
+        proof = run_proved(self.cursor, table_schema, step)
+        self.cursor.execute(_ENTER.encode())
+        self.applier.is_entered, self.applier.path = True, None
+        if step.operation == INSERT and table_schema.sequence:
+            self.versions.move_sequence(table_schema.sequence, self.applier.first_free_key(table_schema) - 1)
+        return proof
+
     def search_path(self, step: SearchPath) -> None:
         self.applier.use_path(step.schemas)
 
@@ -342,15 +352,18 @@ class _Entry(TransactionEntry):
     # Versions, against which later entries are certified
 
     def captured(self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]) -> bool:
-        others = []
+        return super().captured(self._without_counters(changes, table_schemas), table_schemas)
+
+    def _without_counters(
+        self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]
+    ) -> Iterator[Captured]:
         for change in changes:
             if isinstance(change, SequenceSet):
                 self.sequence(change)
             elif not isinstance(change, SearchPath):
-                others.append(change)
+                yield change
             if isinstance(change, tuple) and change[0] == INSERT:
                 self.moves_counter(table_schemas[change[1]], [change[2]])
-        return super().captured(others, table_schemas)
 
     def record(self) -> None:
         for name, keys in self.written.items() if self.is_certified else ():  # PostgreSQL has checked a command's rows
@@ -364,8 +377,9 @@ class _Entry(TransactionEntry):
 
     def _check_unique(self, table_schema: Table, positions: tuple[int, ...], keys: set[tuple[Any, ...]]) -> None:
         """Check a deferrable unique constraint, which PostgreSQL enforces with a trigger that does not fire here."""
-        sql = table_schema.duplicates(positions)
-        parameters = [] if table_schema.hidden_key else table_schema.key_arrays([list(key) for key in sorted(keys)])
+        of_all = table_schema.hidden_key or table_schema.name in self.many
+        sql = table_schema.duplicates(positions, of_all=of_all)
+        parameters = [] if of_all else table_schema.key_arrays([list(key) for key in sorted(keys)])
         if self.cursor.execute(sql.encode(), parameters).fetchone():
             columns = ", ".join(table_schema.columns[position] for position in positions)
             raise Refused(ApplyStatus.UNIQUE_CONFLICT, f"{table_schema.name}({columns}) would not be unique")

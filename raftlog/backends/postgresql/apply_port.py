@@ -6,6 +6,7 @@ Runs in the connection's thread, which owns all fields.
 from __future__ import annotations
 
 from functools import partial
+from itertools import chain
 
 import psycopg
 
@@ -60,9 +61,10 @@ class ApplyPort(BaseApplyPort):
         self._transaction.applier.versions.forget()
         self._transaction.execute_internally(READ_ONLY)
 
-    def apply(self, index: int, body: bytes, mode: Mode) -> ApplyResult:
+    def apply(self, index: int, body: bytes, mode: Mode, log_time: int = 0) -> ApplyResult:
         interceptor, write_set = self._transaction, decode_write_set(body)
-        if write_set.is_schema and mode is not Mode.ALONE:
+        interceptor.applier.log_time = log_time
+        if write_set.is_applied_alone and mode is not Mode.ALONE:
             raise RetryBatch(Mode.ALONE)  # a failed batch is retried from the start
         with interceptor.internal():
             interceptor.ensure_open()
@@ -77,8 +79,8 @@ class ApplyPort(BaseApplyPort):
             if not interceptor.capture.has_changes:
                 return
             changes, table_schemas = interceptor.capture.read()
-            if changes:
-                interceptor.applier.record_captured(index, changes, table_schemas)
+            if (first := next(changes, None)) is not None:
+                interceptor.applier.record_captured(index, chain([first], changes), table_schemas)
             interceptor.restart_capture()
 
     def was_changed_elsewhere(self) -> bool:

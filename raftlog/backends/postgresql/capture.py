@@ -9,27 +9,33 @@ Runs in the connection's thread, without a lock.
 from __future__ import annotations
 
 import re
+from array import array
+from bisect import bisect_left
 from collections.abc import Iterator
+from contextlib import contextmanager
 from itertools import chain
 from typing import Final
 
+from django.db.utils import OperationalError
 from psycopg import Cursor
 from psycopg.errors import Diagnostic
 
 from raftlog.backends.postgresql.setup import CAPTURED
 from raftlog.backends.postgresql.table_schema import Schema, Table
+from raftlog.state_machine.transactions.spool import Spool
 from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.write_set import (
     DELETE,
     INSERT,
     UPDATE,
     Captured,
+    Replay,
     SearchPath,
     SequenceSet,
     Statement,
 )
 
-Note = Statement | SequenceSet | None  # None: the tables truncated since the last note restart their keys
+Note = Statement | Replay | SequenceSet | None  # None: the tables truncated since the last note restart their keys
 START: Final = "set_config('raftlog.rows', '+', true), set_config('raftlog.chunk', '', true)"
 ROWS: Final = "SELECT current_setting('raftlog.rows'), current_setting('raftlog.chunk')"
 _OPERATIONS: Final = {"I": INSERT, "U": UPDATE, "D": DELETE}
@@ -62,11 +68,12 @@ class Capture:
         self.clear()
 
     def clear(self) -> None:
-        # Whether anything was captured since clear(), even if rolled back. _on_notice() sets these three fields.
+        # Whether anything was captured since clear(), even if rolled back. _on_notice() sets the next five fields.
         self.has_changes = False
-        self.bytes = 0  # the size of all chunks so far, including rolled-back ones
-        # Chunk number -> (previous chunk number, rows).
-        self._chunks: dict[str, tuple[str, str]] = {}
+        self._chunks = Spool()  # the rows of each chunk, including rolled-back ones
+        # For each position in `_chunks`: the chunk's number, which rises, and the position of the previous one or -1.
+        self._numbers, self._previous = array("q"), array("q")
+        self._failure: Exception | None = None  # why a chunk could not be stored
         self._notes: dict[int, Note] = {}  # by number
         self._old_schemas: dict[tuple[int, int], Table] = {}  # by (number of the last schema statement, OID)
         self.has_statements = False  # a schema statement was noted
@@ -76,10 +83,19 @@ class Capture:
         if diagnostic.sqlstate != CAPTURED:
             return
         self.has_changes = True
-        if diagnostic.message_primary:
-            number, before, rows = diagnostic.message_primary.split(" ", 2)
-            self._chunks[number] = (before, rows)
-            self.bytes += len(rows)
+        if message := diagnostic.message_primary:
+            number, before, rows = message.split(" ", 2)
+            del message  # it may be large
+            try:
+                self._chunks.append(rows.encode())
+            except OperationalError as error:  # psycopg would only log it
+                self._failure = error
+            else:
+                self._previous.append(self._position(before))
+                self._numbers.append(int(number))
+
+    def _position(self, number: str) -> int:
+        return bisect_left(self._numbers, int(number)) if number else -1
 
     def note(self, what: Note) -> None:
         """Note a statement among the captured rows."""
@@ -87,9 +103,17 @@ class Capture:
         self._notes[self._last_note] = what
         if isinstance(what, Statement):
             self.has_statements = True
-        else:
+        elif not isinstance(what, Replay) or what.operation == INSERT:
             self.has_set_keys = True
         self._cursor.execute(f"SELECT raftlog.add('S', {self._last_note}, NULL, NULL)".encode())
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Wrap a statement that runs on every host, so that its rows are not captured."""
+        row = self._cursor.execute("SELECT current_setting('raftlog.rows'), set_config('raftlog.rows', '-', true)")
+        ((held, _),) = row.fetchall()
+        yield
+        self._cursor.execute("SELECT set_config('raftlog.rows', %s, true)", (held,))
 
     def before_statement(self) -> None:
         """Resolve the schemas of the rows captured so far, because the next statement may change them."""
@@ -98,44 +122,50 @@ class Capture:
                 pass
         self._schema.forget()
 
-    def row_count(self) -> int:
-        """Count the changes that PostgreSQL has sent so far, including rolled-back ones."""
-        return sum(1 for _, rows in self._chunks.values() for _ in _changes(rows))
+    def read(self) -> tuple[Iterator[Captured], dict[int, TableSchema]]:
+        """Return all changes, and the table schemas that they refer to by number. Use them inside the transaction.
 
-    def read(self) -> tuple[list[Captured], dict[int, TableSchema]]:
-        """Return all changes, and the table schemas that they refer to by number. Call inside the transaction."""
+        The schemas are added while the changes are iterated.
+        """
         return self.parse(*self._cursor.execute(ROWS).fetchall()[0])
 
-    def parse(self, rows: str, last_chunk: str) -> tuple[list[Captured], dict[int, TableSchema]]:
+    def parse(self, rows: str, last_chunk: str) -> tuple[Iterator[Captured], dict[int, TableSchema]]:
         """As read(), from a row of ROWS."""
-        found: list[Captured] = []
+        table_schemas: dict[int, TableSchema] = {}
+        return self._parse(rows, last_chunk, table_schemas), table_schemas
+
+    def _parse(self, rows: str, last_chunk: str, table_schemas: dict[int, TableSchema]) -> Iterator[Captured]:
         numbers: dict[Table, int] = {}
         truncated: list[Table] = []
         path_of_apply = self._schema.default_path
         for kind, about, before, after, path in self._with_schemas(rows, last_chunk):
-            if isinstance(about, Statement):
+            if isinstance(about, (Statement, Replay)):
                 path_of_apply = ""  # apply continues under the statement's own path
             elif kind in _OPERATIONS and path and path != path_of_apply:
-                found.append(SearchPath(path_of_apply := path))
+                yield SearchPath(path_of_apply := path)
             if about is None:
-                found += [SequenceSet(table.name, None) for table in truncated if table.autoincrement]
+                yield from (SequenceSet(table.name, None) for table in truncated if table.autoincrement)
                 truncated = []
             elif not isinstance(about, Table):
-                found.append(about)
+                yield about
             elif kind == "T":
                 truncated.append(about)
             else:
                 values = (about.image(before) if before else ()) + (about.image(after) if after else ())
-                found.append((_OPERATIONS[kind], numbers.setdefault(about, len(numbers)), values))
-        return found, dict(enumerate(numbers))
+                number = numbers.setdefault(about, len(numbers))
+                table_schemas[number] = about
+                yield _OPERATIONS[kind], number, values
 
     def _with_schemas(self, rows: str, chunk: str) -> Iterator[tuple[str, Table | Note, str, str, str]]:
         """Yield each change that was not rolled back, with its note or its table's schema at the time."""
-        texts, last_statement = [rows], 0
-        while chunk:
-            chunk, rows = self._chunks[chunk]
-            texts.append(rows)
-        for kind, number, before, after, path in chain.from_iterable(map(_changes, reversed(texts))):
+        if self._failure is not None:
+            raise self._failure
+        positions, position, last_statement = array("q"), self._position(chunk), 0
+        while position >= 0:
+            positions.append(position)
+            position = self._previous[position]
+        texts = chain((self._chunks[position].decode() for position in reversed(positions)), [rows])
+        for kind, number, before, after, path in chain.from_iterable(map(_changes, texts)):
             if kind == "S":
                 if isinstance(self._notes[number], Statement):
                     last_statement = number

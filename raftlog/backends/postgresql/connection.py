@@ -33,7 +33,7 @@ class GuardedCursor:
     def executemany(self, query: Any, params_seq: Iterable[Any], **keywords: Any) -> None:
         run = super().executemany  # type: ignore[misc]
         rows = list(params_seq)
-        self.connection.interceptor.execute(query, None, self, lambda sql, _: run(sql, rows, **keywords))
+        self.connection.interceptor.execute(query, None, self, lambda sql, _: run(sql, rows, **keywords), is_many=True)
 
     def stream(self, query: Any, params: Any = None, **keywords: Any) -> Iterator[Any]:
         # Other statements may run between two rows, so all rows are fetched at once.

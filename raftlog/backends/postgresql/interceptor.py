@@ -14,14 +14,19 @@ from functools import partial
 from typing import Any, NamedTuple
 
 import psycopg
+from msgspec import structs
 from psycopg import sql as psycopg_sql
+from psycopg.pq import TransactionStatus
 
+from raftlog.backends import large_statements
 from raftlog.backends.postgresql import upkeep
 from raftlog.backends.postgresql.concurrent_index import ConcurrentIndex
 from raftlog.backends.postgresql.keys import take_keys
+from raftlog.backends.postgresql.proof import run_proved
+from raftlog.backends.postgresql.replayable import as_replay
 from raftlog.backends.postgresql.settings import own_names
 from raftlog.backends.postgresql.settings import read as read_settings
-from raftlog.backends.postgresql.setup import CANONICAL, EFFECTS_OF_CODE, NOT_CAPTURING, READ_ONLY
+from raftlog.backends.postgresql.setup import CANONICAL, EFFECTS_OF_CODE, MANY_ROWS, NOT_CAPTURING, READ_ONLY
 from raftlog.backends.postgresql.statements import (
     ADVISORY_REFUSAL,
     LASTING_REFUSAL,
@@ -38,6 +43,8 @@ from raftlog.client.retry import pause
 from raftlog.state_machine.transactions.certify import ApplyStatus
 from raftlog.state_machine.transactions.write_set import (
     FORMAT,
+    HAS_STATEMENTS,
+    Replay,
     SequenceSet,
     Statement,
     Step,
@@ -54,6 +61,7 @@ class Call(NamedTuple):
     info: StatementInfo
     cursor: Any  # the application's
     send: Callable[[str, Any], object]  # runs SQL on that cursor, bypassing the interceptor
+    is_many: bool = False  # executemany(): only `send` has the parameters
 
 
 class StatementInterceptor(Transaction):
@@ -71,7 +79,9 @@ class StatementInterceptor(Transaction):
 
     # Statements
 
-    def execute(self, query: Any, parameters: Any, cursor: Any, send: Callable[[str, Any], object]) -> None:
+    def execute(
+        self, query: Any, parameters: Any, cursor: Any, send: Callable[[str, Any], object], *, is_many: bool = False
+    ) -> None:
         sql = self._text(query)
         info = describe(sql)
         if info.names_in_values and parameters:
@@ -82,7 +92,7 @@ class StatementInterceptor(Transaction):
             self._setting_names |= own_names(sql, parameters)
         with self.request():
             self._leave_entries()
-            self._handle(Call(sql, parameters, info, cursor, send))
+            self._handle(Call(sql, parameters, info, cursor, send, is_many))
             if info.word in upkeep.WORDS and not self.applies:
                 upkeep.after_statement(self, self._merged(sql, parameters))
 
@@ -159,7 +169,7 @@ class StatementInterceptor(Transaction):
 
     def _run_several(self, call: Call) -> None:
         """Run a multi-statement string one statement at a time, leaving all results on the cursor as psycopg does."""
-        cursor, results, texts = call.cursor, list[Any](), []
+        cursor, results, texts, counts = call.cursor, list[Any](), [], []
 
         def send(sql: str, parameters: Any) -> None:
             call.send(sql, parameters)
@@ -167,9 +177,11 @@ class StatementInterceptor(Transaction):
             texts.append(cursor._query.query)
 
         for part in describe(self._merged(call.sql, call.parameters)).parts:
-            self.execute(part, None, cursor, send)
+            self.execute(part, None, cursor, send, is_many=call.is_many)
+            counts.append(cursor._rowcount)
         cursor._results = results
         cursor._select_current_result(0)
+        cursor._rowcount = counts[0]  # the result of a large statement does not have it
         cursor._query.query = b";".join(texts)  # what Django logs
 
     def _runs_own_code(self, info: StatementInfo) -> bool:
@@ -190,10 +202,11 @@ class StatementInterceptor(Transaction):
             self.execute_internally("ROLLBACK TO raftlog_code; SELECT pg_advisory_unlock_all()")
             raise NotReplicable(f"{call.info.word} took {ADVISORY_REFUSAL}")
         if after != before:
-            self.execute_internally("ROLLBACK TO raftlog_code")
+            self.execute_internally("ROLLBACK TO raftlog_code; RELEASE raftlog_code")
             self.after_rollback_to_savepoint()
-            self.replay_in_entry(partial(self._replay, call), call.sql)
-        self.execute_internally("RELEASE raftlog_code")
+            self.replay_in_entry(partial(self._replay, call), call.sql)  # it may restart the transaction
+        else:
+            self.execute_internally("RELEASE raftlog_code")
         self.context.is_opaque = True
 
     def _run(self, call: Call) -> None:
@@ -202,7 +215,8 @@ class StatementInterceptor(Transaction):
             if info.lasting_names is None:
                 raise NotReplicable(LASTING_REFUSAL)
             self.read_set.add(info, call.parameters)
-        self._try(call)
+        if not (self._may_be_large(call) and self._run_limited(call)):
+            self._try(call)
         if info.restarts:
             self.capture.note(None)
         for name in info.sets:
@@ -212,6 +226,58 @@ class StatementInterceptor(Transaction):
         for name in info.lasting_names or ():  # rerunning the statement could write, or set a different value
             (setting,) = self._cursor.execute("SELECT %s::text, current_setting(%s)", (name, name))
             self.context.set("SELECT set_config(%s, %s, false)", setting, lasts=True)
+
+    # Large statements
+
+    def _may_be_large(self, call: Call) -> bool:
+        info = call.info
+        # With server-side binding, the values have no text that means exactly the same.
+        if not info.may_be_large or call.is_many or self.applies or not isinstance(call.cursor, psycopg.ClientCursor):
+            return False
+        if info.by_column is not None and (table_schema := self.schema.find(info.by_column[0])) is not None:
+            return table_schema.key != (table_schema.positions.get(info.by_column[1]),)
+        return not (info.inserts_into and self._draws_keys(info, has_looked=True))  # a restart would use up keys
+
+    def _run_limited(self, call: Call) -> bool:
+        """Run a statement and, if it changes many rows, restart it to replicate it as SQL. False: it has not run."""
+        self.execute_internally(f"SAVEPOINT raftlog_large; SET LOCAL raftlog.rows_left = {large_statements.LARGE_ROWS}")
+        try:
+            self._try(call)
+            return True
+        except psycopg.Error as error:
+            if error.sqlstate != MANY_ROWS:
+                raise
+            self.execute_internally("ROLLBACK TO raftlog_large")
+        finally:
+            if self.connection.pgconn.transaction_status == TransactionStatus.INTRANS:
+                self.execute_internally("RELEASE raftlog_large; SET LOCAL raftlog.rows_left = ''")
+        return not self.altering.has_computed and self._replay_large(call)
+
+    def _replay_large(self, call: Call) -> bool:
+        def examine() -> Replay | None:
+            settings = read_settings(self._cursor, self._setting_names)
+            return as_replay(self._cursor, self.schema, self._merged(call.sql, call.parameters), settings)
+
+        # Without the lock, a statement that takes long would always conflict on a busy table, even if it is captured.
+        step = examine()
+        self.context.is_opaque |= self._runs_own_code(call.info)  # a new snapshot would end _run_code()'s savepoint
+        self.lock_tables(self.schema.named(call.info.words) if step is None else step.reads)
+        step = step and examine()  # in the new snapshot, and at the new time
+        if step is None:
+            return False
+        try:
+            with self.capture.paused():
+                count, checksum = run_proved(self._cursor, self.schema.table(step.table), step)
+        except psycopg.Error as error:
+            self._failed(error, call.info)
+            raise
+        self.capture.note(structs.replace(step, count=count, checksum=checksum))
+        # Give the application's cursor a result without rows, as if it had run the statement.
+        call.send("SET LOCAL raftlog.rows_left = ''", None)
+        call.cursor._rowcount, call.cursor._query.query = count, step.sql.encode()
+        return True
+
+    # Writes
 
     def _before_write(self, info: StatementInfo) -> None:
         if self.migration is not None or (self.cluster.changes_schema and self.state is not State.OPEN):
@@ -248,21 +314,14 @@ class StatementInterceptor(Transaction):
             if not self.applies:
                 self._failed(error, call.info)
             raise
-        self._check_size()
 
     def _failed(self, error: psycopg.Error, info: StatementInfo) -> None:
         """Record a failed statement, and raise a more helpful error if there is one. request() handles conflicts."""
-        self._check_size()
         if isinstance(error, psycopg.IntegrityError):
             self.read_set.failed(info)
             self.collided()
         if error.sqlstate == NOT_CAPTURING:
             raise NotReplicable(str(error.diag.message_primary)) from None
-
-    def _check_size(self) -> None:
-        if self.capture.bytes > self.max_bytes and not self.applies:
-            self.die(self.too_large(self.capture.row_count(), self.capture.bytes))
-            self.raise_if_dead()
 
     def _run_alone(self, run: Callable[[], None], attempt: int) -> None:
         self._attempt = attempt
@@ -357,7 +416,7 @@ class StatementInterceptor(Transaction):
             index.warn(f" on host {node_id}", f"it could not build the index ahead of the log ({reason})")
         # No result depends on an index that is not unique, so the entry uses no table and leaves all versions alone.
         steps: list[Step] = [Statement(index.adoption(self.connection), [], settings)]
-        write_set = WriteSet(FORMAT, self.base, 0, [], steps, [], [], uses=[], bases={})
+        write_set = WriteSet(FORMAT, self.base, HAS_STATEMENTS, [], steps, [], [], uses=[], bases={})
         try:
             if (result := self.apply_result_of(write_set, encode_write_set(write_set))).kind is not ApplyStatus.APPLIED:
                 raise self._refused(result)
@@ -369,7 +428,7 @@ class StatementInterceptor(Transaction):
         text = self._merged(call.sql, call.parameters)
         self.capture.before_statement()
         settings = read_settings(self._cursor, self._setting_names)
-        with self.altering.statement():
+        with self.altering.statement(text), self.capture.paused():
             self._try(call._replace(sql=text, parameters=None))
         self.execute_internally("SELECT raftlog.install()")
         self.capture.note(Statement(text, [], settings))

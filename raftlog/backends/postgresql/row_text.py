@@ -12,7 +12,7 @@ from typing import Final
 
 Image = tuple[str | None, ...]
 
-_FIELD: Final = re.compile(r'"((?:[^"]|"")*)"|([^,]*)')
+_FIELD: Final = re.compile(r'"([^"]*+(?:""[^"]*+)*+)"|([^,]*)')
 _SPECIAL: Final = re.compile(r'["\\(),\s]', re.ASCII)
 
 

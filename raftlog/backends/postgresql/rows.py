@@ -15,6 +15,7 @@ import psycopg.sql
 
 from raftlog.backends.postgresql.row_text import Image
 from raftlog.backends.postgresql.table_schema import Schema, Table
+from raftlog.state_machine.transactions import altered
 from raftlog.state_machine.transactions.altered import BATCH
 from raftlog.state_machine.transactions.table_schema import quoted
 
@@ -46,6 +47,11 @@ class TableRows:
         sql = f"SELECT {table_schema.as_text()} FROM ONLY {table_schema.sql_name} AS raftlog_row{order}"
         for (literal,) in self._cursor.stream(sql.encode()):
             yield table_schema.image(literal)
+
+    def is_small(self, table_schema: Table) -> bool:
+        """Even a few rows take several pages, with their free space map and TOAST index."""
+        sql = "SELECT pg_table_size(to_regclass(%s)) <= %s"
+        return bool(self._cursor.execute(sql, (table_schema.sql_name, 2 * altered.SMALL)).fetchall()[0][0])
 
     def keeps_sum(self, table_schema: Table) -> bool:
         return not table_schema.is_view

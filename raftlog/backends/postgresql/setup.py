@@ -25,6 +25,7 @@ from raftlog.backends.postgresql.table_schema import REPLICATED
 # SQLSTATEs of the triggers' messages and of their error.
 CAPTURED: Final = "RL000"
 NOT_CAPTURING: Final = "RL001"
+MANY_ROWS: Final = "RL002"
 # An advisory lock for the connection that creates the tables, or that applies its own entries.
 ADVISORY_KEY: Final = 0x7261_6674_6C6F_6701
 # `raftlog.rows` is sent when it is longer than this. Each row copies the whole setting once.
@@ -111,8 +112,21 @@ _ROW_TEXT: Final = """
 CREATE OR REPLACE FUNCTION raftlog.row_text(value anyelement) RETURNS text LANGUAGE plpgsql STABLE
 SET search_path = pg_catalog AS 'BEGIN RETURN value::text; END'"""
 
-# raftlog.capture() has its own search_path, so the trigger's WHEN clause notes the one under which a row was written.
-_NOTE_PATH: Final = "WHEN (set_config(''raftlog.path'', current_schemas(false)::text, true) IS NOT NULL)"
+# Stops a statement after `raftlog.rows_left` rows, so that it can be replicated as SQL (rule: large statements).
+_COUNT_DOWN: Final = f"""
+CREATE OR REPLACE FUNCTION raftlog.count_down() RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    IF set_config('raftlog.rows_left', (current_setting('raftlog.rows_left')::int - 1)::text, true) = '-1' THEN
+        RAISE EXCEPTION USING ERRCODE = '{MANY_ROWS}', MESSAGE = 'raftlog restarts this statement, which is large';
+    END IF;
+    RETURN true;
+END $$"""
+
+# The trigger runs after its statement, but its WHEN clause as each row is written. That clause also notes the
+# search_path, because raftlog.capture() has its own.
+_WHEN: Final = """WHEN (CASE WHEN current_setting('raftlog.rows', true) = '-' THEN false
+    WHEN coalesce(current_setting('raftlog.rows_left', true), '') <> '' AND NOT raftlog.count_down() THEN false
+    ELSE set_config('raftlog.path', current_schemas(false)::text, true) IS NOT NULL END)""".replace("'", "''")
 
 _WATCH: Final = """
 CREATE OR REPLACE FUNCTION raftlog.watch() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -137,7 +151,7 @@ BEGIN
             AND NOT EXISTS (SELECT 1 FROM pg_trigger t WHERE t.tgrelid = c.oid AND t.tgname = 'raftlog_capture')
     LOOP
         EXECUTE format('CREATE TRIGGER raftlog_capture AFTER INSERT OR UPDATE OR DELETE ON %s '
-                       'FOR EACH ROW {_NOTE_PATH} EXECUTE FUNCTION raftlog.capture()', made);
+                       'FOR EACH ROW {_WHEN} EXECUTE FUNCTION raftlog.capture()', made);
         EXECUTE format('CREATE TRIGGER raftlog_truncate BEFORE TRUNCATE ON %s '
                        'FOR EACH STATEMENT EXECUTE FUNCTION raftlog.capture_truncate()', made);
         EXECUTE format('CREATE TRIGGER raftlog_watch AFTER INSERT OR UPDATE OR DELETE OR TRUNCATE ON %s '
@@ -203,7 +217,7 @@ def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> No
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.newest MINVALUE 0")
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.chunks")
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.edits")
-        for statement in (_ADD, _CAPTURE, _CAPTURE_TRUNCATE, _ROW_TEXT, _WATCH, _INSTALL, _COUNTERS):
+        for statement in (_ADD, _CAPTURE, _CAPTURE_TRUNCATE, _ROW_TEXT, _COUNT_DOWN, _WATCH, _INSTALL, _COUNTERS):
             cursor.execute(statement.encode())
         cursor.execute("SELECT raftlog.install()")
         make_versions()

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
+from raftlog.backends.large_statements import may_be_large
 from raftlog.backends.statements import KINDS, Kind
 from raftlog.state_machine.tokens import Kind as TokenKind
 from raftlog.state_machine.tokens import Words, postgresql_statements, postgresql_tokens, without_comments
@@ -79,7 +80,7 @@ TWO_PHASE_REFUSAL: Final = (
 _OTHER_CONNECTION: Final = (
     "it affects the server, not the replicated database; run it on each server through a separate connection"
 )
-_OWN_TABLES: Final = {"raftlog_appliedindex", "raftlog_tables", "raftlog_rows", "raftlog_counters"}
+_OWN_TABLES: Final = {"raftlog_appliedindex", "raftlog_tables", "raftlog_rows", "raftlog_counters", "raftlog_fragments"}
 _SERVER_OBJECTS: Final = ("DATABASE", "TABLESPACE", "ROLE", "USER", "GROUP", "SYSTEM")
 _LARGE_OBJECTS: Final = ("LO_CREATE", "LO_CREAT", "LO_IMPORT", "LO_PUT", "LO_FROM_BYTEA", "LO_UNLINK", "LOWRITE")
 _ADVISORY_LOCKS: Final = tuple(
@@ -123,6 +124,7 @@ class StatementInfo:
     locks: bool = False
     # An INSERT of given values: it reads nothing.
     gives_values: bool = False
+    may_be_large: bool = False  # see large_statements.may_be_large()
     # The table of an INSERT, and the columns for which it has values.
     inserts_into: tuple[str, frozenset[str]] | None = None
     # It calls setval() or set_config(), perhaps with a name from its parameters.
@@ -174,6 +176,7 @@ def describe(sql: str) -> StatementInfo:
         or words.has(("UPDATE", "DELETE", "MERGE", "TRUNCATE", "EXECUTE", "CALL", "DO")),
         locks=words.has(("FOR",), ("UPDATE", "NO")),
         gives_values=bool(_GIVEN_VALUES.match(text)),
+        may_be_large=may_be_large(words) and not words.has(("NEXTVAL", "SETVAL", "SET_CONFIG")),
         inserts_into=words.insert_target() if word == "INSERT" else None,
         names_in_values=words.has(("SETVAL", "SET_CONFIG"), ("(",))
         and any(token.text.startswith("%") for token in tokens),

@@ -22,7 +22,7 @@ import msgspec
 import psycopg
 
 from raftlog.backends.postgresql.row_text import Image, fields, record
-from raftlog.state_machine.transactions.table_schema import OWN_TABLES_SQL, ForeignKey, TableSchema, quoted
+from raftlog.state_machine.transactions.table_schema import OWN_TABLES_SQL, Definition, ForeignKey, TableSchema, quoted
 
 # In these types, equal values have equal texts, so that a parameter names a row.
 _LOOKUP_TYPES: Final = {"int2": int, "int4": int, "int8": int, "varchar": str, "text": str}
@@ -71,15 +71,14 @@ WHERE c.contype = 'f' AND cc.relkind = 'r'
 ORDER BY c.oid"""
 REPLICATED: Final = f"""c.relkind = 'r' AND c.relpersistence = 'p' AND c.relname NOT IN ({OWN_TABLES_SQL})
     AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')"""
+WITH_ROWS: Final = REPLICATED.replace("= 'r'", "IN ('r', 'm')")  # including materialized views
 _NAMES: Final = f"""
 SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {REPLICATED}"""
-# Everything that defines a table: its file, columns, constraints, indexes and triggers. Enum labels are included,
-# because they change the text of rows. The text of composite types and object names depends on too much to track, so a
-# table with such a column always counts as changed.
+# The two texts of a Definition. Enum labels change the text of rows. That of composite types and object names depends
+# on too much to track, so a table with such a column always counts as changed.
 _DEFINITIONS: Final = f"""
 SELECT n.nspname, c.relname, md5(concat(c.relfilenode, ';',
-    (SELECT string_agg(concat_ws(' ', a.attname, a.attnum, a.atttypid, a.atttypmod, a.attnotnull, a.attidentity,
-                                 a.attgenerated, a.attcollation, pg_get_expr(d.adbin, d.adrelid),
+    (SELECT string_agg(concat_ws(' ', a.attnum, a.atttypid, a.attgenerated,
                                  (SELECT string_agg(e.enumlabel, ' ' ORDER BY e.enumsortorder)
                                   FROM pg_enum e WHERE e.enumtypid = b.oid),
                                  CASE WHEN b.typtype = 'c' OR b.typname LIKE 'reg%' THEN clock_timestamp() END),
@@ -87,7 +86,10 @@ SELECT n.nspname, c.relname, md5(concat(c.relfilenode, ';',
      FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
      JOIN pg_type b ON b.oid = CASE WHEN t.typbasetype <> 0 THEN t.typbasetype WHEN t.typcategory = 'A' THEN t.typelem
                                     ELSE t.oid END
-     LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
+     WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped))), md5(concat(
+    (SELECT string_agg(concat_ws(' ', a.attname, a.atttypmod, a.attnotnull, a.attidentity, a.attcollation,
+                                 pg_get_expr(d.adbin, d.adrelid)), ';' ORDER BY attnum)
+     FROM pg_attribute a LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
      WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped),
     (SELECT string_agg(k.conname || pg_get_constraintdef(k.oid), ';' ORDER BY k.oid)
      FROM pg_constraint k WHERE k.conrelid = c.oid),
@@ -96,7 +98,7 @@ SELECT n.nspname, c.relname, md5(concat(c.relfilenode, ';',
     (SELECT string_agg(pg_get_triggerdef(t.oid), ';' ORDER BY t.oid)
      FROM pg_trigger t WHERE t.tgrelid = c.oid AND NOT t.tgisinternal)))
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-WHERE {REPLICATED.replace("= 'r'", "IN ('r', 'm')")}"""
+WHERE {WITH_ROWS}"""
 # The project's own functions. The text of a statement does not show the tables that they read.
 _FUNCTIONS: Final = """
 SELECT DISTINCT p.proname FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
@@ -216,11 +218,11 @@ class Table(TableSchema):
             f"DELETE FROM ONLY {self.sql_name} AS target USING {self._keys_given} WHERE {self._key_matches('target')}"
         )
 
-    def duplicates(self, positions: Sequence[int]) -> str:
-        """SQL that returns a row if any row with the given keys duplicates another row in these columns."""
+    def duplicates(self, positions: Sequence[int], *, of_all: bool) -> str:
+        """SQL that returns a row if any row, or any with the given keys, duplicates another row in these columns."""
         columns = ", ".join(self.names(positions))
         written = f"SELECT {columns} FROM {self.sql_name}"
-        if not self.hidden_key:
+        if not of_all:
             listed = ", ".join(self.names(positions, "r."))
             written = f"SELECT {listed} FROM {self.sql_name} AS r JOIN {self._keys_given} ON {self._key_matches('r')}"
         return (
@@ -325,7 +327,8 @@ class Schema:
 
     def names_of(self, oids: Iterable[Any]) -> set[str]:
         """The names of those tables that are still there."""
-        return {self.name(*row) for row in self._rows(f"{_NAMES} AND c.oid = ANY(%s::oid[])", list(oids))}
+        sql = _NAMES.replace(REPLICATED, "c.oid = ANY(%s::oid[])")
+        return {self.name(*row) for row in self._rows(sql, list(oids))}
 
     def _split(self, name: str) -> tuple[str, str]:
         schema, _, table = name.rpartition(".")
@@ -335,9 +338,9 @@ class Schema:
         """Replicated tables, sorted."""
         return sorted(self.name(*row) for row in self._rows(_NAMES))
 
-    def definitions(self) -> dict[str, str]:
+    def definitions(self) -> dict[str, Definition]:
         """Table -> everything in the schema that belongs to it."""
-        return {self.name(schema, table): text for schema, table, text in self._rows(_DEFINITIONS)}
+        return {self.name(schema, table): Definition(*texts) for schema, table, *texts in self._rows(_DEFINITIONS)}
 
     def functions(self) -> frozenset[str]:
         """Names of the project's own functions."""

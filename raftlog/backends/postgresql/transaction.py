@@ -36,8 +36,9 @@ from raftlog.client.exceptions import NotReplicable, TransactionConflict, Unique
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.runtime.ports import SCHEMA_CHANGES
 from raftlog.state_machine.transactions.certify import ApplyResult, Refused, check_unchanged_since
+from raftlog.state_machine.transactions.step_builder import StepBuilder
 from raftlog.state_machine.transactions.versions import decode_recent
-from raftlog.state_machine.transactions.write_set import StepBuilder, WriteSet
+from raftlog.state_machine.transactions.write_set import WriteSet
 
 _BEGIN: Final = f"BEGIN ISOLATION LEVEL {{}} READ WRITE; SELECT {START}, versions, tableoid FROM "
 ATTEMPTS: Final = 10  # to read the row of raftlog_appliedindex
@@ -223,7 +224,7 @@ class Transaction(BaseTransaction):
             self._commit_changes()
             self._send_again(settings)
 
-    def _make_entry(self) -> tuple[WriteSet | None, bytes]:
+    def _make_entry(self) -> WriteSet | None:
         try:
             return super()._make_entry()
         except psycopg.Error as error:

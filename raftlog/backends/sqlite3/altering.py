@@ -6,28 +6,60 @@ The authorizer also reports the tables whose rows such a statement writes.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 
 from raftlog.backends.altering import BaseAltering
 from raftlog.backends.sqlite3.applier import TransactionApplier
 from raftlog.backends.sqlite3.capture import Capture
+from raftlog.backends.sqlite3.replayable import copies_only
+from raftlog.backends.sqlite3.statements import StatementInfo
+from raftlog.state_machine.tokens import Words, sqlite_tokens
 from raftlog.state_machine.transactions.altered import KeptTable
+from raftlog.state_machine.transactions.table_schema import is_replicated, quoted
 
 
 class Altering(BaseAltering):
-    """The SQLite implementation of BaseAltering. Callers hold the connection's lock."""
+    """The SQLite implementation of BaseAltering. Callers are inside the transaction's internal()."""
 
     def __init__(self, cursor: sqlite3.Cursor, applier: TransactionApplier, capture: Capture) -> None:
         super().__init__(applier)
         self._cursor = cursor
         self._capture = capture
+        self._tables: dict[str, tuple[int, str]] = {}  # the root page and SQL of each, before the current statement
 
-    def after_statement(self, written: Iterable[str]) -> None:
-        self._written.update(written)
+    def before_statement(self) -> None:
+        self.note_definitions()
+        self._tables = self._read_tables()
 
-    def _written_names(self) -> set[str]:
-        return self._written
+    def after_statement(self, sql: str, parameters: Any, info: StatementInfo) -> set[str]:
+        """Record a schema statement's effects, and return the tables in which it may have broken references."""
+        before, after = self._tables, self._read_tables()
+        words = Words(sqlite_tokens(sql))
+        filled = {name for name in after if name not in before or before[name][0] != after[name][0]}
+        filled |= info.writes & after.keys()
+        reshaped = {name for name in after.keys() - filled if before[name] != after[name]}
+        self.note_effects(filled, reshaped, lambda: self._computes(words, sql, parameters, info))
+        return filled | (before.keys() - after.keys()) | (reshaped if words.has(("REFERENCES",)) else set())
+
+    def _computes(self, words: Words, sql: str, parameters: Any, info: StatementInfo) -> bool:
+        if info.may_be_large and words[0] == "INSERT":
+            table = next((name for name in info.writes if name.lower() == info.target), "")
+            return not copies_only(self._cursor, self._capture.schema, sql, parameters, table)
+        return words[0] != "ALTER"  # SQLite adds a column to existing rows only with a constant default
+
+    def _read_tables(self) -> dict[str, tuple[int, str]]:
+        rows = self._cursor.execute("SELECT name, rootpage, sql FROM main.sqlite_master WHERE type = 'table'")
+        return {name: (page, sql) for name, page, sql in rows.fetchall() if page and is_replicated(name)}
+
+    def _names(self, tables: set[str]) -> set[str]:
+        return tables
+
+    def _with_rows(self, tables: set[str]) -> set[str]:
+        return {
+            name for name in tables if self._cursor.execute(f"SELECT 1 FROM main.{quoted(name)} LIMIT 1").fetchall()
+        }
 
     @contextmanager
     def _rolled_back(self, kept: list[KeptTable]) -> Iterator[None]:

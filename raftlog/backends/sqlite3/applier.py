@@ -8,13 +8,18 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from itertools import accumulate
 from typing import Any, Final
 
+import msgspec
+
 from raftlog.backends.sqlite3.entry import SqliteEntry
+from raftlog.backends.sqlite3.proof import Proof
 from raftlog.backends.sqlite3.versions import Versions
 from raftlog.state_machine.failures import describe_refusal, is_refusal
 from raftlog.state_machine.sqlite.schema import Schema, Table
+from raftlog.state_machine.transactions import altered
 from raftlog.state_machine.transactions.applier import BaseApplier
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.fingerprint import sum_of
@@ -24,6 +29,8 @@ from raftlog.state_machine.transactions.write_set import WriteSet
 _UNIQUE_ERRORS: Final = frozenset(
     {"SQLITE_CONSTRAINT_UNIQUE", "SQLITE_CONSTRAINT_PRIMARYKEY", "SQLITE_CONSTRAINT_ROWID"}
 )
+
+_encode = msgspec.msgpack.Encoder().encode
 
 
 class TransactionApplier(BaseApplier):
@@ -37,11 +44,12 @@ class TransactionApplier(BaseApplier):
         cursor, schema = connection.cursor(sqlite3.Cursor), Schema(connection)
         cursor.row_factory = None
         super().__init__(cursor, schema, TableRows(connection, schema), Versions(cursor))
+        self.proof = Proof(connection)
 
     def make_tables(self) -> None:
         """Create the version tables atomically, because other code checks for only one. Call outside a transaction."""
         with self.transaction():
-            self.versions.make_tables(lambda: scan(self.connection, self.schema))
+            self.create_tables(lambda: scan(self.connection, self.schema))
 
     def prepare(self) -> None:
         self.schema.refresh()
@@ -92,8 +100,8 @@ class TransactionApplier(BaseApplier):
         """
         if write_set.is_schema:
             return int(not write_set.foreign_keys_off), False
-        if not enforced or write_set.foreign_keys_off:
-            return 0, not enforced
+        if not enforced or write_set.foreign_keys_off or write_set.is_applied_alone:
+            return 0, not (enforced or write_set.is_applied_alone)
         self.schema.refresh()
         plain = all(map(self.schema.has_plain_references, dict(write_set.tables)))
         return int(plain), plain
@@ -122,6 +130,11 @@ class TableRows:
             f" ORDER BY {', '.join(quoted(table_schema.columns[at]) for at in table_schema.key)}" if in_order else ""
         )
         return iter(self._cursor().execute(table_schema.select() + order))
+
+    def is_small(self, table_schema: Table) -> bool:
+        with closing(self._cursor()) as cursor:
+            sizes = accumulate(len(_encode(image)) for image in cursor.execute(table_schema.select()))
+            return all(size <= altered.SMALL for size in sizes)
 
     def keeps_sum(self, table_schema: Table) -> bool:
         return True

@@ -22,7 +22,6 @@ from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.write_set import WriteSet, decode_write_set
 
-NO_LIMIT: Final = 1 << 62  # bytes
 LARGE_WAL: Final = 16 << 20  # bytes; four times the size at which SQLite checkpoints by default
 RELEASE_INTERVAL: Final = 1.0  # seconds between checks of the files' sizes
 
@@ -48,8 +47,6 @@ class ApplyPort(BaseApplyPort):
         # Whether short_transaction() is open.
         self._is_short = False
         transaction.applies = transaction.authorizer.applies = transaction.write_lock.goes_first = True
-        # The origin checks the size limit. Checking it here would let a local setting decide an apply result.
-        self._max_bytes, transaction.capture.sink.max_bytes = transaction.capture.sink.max_bytes, NO_LIMIT
         # A cursor for raftlog's own tables, which bypasses the StatementInterceptor.
         self._own = transaction.connection.cursor(_OwnCursor)
         self._own.row_factory = None
@@ -67,7 +64,6 @@ class ApplyPort(BaseApplyPort):
         """Return the connection to normal application use."""
         transaction = self._transaction
         transaction.applies = transaction.authorizer.applies = transaction.write_lock.goes_first = False
-        transaction.capture.sink.max_bytes = self._max_bytes
         transaction.applier.versions.forget()
 
     def waits_for(self) -> str:
@@ -106,7 +102,8 @@ class ApplyPort(BaseApplyPort):
             with transaction.internal():
                 transaction.cursor.execute("PRAGMA foreign_keys = ON")
 
-    def apply(self, index: int, body: bytes, mode: Mode) -> ApplyResult:
+    def apply(self, index: int, body: bytes, mode: Mode, log_time: int = 0) -> ApplyResult:
+        self._transaction.applier.log_time = log_time
         if self._is_short:  # short_transaction() has prepared the connection
             return self._apply(index, decode_write_set(body), mode)
         with self._transaction.internal(), self._transaction.capture.sink.muting():
@@ -116,7 +113,7 @@ class ApplyPort(BaseApplyPort):
         transaction = self._transaction
         if mode is not Mode.ALONE and not transaction.applier.enforcement(write_set, 1)[1]:
             raise RetryBatch(Mode.ALONE)  # PRAGMA foreign_keys cannot change inside a transaction
-        if mode is not Mode.ALONE or not write_set.is_schema:
+        if mode is not Mode.ALONE or not write_set.is_applied_alone:
             return transaction.applier.apply(index, write_set, mode)
         transaction.cursor.execute("SAVEPOINT raftlog_triggers")
         self._drop_triggers()

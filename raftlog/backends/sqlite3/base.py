@@ -174,6 +174,17 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def _path(self) -> str:
         return str(Path(str(self.settings_dict["NAME"])).absolute())
 
+    def check_constraints(self, table_names: Any = None) -> None:
+        """A schema editor checks only the foreign keys that it may have broken, instead of reading every table."""
+        transaction = self.connection and self.local_transaction
+        if table_names is None and transaction and transaction.unchecked is not None:
+            with transaction.internal():
+                schema = transaction.capture.schema
+                schema.forget()
+                children = {key.table for name in transaction.unchecked for key in schema.referring_to(name)}
+                table_names = sorted((transaction.unchecked | children).intersection(schema.table_names()))
+        super().check_constraints(table_names)
+
     def table_reader(self) -> TableReader:
         return TableReader(self.alias, Path(self._path))
 

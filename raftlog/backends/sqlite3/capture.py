@@ -18,22 +18,22 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
-import msgspec
-from django.db.utils import IntegrityError
+from django.db.utils import IntegrityError, OperationalError
 
+from raftlog.backends.sqlite3.changes import Changes
 from raftlog.backends.sqlite3.entry import References
 from raftlog.backends.sqlite3.replaced import in_parts, replacing_triggers
-from raftlog.client.exceptions import NotReplicable, too_large
+from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.sqlite.schema import Schema, Table
-from raftlog.state_machine.transactions.table_schema import UnsupportedTable, quoted
+from raftlog.state_machine.transactions.table_schema import ForeignKey, UnsupportedTable, quoted
 from raftlog.state_machine.transactions.write_set import DELETE, INSERT, UPDATE, Assigned, Captured, is_same
 
-# The transaction size limit is checked each time this many changes have accumulated.
-_MEASURED: Final = 256
 _ON_INSERT, _ON_UPDATE, _ON_DELETE = "raftlog_i", "raftlog_u", "raftlog_d"
 _TRIGGERS_LIKE: Final = "SELECT name FROM sqlite_temp_master WHERE type = 'trigger' AND name GLOB ?"
 
-_encode = msgspec.msgpack.Encoder().encode
+
+class ManyRows(Exception):
+    """Stops a statement that has reached RowSink.rows_left."""
 
 
 def table_schema_of(schema: Schema, table: str) -> Table | None:
@@ -84,8 +84,8 @@ class RowSink:
     connection. Python's garbage collector cannot see that reference, so it would never free the cycle.
     """
 
-    def __init__(self, max_bytes: int) -> None:
-        self.max_bytes = max_bytes  # ApplyPort lifts the limit while the connection applies the log.
+    def __init__(self) -> None:
+        self.rows_left = -1  # until the running statement is stopped, or negative for no limit. The Writer sets it
         # Whether changed rows are ignored, because raftlog itself or a replayed statement is changing them. If neither
         # this nor `enabled` is set, a changed row is an error.
         self.muted = False
@@ -94,7 +94,7 @@ class RowSink:
         self.clear()
 
     def clear(self, *, enabled: bool = False) -> None:
-        self.changes: list[Captured] = []  # in order, without those that were undone
+        self.changes = Changes()  # in order, without those that were undone
         # Whether changed rows are recorded, which is the case while a transaction is writing.
         self.enabled = enabled
         # An error raised inside a trigger. SQLite replaces it with its own, so Writer.fail() re-raises it.
@@ -105,10 +105,8 @@ class RowSink:
         self._met: dict[int, list[tuple[Any, ...]]] = {}
         # Trigger number -> the watched columns that the next update sets.
         self._assigned: dict[int, set[int]] = {}
-        # How many of `changes` have been measured.
-        self._measured = 0
-        # The total size of the measured changes, including any that were undone later.
-        self._bytes = 0
+        # References that a replayed statement has left dangling, at least for a moment.
+        self.suspects: dict[tuple[ForeignKey, tuple[Any, ...]], None] = {}
 
     def on_row(self, operation: int, table: int, *values: Any) -> None:
         if not self.enabled:
@@ -116,15 +114,20 @@ class RowSink:
         if self._parts:
             values = self._parts + values
             self._parts = ()
-        changes = self.changes
-        if self._met and operation != DELETE:
-            changes += [(DELETE, table, met) for met in self._met.pop(table, ())]
         if operation == UPDATE and table in self._assigned:
             values = Assigned(values)
             values.columns = self._assigned.pop(table)
-        changes.append((operation, table, values))
-        if len(changes) - self._measured >= _MEASURED:
-            self._measure(table)
+        try:
+            if not self.rows_left:
+                raise ManyRows
+            self.rows_left -= 1
+            if self._met and operation != DELETE:
+                for met in self._met.pop(table, ()):
+                    self.changes.append((DELETE, table, met))
+            self.changes.append((operation, table, values))
+        except (ManyRows, OperationalError) as error:
+            self.error = error
+            raise
         return None
 
     def on_part(self, *values: Any) -> None:
@@ -151,13 +154,6 @@ class RowSink:
             )
             raise self.error
 
-    def _measure(self, table: int) -> None:
-        self._bytes += sum(len(_encode(change)) for change in self.changes[self._measured :])
-        self._measured = len(self.changes)
-        if self._bytes > self.max_bytes:
-            self.error = too_large(len(self.changes), self._bytes, self.max_bytes, self.table_schemas[table].name)
-            raise self.error
-
     @contextmanager
     def muting(self) -> Iterator[None]:
         """Ignore changed rows within this block."""
@@ -169,11 +165,10 @@ class RowSink:
 
     def cut(self, length: int) -> None:
         """Discard all but the first `length` changes, because SQLite has undone the rest."""
-        del self.changes[length:]
+        self.changes.cut(length)
         self._parts = ()
         self._met.clear()
         self._assigned.clear()
-        self._measured = min(self._measured, length)
 
 
 class Capture:
@@ -183,11 +178,11 @@ class Capture:
     the connection's lock.
     """
 
-    def __init__(self, connection: sqlite3.Connection, max_bytes: int) -> None:
+    def __init__(self, connection: sqlite3.Connection) -> None:
         self._cursor = connection.cursor(sqlite3.Cursor)
         self._cursor.row_factory = None
         self.schema = Schema(connection)
-        self.sink = RowSink(max_bytes)
+        self.sink = RowSink()
         self.installed: dict[str, int] = {}  # table -> trigger number, or 0 for a view, which has none
         self._numbers = itertools.count(1)
         # Whether triggers have been created or dropped since the last rolled_back() or committed().
@@ -215,6 +210,9 @@ class Capture:
                 check.removed(table_schema, old, changed)
             if new is not None:
                 check.written(table_schema, new, changed)
+            check.drop_valid()
+        for key, values in self.sink.suspects:
+            check.suspect(key, list(values))
         if reason := check.dangling():
             raise IntegrityError(f"FOREIGN KEY constraint failed: {reason}")
 

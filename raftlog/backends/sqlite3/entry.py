@@ -17,11 +17,13 @@ from raftlog.state_machine.transactions.certify import (
 )
 from raftlog.state_machine.transactions.entry import TransactionEntry
 from raftlog.state_machine.transactions.fingerprint import row_number
+from raftlog.state_machine.transactions.fragments import Parts
 from raftlog.state_machine.transactions.table_schema import ForeignKey, quoted
 from raftlog.state_machine.transactions.write_set import (
     DELETE,
     Deletes,
     Inserts,
+    Replay,
     SequenceSet,
     Statement,
     Statistics,
@@ -112,7 +114,7 @@ class SqliteEntry(TransactionEntry):
         return bool(triggered) and any(name in triggered for name, _ in self.write_set.tables)
 
     def _may_fire(self, copy: Copy) -> bool:
-        if self.is_schema:
+        if self.write_set.is_applied_alone or isinstance(self.write_set.steps, Parts):
             return True
         kind = {"INSERT": Inserts, "UPDATE": Updates, "DELETE": Deletes}[copy.event]
         tables = self.write_set.tables
@@ -190,6 +192,12 @@ class SqliteEntry(TransactionEntry):
             self.cursor.execute(step.sql, step.parameters).fetchall()
         self.schema.forget()
         self.references.forget()
+
+    def run_proved(self, table_schema: Table, step: Replay) -> tuple[int, int]:
+        proof = self.applier.proof
+        with pragmas_set(self.cursor, step.settings), proof.watching(self.cursor, table_schema.columns, step):
+            self.cursor.execute(step.sql, step.parameters)
+        return proof.count, proof.checksum
 
     def write_virtual(self, step: VirtualWrite) -> None:
         with pragmas_set(self.cursor, step.settings):

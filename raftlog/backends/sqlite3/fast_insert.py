@@ -22,6 +22,7 @@ from raftlog.backends.sqlite3.entry import has_row
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.state_machine.sqlite.schema import Table, affinity
 from raftlog.state_machine.transactions.certify import ApplyStatus
+from raftlog.state_machine.transactions.fragments import FRAGMENT_BYTES
 from raftlog.state_machine.transactions.write_set import FAST_INSERT, FORMAT, Inserts, Value, WriteSet, encode_write_set
 
 # The CHECK constraints of Django's own fields. They can reject a row, but cannot raise any other error.
@@ -128,7 +129,7 @@ class FastInsert:
         transaction, tables = self._transaction, [(table_schema.name, table_schema.digest)]
         write_set = WriteSet(FORMAT, base, FAST_INSERT, tables, [Inserts(0, images)], [], [])
         body = encode_write_set(write_set)
-        if len(body) > transaction.max_bytes:
+        if len(body) > min(transaction.max_bytes, FRAGMENT_BYTES):
             return None
         try:
             status, _, first_key = transaction.apply_result_of(write_set, body)

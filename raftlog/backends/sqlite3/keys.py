@@ -16,7 +16,8 @@ from raftlog.backends.sqlite3.entry import counter_of, first_free_key
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.runtime.ports import Draw
 from raftlog.state_machine.transactions.certify import check_keys_in_order
-from raftlog.state_machine.transactions.write_set import DrawnFrom, Inserts, StepBuilder
+from raftlog.state_machine.transactions.step_builder import StepBuilder
+from raftlog.state_machine.transactions.write_set import DrawnFrom, Inserts
 
 _LAST_KEY: Final = 2**63 - 1
 
@@ -69,18 +70,23 @@ class DrawnKeys:
 
     def settle(self, builder: StepBuilder) -> tuple[list[DrawnFrom], set[str]]:
         """Return the origins of the drawn keys in the steps, and the tables in which other keys were inserted."""
-        inserted: dict[str, list[int]] = {}
-        for step in builder.steps:
+        counted: set[str] = set()
+        lowest: dict[str, int] = {}  # of the drawn keys in use
+        for step in builder.all_steps():
             if type(step) is Inserts and (name := builder.tables[step.table][0]):
                 table_schema = table_schema_of(self._applier.schema, name)
                 if table_schema is not None and table_schema.autoincrement:
                     position = table_schema.positions[table_schema.autoincrement]
-                    inserted.setdefault(name, []).extend(row[position] for row in step.rows)
-        counted = self.counted((name, key) for name, keys in inserted.items() for key in keys)
+                    keys = {row[position] for row in step.rows}
+                    used = keys & self.tables[name].keys if name in self.tables else set()
+                    if used:
+                        lowest[name] = min(lowest.get(name, _LAST_KEY), *used)
+                    if used != keys:
+                        counted.add(name)
         origins = [
-            DrawnFrom(name, min(used), drawn.base, 0 if name in counted else drawn.term)
+            DrawnFrom(name, lowest[name], drawn.base, 0 if name in counted else drawn.term)
             for name, drawn in self.tables.items()
-            if (used := drawn.keys.intersection(inserted.get(name, ())))
+            if name in lowest
         ]
         return origins, counted
 

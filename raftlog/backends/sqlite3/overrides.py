@@ -86,6 +86,14 @@ class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
     connection: Any
     replayed = re.compile(r'INSERT INTO "new__')  # the stock schema editor rebuilds a table with this statement
 
+    def __enter__(self) -> Any:
+        editor = super().__enter__()
+        self._transaction = self.connection.local_transaction
+        self._is_outermost = self._transaction.unchecked is None
+        if self._is_outermost:
+            self._transaction.unchecked = set()
+        return editor
+
     def __exit__(self, *exc_info: Any) -> None:
         try:
             super().__exit__(*exc_info)
@@ -95,6 +103,8 @@ class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
                 self.atomic.__exit__(type(error), error, error.__traceback__)
             raise
         finally:
+            if self._is_outermost:
+                self._transaction.unchecked = None
             # The stock editor skips this if its commit fails, and here any commit can conflict.
             self.connection.enable_constraint_checking()
 

@@ -12,6 +12,7 @@ import weakref
 from typing import Any, Final, NamedTuple
 
 from raftlog.backends.sqlite3.capture import changed_rows
+from raftlog.backends.sqlite3.changes import Changes
 from raftlog.backends.sqlite3.hold_limit import HOLD_LIMIT, HoldLimit
 from raftlog.backends.sqlite3.redo import redo
 from raftlog.backends.sqlite3.write_lock import watchdog
@@ -21,7 +22,6 @@ from raftlog.client.exceptions import TransactionConflict, retry_error
 from raftlog.client.write_lock import lost
 from raftlog.state_machine.sqlite.schema import Table
 from raftlog.state_machine.transactions.certify import Refused
-from raftlog.state_machine.transactions.write_set import Captured
 
 FEW_CHANGES: Final = 8
 
@@ -29,7 +29,7 @@ FEW_CHANGES: Final = 8
 class Paused(NamedTuple):
     """The changes of a transaction that was rolled back, and the schema_version under which they were made."""
 
-    changes: list[Captured]
+    changes: Changes
     table_schemas: dict[int, Table]
     schema_version: int
 

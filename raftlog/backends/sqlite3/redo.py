@@ -7,17 +7,19 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from raftlog.backends.sqlite3.capture import changed_rows
+from raftlog.backends.sqlite3.changes import Changes
 from raftlog.client.exceptions import UniqueConflict
 from raftlog.state_machine.sqlite.config import switch_triggers
 from raftlog.state_machine.sqlite.schema import Schema, Table
 from raftlog.state_machine.sqlite.virtual_tables import Copies
+from raftlog.state_machine.transactions.step_builder import columns_to_set
 from raftlog.state_machine.transactions.table_schema import quoted
-from raftlog.state_machine.transactions.write_set import Captured, SequenceSet, VirtualWrite, columns_to_set
+from raftlog.state_machine.transactions.write_set import Captured, SequenceSet, VirtualWrite
 
 
 def redo(
     cursor: sqlite3.Cursor,
-    changes: Sequence[Captured],
+    changes: Changes,
     table_schemas: Mapping[int, Table],
     savepoints: Sequence[tuple[str, int]],
     schema: Schema,
@@ -33,7 +35,7 @@ def redo(
         start = 0
         for name, stop in [*savepoints, (None, len(changes))]:
             copies.make(schema.virtual_tables)
-            for change in changes[start:stop]:
+            for change in changes.between(start, stop):
                 for sql, parameters in _statements(change, table_schemas):
                     cursor.execute(sql, parameters)
             copies.drop()  # before the savepoint, or rolling back to it would restore them

@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from raftlog.backends.large_statements import may_be_large
 from raftlog.backends.statements import KINDS, Kind
 from raftlog.state_machine.tokens import Kind as TokenKind
 from raftlog.state_machine.tokens import Token, Words, sqlite_tokens, without_comments
@@ -77,6 +78,7 @@ class StatementInfo:
     makes_trigger: bool = False  # set by the authorizer
     locks_at_once: bool = False  # BEGIN IMMEDIATE or EXCLUSIVE
     columns: frozenset[str] = frozenset()  # those that an INSERT lists, in lower case
+    may_be_large: bool = False  # see large_statements.may_be_large()
     has_null: bool = False  # it contains NULL or DEFAULT
 
     def may_omit(self, column: str, parameters: Any) -> bool:
@@ -126,6 +128,7 @@ def describe(sql: str) -> StatementInfo:
         locks_at_once=kind is Kind.BEGIN and words[verb + 1] in ("IMMEDIATE", "EXCLUSIVE"),
         columns=words.insert_target()[1] if word == "INSERT" else frozenset(),
         has_null=word == "INSERT" and words.has(("NULL", "DEFAULT")),
+        may_be_large=may_be_large(words),
         adds_rows_only=word == "INSERT" and not has_second_table and not has_conflict_clause,
         by_column=None if has_second_table else _by_column(word, without_comments(sql, tokens), tokens),
         sets_sequence=any(token.text.lower() == "sqlite_sequence" for token in tokens),

@@ -41,8 +41,9 @@ from raftlog.client.write_lock import locked
 from raftlog.conf import load_settings
 from raftlog.state_machine.sqlite.config import guard_shadows
 from raftlog.state_machine.transactions.certify import ApplyResult, Refused, check_unchanged_since
+from raftlog.state_machine.transactions.step_builder import StepBuilder
 from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
-from raftlog.state_machine.transactions.write_set import FOREIGN_KEYS_OFF, SOLE_WRITER, StepBuilder, WriteSet
+from raftlog.state_machine.transactions.write_set import FOREIGN_KEYS_OFF, SOLE_WRITER, WriteSet
 
 # Seconds that an optimistic transaction waits for the host's write lock, before it queues for the cluster's.
 OPTIMISTIC_WAIT: Final = 0.5
@@ -67,7 +68,7 @@ class Transaction(BaseTransaction):
         self.pausing = Pausing(self)
         self.lock = ConnectionLock(self.pausing.raise_if_interrupted)
         self.authorizer = Authorizer(self.lock)
-        self.capture = Capture(connection, self.max_bytes)
+        self.capture = Capture(connection)
         self.applier = TransactionApplier(connection)
         self.read_set = ReadSet(self.capture.schema)
         # For raftlog's own statements, inside internal().
@@ -77,6 +78,8 @@ class Transaction(BaseTransaction):
         self.database = DatabaseState(self.cursor, self.authorizer)
         self.savepoints = Savepoints(self.execute_internally)
         self.keys = DrawnKeys(self.applier)
+        # The tables whose rows were written or dropped since a schema editor was opened, or None if none is open.
+        self.unchecked: set[str] | None = None
         # Whether the transaction began with BEGIN IMMEDIATE or EXCLUSIVE.
         self._locked_at_once = False
         # Whether an entry has been proposed since _run_alone() began.
@@ -292,10 +295,14 @@ class Transaction(BaseTransaction):
     # Schema changes
 
     def _begin_schema_change(self) -> None:
+        self.write_under_lock(super()._begin_schema_change)
+
+    def write_under_lock(self, take: Callable[[], None]) -> None:
+        """Start or continue writing under the cluster's write lock, which `take` takes. Raises like start_writing()."""
         if self.state is State.WRITING and not (self.applies or self.cluster.is_settled):
             self.pausing.pause()
         if self.state is not State.WRITING:
-            self._wait(super()._begin_schema_change)
+            self._wait(take)
             (self.pausing.resume if self.state is State.PAUSED else self.start_writing)()
 
     def lock_schema(self) -> None:
@@ -323,7 +330,7 @@ class Transaction(BaseTransaction):
     def _rollback_to(self, change_count: int) -> None:
         sink = self.capture.sink
         if not self.applies:
-            self.read_set.undone(sink.changes[change_count:], sink.table_schemas)
+            self.read_set.undone(sink.changes.between(change_count, len(sink.changes)), sink.table_schemas)
         sink.cut(change_count)
         with self.internal():
             self.capture.sync()

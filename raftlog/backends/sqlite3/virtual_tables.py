@@ -28,14 +28,21 @@ def virtual_write(
     take its rowid. `cursor` must be one of raftlog's own.
     """
     table = virtual_tables.named(info.target)
-    is_named = isinstance(parameters, Mapping)
-    values = list(parameters.values() if is_named else parameters)
-    if any(type(value) not in _STORED for value in values):
-        values = cursor.execute(f"SELECT {', '.join('?' * len(values))}", values).fetchone()
+    run = as_stored(cursor, parameters)
+    values = run.values() if isinstance(run, dict) else run
     if function := varying(sqlite_tokens(sql), virtual_tables.views, values):
         raise NotReplicable(
             f"{function} in a statement on {table} would differ between hosts; pass its value as a parameter"
         )
     info.trigger_reads.add(table)
-    run = dict(zip(parameters, values, strict=True)) if is_named else list(values)
     return VirtualWrite(table, sql, [run], read_pragmas(cursor))
+
+
+def as_stored(cursor: sqlite3.Cursor, parameters: Any) -> list[Any] | dict[str, Any]:
+    """Return a statement's parameters as SQLite receives them from the adapters."""
+    is_named = isinstance(parameters, Mapping)
+    values = [
+        value if type(value) in _STORED else cursor.execute("SELECT ?", (value,)).fetchone()[0]
+        for value in (parameters.values() if is_named else parameters)
+    ]
+    return dict(zip(parameters, values, strict=True)) if is_named else values

@@ -1,8 +1,9 @@
 """Runs the statements that write, inside the local transaction, and records their effects for the entry.
 
-The row changes of INSERT, UPDATE and DELETE are captured. Schema statements are recorded as SQL, which every host runs.
+The row changes of INSERT, UPDATE and DELETE are captured. Schema statements and large statements are recorded as SQL,
+which every host runs.
 
-Rules: order of changes, schema entries.
+Rules: order of changes, schema entries, large statements.
 """
 
 from __future__ import annotations
@@ -10,11 +11,15 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
 from django.db.utils import OperationalError
+from msgspec.structs import replace
 
+from raftlog.backends import large_statements
+from raftlog.backends.sqlite3.capture import ManyRows
 from raftlog.backends.sqlite3.connection import GuardedCursor
+from raftlog.backends.sqlite3.replayable import as_replay
 from raftlog.backends.sqlite3.statement_pragmas import read_pragmas
 from raftlog.backends.sqlite3.statements import StatementInfo
 from raftlog.backends.sqlite3.transaction import Transaction
@@ -23,8 +28,8 @@ from raftlog.backends.statements import Kind
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.sqlite.schema import FILL_OTHERWISE
-from raftlog.state_machine.transactions.table_schema import UnsupportedTable
-from raftlog.state_machine.transactions.write_set import SequenceSet, Statement
+from raftlog.state_machine.transactions.table_schema import ForeignKey, UnsupportedTable
+from raftlog.state_machine.transactions.write_set import DELETE, INSERT, Replay, SequenceSet, Statement
 
 
 class Writer:
@@ -57,8 +62,11 @@ class Writer:
         if info.replaces:
             with transaction.internal():
                 transaction.capture.see_replaced()
-        self._undone_to = len(transaction.capture.sink.changes)
+        sink = transaction.capture.sink
+        is_limited = info.may_be_large and not (is_many or info.sets_sequence or transaction.applies)
+        self._undone_to = len(sink.changes)
         while True:
+            sink.rows_left = large_statements.LARGE_ROWS if is_limited else -1
             authorizer.preparing, authorizer.may_write = info, True
             authorizer.captured, authorizer.virtual_tables = (
                 transaction.capture.installed,
@@ -70,15 +78,55 @@ class Writer:
                 self._run_write(cursor, sql, self._one_by_one(info, sql, runs), info, is_many)
                 break
             except sqlite3.Error as error:
-                transaction.capture.sink.cut(self._undone_to)
-                if not authorizer.missing:
+                sink.cut(self._undone_to)
+                if not authorizer.missing and not isinstance(sink.error, ManyRows):
                     self.fail(error, info)
             finally:
-                authorizer.may_write = False
+                authorizer.may_write, sink.rows_left = False, -1
+            if isinstance(sink.error, ManyRows):
+                sink.error, is_limited = None, False
+                if self._replay_large(cursor, sql, runs[0], info):
+                    break
             self._install(authorizer.missing)
+        if transaction.unchecked is not None:
+            transaction.unchecked |= info.writes
         if not transaction.applies:
             for parameters in runs:
                 transaction.read_set.add(info, parameters)
+
+    def _replay_large(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> bool:
+        """Run a statement that was stopped after many rows, and record it as SQL. False: it must be captured."""
+        transaction = self._transaction
+        transaction.write_under_lock(transaction.cluster.take)
+        capture, proof = transaction.capture, transaction.applier.proof
+        table = next((name for name in info.writes if name.lower() == info.target), "")
+        if transaction.altering.has_computed:  # each host has other values until the end of the entry
+            return False
+        try:
+            with transaction.internal():
+                capture.drop()
+                step = as_replay(transaction.cursor, capture.schema, sql, parameters, table)
+                if step is None:
+                    return False
+                table_schema, keys = capture.schema.table(table), self._keys_at_risk(step)
+                with proof.watching(transaction.cursor, table_schema.columns, step, keys):
+                    cursor.run(step.sql, step.parameters)
+        except sqlite3.Error as error:
+            self.fail(error, info)
+        capture.sink.suspects |= {(keys[number], values): None for number, values in proof.dangling}
+        capture.sink.changes.append(replace(step, count=proof.count, checksum=proof.checksum))
+        return True
+
+    def _keys_at_risk(self, step: Replay) -> list[ForeignKey]:
+        """Return the foreign keys that the statement may violate. SQLite would check those only on COMMIT."""
+        schema = self._transaction.capture.schema
+        if not self._transaction.database.pragma("foreign_keys"):
+            return []
+        if step.operation == DELETE:
+            return schema.referring_to(step.table)
+        table_schema = schema.table(step.table)
+        written = {table_schema.columns[position] for position in step.columns}
+        return [key for key in table_schema.foreign_keys if step.operation == INSERT or written & {*key.columns}]
 
     def _install(self, tables: set[str]) -> None:
         transaction = self._transaction
@@ -115,7 +163,8 @@ class Writer:
                 with transaction.internal():
                     steps.append(virtual_write(transaction.cursor, virtual_tables, info, sql, parameters))
             yield parameters
-            transaction.capture.sink.changes += steps
+            for step in steps:
+                transaction.capture.sink.changes.append(step)
 
     def _sequences(self) -> dict[str, int]:
         transaction = self._transaction
@@ -129,8 +178,8 @@ class Writer:
             transaction.savepoint(Kind.SAVEPOINT, "raftlog_statement")
         with transaction.internal():
             settings = read_pragmas(transaction.cursor)
-            transaction.altering.note_definitions()
             transaction.capture.drop()
+            transaction.altering.before_statement()
         authorizer.preparing, authorizer.may_write, authorizer.is_replayed = info, True, True
         authorizer.refusal = ""
         transaction.capture.sink.enabled, transaction.capture.sink.muted = False, True
@@ -150,10 +199,14 @@ class Writer:
             else:
                 transaction.die(NotReplicable(reason))
             raise NotReplicable(reason)
-        transaction.altering.after_statement(info.writes)
+        with transaction.internal():
+            transaction.capture.schema.forget()
+            filled = transaction.altering.after_statement(sql, parameters, info)
+        if transaction.unchecked is not None:
+            transaction.unchecked |= filled
         transaction.capture.sink.changes.append(Statement(sql, list(parameters), settings))
 
-    def fail(self, error: sqlite3.Error, info: StatementInfo) -> None:
+    def fail(self, error: sqlite3.Error, info: StatementInfo) -> NoReturn:
         """Raise the appropriate error for a failed statement."""
         transaction = self._transaction
         transaction.pausing.raise_if_interrupted(error)

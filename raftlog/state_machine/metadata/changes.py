@@ -78,11 +78,15 @@ class Gatherer:
 
     def __init__(self) -> None:
         self.groups: list[Group] = []  # in the order of the changes. Changes: add(), finish()
-        self.rows = 0  # how many keys `groups` has. Changes: add()
+        self.rows = 0  # how many rows were added
+        self._tables: set[str] = set()  # those that add_table() has added
 
     def add(
         self, operation: int, table_schema: TableSchema, keys: list[tuple[Any, ...]], columns: Sequence[int] = ()
     ) -> None:
+        if self.rows > MAX_ROWS:  # finish() will list only the tables
+            self.add_table(table_schema.name, len(keys))
+            return
         if table_schema.hidden_key:  # readers can't look up a row by this key
             operation, keys, columns = TABLE, [], ()
         names = [table_schema.columns[position] for position in columns] if columns else []
@@ -93,6 +97,13 @@ class Gatherer:
                 last.keys += keys
                 return
         self.groups.append(Group(operation, table_schema.name, names, keys))
+
+    def add_table(self, table: str, rows: int) -> None:
+        """Add a change of rows whose keys are not listed."""
+        self.rows += rows
+        if table not in self._tables:
+            self._tables.add(table)
+            self.groups.append(Group(TABLE, table, [], []))
 
     def update(self, table_schema: TableSchema, old: Sequence[Any], new: Sequence[Any], columns: Sequence[int]) -> None:
         """Add an update of `columns`. A change of the key counts as a delete and an insert."""

@@ -21,6 +21,7 @@ from raftlog.consensus.entries import ClientHeader
 from raftlog.runtime.ports import APPLIED, REFUSED, UNKNOWN, Outcome
 from raftlog.state_machine.failures import REFUSED_OTHERWISE, SESSION_EXPIRED
 from raftlog.state_machine.metadata.applied import read_applied
+from raftlog.state_machine.transactions.fragments import EXPIRE, FRAGMENT_TABLE, FRAGMENT_TTL
 
 SESSION_TTL: Final = 24 * 3600 * 1_000_000  # microseconds of log time without an entry, after which a session expires
 MAX_SESSIONS: Final = 16_384  # beyond this, the session that has been idle longest is evicted
@@ -36,6 +37,7 @@ SESSION_TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog_sessionresult (session {bytes} NOT NULL, sequence bigint NOT NULL, status "
     "smallint NOT NULL, entry_index bigint NOT NULL, result {bytes} NOT NULL, PRIMARY KEY (session, sequence))"
     "{options}",
+    FRAGMENT_TABLE,
 )
 
 
@@ -106,10 +108,11 @@ class Sessions:
     def open(self, session_id: bytes, index: int, log_time: int, program: bytes = b"") -> Result:
         """Apply an OPEN_SESSION entry. If the session is open already, only its `last_log_time` moves.
 
-        Expired sessions are also removed here. Because that happens at an entry, it is the same on every node.
+        Expired sessions and fragments are also removed here, at an entry, so that it is the same on every node.
         """
         self._checkpoint()
         self._remove("WHERE last_log_time < %s", log_time - SESSION_TTL)
+        self._cursor.execute(EXPIRE, [log_time - FRAGMENT_TTL])
         known = self.find(session_id)
         if known is None and self.count() >= MAX_SESSIONS:
             self._remove("ORDER BY last_log_time, opened_index LIMIT 1")

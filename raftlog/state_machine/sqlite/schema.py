@@ -22,6 +22,7 @@ from raftlog.state_machine.sqlite.config import can_switch_triggers_off
 from raftlog.state_machine.sqlite.virtual_tables import TRIGGERS, VirtualTables, read_virtual_tables
 from raftlog.state_machine.transactions.row_ids import id_at_zero
 from raftlog.state_machine.transactions.table_schema import (
+    Definition,
     ForeignKey,
     Lookup,
     TableSchema,
@@ -209,15 +210,17 @@ class Schema:
                 found.append(self.table(name))
         return found
 
-    def definitions(self) -> dict[str, str]:
-        """Map each table to the combined SQL and root pages of the table, its indexes and its triggers."""
-        found: dict[str, str] = {}
+    def definitions(self) -> dict[str, Definition]:
+        """Map each table to the SQL and root pages of the table itself, and of its indexes and triggers."""
+        found: dict[str, Definition] = {}
         rows = self._rows("SELECT tbl_name, name, rootpage, sql FROM main.sqlite_master ORDER BY tbl_name, type, name")
         spelled = {sql: table for _, table, sql in self._rows(TRIGGERS)}
         for typed, name, place, sql in rows:
             table = spelled.get(sql, typed)
             if is_replicated(table) and table not in self.virtual_tables.shadows:
-                found[table] = f"{found.get(table, '')}{name}\0{place}\0{sql}\0"
+                own, rest = found.get(table, ("", ""))
+                text = f"{name}\0{place}\0{sql}\0"
+                found[table] = Definition(text, rest) if name == table and not own else Definition(own, rest + text)
         return found
 
     def referring_to(self, parent: str) -> list[ForeignKey]:

@@ -1,11 +1,11 @@
 """Ensures that after a schema entry every host has the same rows as the entry's origin (rule: the origin's rows).
 
 A statement can compute values, such as the current time, random numbers or serial numbers for existing rows. Each host
-would compute different ones, and no list of functions can identify all such statements, so the origin does this:
+would compute different ones. For each table that may have such values (backends/altering.py), the origin does this:
 
-1. It saves the rows of the tables that its statements altered (KeptTable), and rolls back.
+1. It saves the table's rows (KeptTable), and rolls back.
 2. It performs a dry run, applying the entry in the same way as every host will.
-3. It adds each altered table's fingerprint to the entry, with the rows or columns that differ between the two runs.
+3. It adds the table's fingerprint to the entry, with the rows or columns that differ between the two runs.
 
 A host whose table has the same fingerprint does nothing more. Other hosts take the values from the entry, which has all
 rows of a small table. For a large table it has the columns that are constant, and the columns that differed.
@@ -15,21 +15,20 @@ The backends implement Rows. Everything here runs in their connection's thread, 
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from hashlib import blake2b
-from itertools import zip_longest
-from typing import IO, Any, Final, Protocol
+from itertools import chain, zip_longest
+from typing import Any, Final, Protocol
 
 import msgspec
 
 from raftlog.state_machine.transactions.fingerprint import EMPTY, as_sum, sum_of
+from raftlog.state_machine.transactions.spool import Spool
 from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.write_set import HASH_BYTES, Altered, is_same
 
 SMALL: Final = 64 << 10  # bytes; a table up to this size is always included in full
-IN_MEMORY: Final = 4 << 20  # bytes of rows to keep in memory before using a temporary file
 BATCH: Final = 1_000  # rows per statement
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -46,6 +45,9 @@ class Rows(Protocol):
 
     def images(self, table_schema: Any, *, in_order: bool = False) -> Iterator[Image]:
         """Yield all rows, sorted by key if `in_order` is true."""
+
+    def is_small(self, table_schema: Any) -> bool:
+        """Return whether the rows take about SMALL bytes at most, without reading more. Hosts may disagree."""
 
     def keeps_sum(self, table_schema: Any) -> bool:
         """Return whether the table's rows come only from entries, so that it has a fingerprint."""
@@ -64,36 +66,36 @@ class Rows(Protocol):
 
 
 class KeptTable:
-    """An immutable copy of one table's current rows. The caller must close() it."""
+    """An immutable copy of one table's current rows."""
 
     def __init__(self, rows: Rows, name: str) -> None:
         self.name = name
         table_schema = rows.table_schema_of(name)
         self._table_schema = table_schema
         images = rows.images(table_schema, in_order=True) if table_schema is not None else ()
-        self._file: IO[bytes] = tempfile.SpooledTemporaryFile(IN_MEMORY)  # noqa: SIM115  (close() is the caller's)
+        self._batches = Spool()
         self.size = 0  # bytes of all rows
         total = 0
         constants: dict[int, Any] | None = None
+        batch: list[msgspec.Raw] = []
         for image in images:
             packed = _encode(image)
             total += int.from_bytes(blake2b(packed, digest_size=HASH_BYTES).digest(), "big")
-            self._file.write(len(packed).to_bytes(4, "big") + packed)
+            batch.append(msgspec.Raw(packed))
             self.size += len(packed)
+            if self.size - self._batches.size > SMALL:
+                self._batches.append(_encode(batch))
+                batch = []
             if constants is None:
                 constants = dict(enumerate(image))
             elif constants:
                 constants = {at: value for at, value in constants.items() if is_same(value, image[at])}
+        self._batches.append(_encode(batch))
         self.sum = as_sum(total)
         self._constants = list((constants or {}).items())
 
-    def close(self) -> None:
-        self._file.close()
-
     def images(self) -> Iterator[list[Any]]:
-        self._file.seek(0)
-        while header := self._file.read(4):
-            yield _decode(self._file.read(int.from_bytes(header, "big")))
+        return chain.from_iterable(map(_decode, self._batches))
 
     def altered(self, dry_run: Rows | None) -> Altered:
         """Return the part of the entry that describes this table.

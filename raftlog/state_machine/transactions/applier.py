@@ -9,19 +9,22 @@ An applier has no lock, and is used only by its connection's thread.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
 from typing import Any
 
+from raftlog.state_machine.metadata.applied import DIALECTS
 from raftlog.state_machine.metadata.changes import Group
 from raftlog.state_machine.port import Mode, RetryBatch
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, Refused, Unexplained
 from raftlog.state_machine.transactions.entry import TransactionEntry
+from raftlog.state_machine.transactions.fragments import FRAGMENT_TABLE, FragmentStore
 from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.versions import BaseVersions
 from raftlog.state_machine.transactions.write_set import (
     FAST_INSERT,
     FORMAT,
+    HAS_REPLAYS,
     Captured,
     UpkeepStatement,
     WriteSet,
@@ -34,18 +37,26 @@ class BaseApplier(ABC):
 
     entry_class: type[TransactionEntry]
 
-    def __init__(self, cursor: Any, schema: Any, rows: Any, versions: BaseVersions) -> None:
+    def __init__(self, cursor: Any, schema: Any, rows: Any, versions: BaseVersions, **reading: Any) -> None:
         self.cursor, self.connection = cursor, cursor.connection
         self.schema, self.rows, self.versions = schema, rows, versions
-        # These describe the last entry (see TransactionPort.take_effects() and unexplained()). apply() sets both.
+        self.fragments = FragmentStore(cursor, versions.own, versions.placeholder, **reading)
+        self.log_time = 0  # that of the entry, if a node applies it. The backend's port sets it
+        # These describe the last entry (see the methods of TransactionPort). apply() sets them.
         # record_captured() also sets `effects`, and the backend's port clears it.
         self.effects: tuple[bytes, list[Group]] = b"", []
         self.unexplained: Unexplained | None = None
         self.upkeep: list[UpkeepStatement] = []  # applied since the last TransactionPort.take_upkeep()
+        self.has_replayed = False
 
     @property
     def applied_index(self) -> int:
         return self.versions.positions().applied
+
+    def create_tables(self, fingerprints: Callable[[], Mapping[str, bytes]]) -> None:
+        """Create the tables that an applier needs, in the caller's transaction. See BaseVersions.make_tables()."""
+        self.cursor.execute(FRAGMENT_TABLE.format(**DIALECTS[self.versions.vendor]))
+        self.versions.make_tables(fingerprints)
 
     def apply(self, index: int, write_set: WriteSet, mode: Mode = Mode.ALONE) -> ApplyResult:
         """Certify and apply the entry at `index`. The caller begins the transaction and closes the versions.
@@ -55,6 +66,20 @@ class BaseApplier(ABC):
         self.versions.open()
         self.prepare()
         self.effects, self.unexplained = (b"", []), None
+        self.has_replayed = bool(write_set.flags & HAS_REPLAYS)
+        if write_set.fragments is None:
+            return self._apply(index, write_set, mode)
+        try:
+            whole = self.fragments.assemble(write_set.fragments)
+        except Refused as refused:
+            apply_result = refused.apply_result
+        else:
+            apply_result = self._apply(index, whole, mode)
+        self.prepare()
+        self.fragments.delete(write_set.fragments.stream)
+        return apply_result
+
+    def _apply(self, index: int, write_set: WriteSet, mode: Mode) -> ApplyResult:
         entry = self.entry_class(self, index, write_set)
         saved = None if mode is Mode.TOGETHER else self.versions.savepoint()
         if saved:

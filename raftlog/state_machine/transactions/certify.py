@@ -24,6 +24,8 @@ from raftlog.state_machine.transactions.table_schema import BaseSchema, ForeignK
 from raftlog.state_machine.transactions.versions import BaseVersions
 from raftlog.state_machine.transactions.write_set import DrawnFrom, WriteSet
 
+MAX_SUSPECTS: Final = 10_000
+
 _encode = msgspec.msgpack.Encoder().encode
 _apply_result_decoder = msgspec.msgpack.Decoder(tuple[int, str, int])
 
@@ -138,6 +140,7 @@ class ForeignKeyCheck(ABC):
         self._schema = schema
         # The references to check, in the order of the changes.
         self._suspects: dict[tuple[ForeignKey, tuple[Any, ...]], None] = {}
+        self._dangled = 0  # how many of them the last drop_valid() has left
         self._referring: dict[str, list[ForeignKey]] = {}  # a cache for referring_to(), until forget()
 
     def forget(self) -> None:
@@ -148,7 +151,7 @@ class ForeignKeyCheck(ABC):
         for key in table_schema.foreign_keys:
             positions = [table_schema.positions[column] for column in key.columns]
             if changed is None or not set(positions).isdisjoint(changed):
-                self._suspect(key, [image[position] for position in positions])
+                self.suspect(key, [image[position] for position in positions])
 
     def removed(self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
         """Record a row's old image. `changed` lists the updated positions, or is None for a delete."""
@@ -159,7 +162,7 @@ class ForeignKeyCheck(ABC):
             if len(positions) != len(key.parent_columns):
                 continue
             if changed is None or not set(positions).isdisjoint(changed):
-                self._suspect(key, [image[position] for position in positions])
+                self.suspect(key, [image[position] for position in positions])
 
     def referring_to(self, table: str) -> list[ForeignKey]:
         found = self._referring.get(table)
@@ -167,9 +170,15 @@ class ForeignKeyCheck(ABC):
             found = self._referring[table] = self._schema.referring_to(table)
         return found
 
-    def _suspect(self, key: ForeignKey, values: list[Any]) -> None:
+    def suspect(self, key: ForeignKey, values: list[Any]) -> None:
         if values and None not in values:
             self._suspects[key, tuple(values)] = None
+
+    def drop_valid(self) -> None:
+        """Bound the memory of a large transaction. A later change that breaks a reference adds it again."""
+        if len(self._suspects) > max(MAX_SUSPECTS, 2 * self._dangled):
+            self._suspects = dict.fromkeys(self._find_dangling())
+            self._dangled = len(self._suspects)
 
     def dangling(self) -> str:
         """Describe the first dangling reference, or return "" if there is none."""

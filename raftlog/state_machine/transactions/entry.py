@@ -47,7 +47,9 @@ from raftlog.state_machine.transactions.write_set import (
     Captured,
     Checksum,
     Deletes,
+    Fragment,
     Inserts,
+    Replay,
     Reserve,
     SearchPath,
     SequenceSet,
@@ -64,8 +66,9 @@ _LAST_KEY: Final = 2**63 - 1
 # Step type -> the method that applies it. Only SQLite has write_virtual(), and only PostgreSQL has search_path().
 _STEPS: Final[dict[type, str]] = {Inserts: "insert", Updates: "update", Deletes: "delete", Statement: "statement"}
 _STEPS.update({VirtualWrite: "write_virtual", SequenceSet: "sequence", Reserve: "reserve", SearchPath: "search_path"})
-_STEPS[Checksum] = "checksum"
-_STEPS.update({Statistics: "statistics", UpkeepStatement: "upkeep"})
+_STEPS.update({Checksum: "checksum", Statistics: "statistics", UpkeepStatement: "upkeep"})
+_STEPS.update({Replay: "replay", Fragment: "store"})
+_Unseen = Reserve | Checksum | Upkeep | Fragment  # steps that change nothing that certification looks at
 
 
 class TransactionEntry(ABC):
@@ -86,6 +89,8 @@ class TransactionEntry(ABC):
         # For each table, the change in its fingerprint and the keys of the rows written.
         self.differences: dict[str, int] = {}
         self.written: dict[str, set[tuple[Any, ...]]] = {}
+        # Tables in which more rows were written than `written` keeps.
+        self.many: set[str] = set()
         self.values = WrittenValues()
         # The result, unless a step raises Refused. assign_keys() adds the first key to it.
         self.apply_result = APPLIED
@@ -108,10 +113,13 @@ class TransactionEntry(ABC):
         self.certify()
         self.is_certified = True
         counters = self.counters() if self.is_schema else {}
+        is_large = not isinstance(self.write_set.steps, list)
         try:
             for step in self.write_set.steps:
                 self.switch_triggers(on=isinstance(step, Statement))
                 getattr(self, _STEPS[type(step)])(step)
+                if is_large:
+                    self._bound_memory()
             if self.checks_references and (reason := self.references.dangling()):
                 raise Refused(ApplyStatus.INTEGRITY if self.is_schema else ApplyStatus.CONFLICT, reason)
             self.record()
@@ -121,6 +129,16 @@ class TransactionEntry(ABC):
         finally:
             self.switch_triggers(on=True)
         return self.apply_result
+
+    def _bound_memory(self) -> None:
+        for name in [name for name, keys in self.written.items() if len(keys) > MAX_VERSIONED_ROWS]:
+            self._note_many(name)
+        self.references.drop_valid()
+
+    def _note_many(self, name: str) -> None:
+        self.many.add(name)
+        self.written[name] = set()
+        self._fold(name, 0)
 
     @abstractmethod
     def switch_triggers(self, *, on: bool) -> None:
@@ -144,13 +162,20 @@ class TransactionEntry(ABC):
             return
         if self.is_schema or write_set.bases is not None:
             raise Refused(ApplyStatus.CONFLICT, f"rows or schema changed after entry {base}, on which it is based")
+        self._certify_rows()
+
+    def _certify_rows(self) -> None:
+        write_set, base = self.write_set, self.write_set.base
         rows = [(write_set.tables[number][0], tuple(key)) for number, *key in write_set.read_rows]
         for step in write_set.steps:
             if isinstance(step, (Updates, Deletes)):
                 name, table_schema = self.table_schema(step.table)
                 width = len(table_schema.key)
                 rows += [(name, tuple(row[:width])) for row in step.rows if row[width]]
-        if rows or write_set.read_tables or recent.last_schema > base:
+            if len(rows) > MAX_VERSIONED_ROWS:
+                check_unchanged_since(self.versions, base, (), rows, ())
+                rows = []
+        if rows or write_set.read_tables or self.versions.positions().last_schema > base:
             check_unchanged_since(self.versions, base, write_set.read_tables, rows, dict(write_set.tables))
 
     def table(self, name: str) -> Any:
@@ -208,6 +233,25 @@ class TransactionEntry(ABC):
     @abstractmethod
     def statement(self, step: Statement) -> None:
         """Run a schema statement under the settings that it had on the origin."""
+
+    def replay(self, step: Replay) -> None:
+        """Run a large statement, and check that it changes the rows as it did on the origin."""
+        if self.run_proved(self.table(step.table), step) != (step.count, step.checksum):
+            reason = f"a statement changes other rows of table {step.table} than it did on the origin"
+            raise Refused(ApplyStatus.CONFLICT, reason, (step.table, ()))
+        self._note_many(step.table)
+        self.differences[step.table] = 0
+        self.versions.leave_unhashed(step.table, self.index)
+        self.changes.add_table(step.table, step.count)
+        if step.operation == INSERT:
+            self.raised.add(step.table)
+
+    @abstractmethod
+    def run_proved(self, table_schema: Any, step: Replay) -> tuple[int, int]:
+        """Run a large statement under the settings that it had on the origin. Returns its count and checksum."""
+
+    def store(self, step: Fragment) -> None:
+        self.applier.fragments.store(step, self.applier.log_time)
 
     def _note_virtual_write(self, step: VirtualWrite) -> None:
         """Record that a virtual table has changed, so that transactions that read it are certified correctly."""
@@ -299,10 +343,10 @@ class TransactionEntry(ABC):
                     name, found._replace(key_term=term, other_keys=max(found.changed, found.schema_changed))
                 )
         for name, difference in self.differences.items():
-            many = len(self.written[name]) > MAX_VERSIONED_ROWS
+            many = name in self.many or len(self.written[name]) > MAX_VERSIONED_ROWS
             self.versions.fold(name, self.index, difference, all_rows=many)
-        if not self.written and all(isinstance(step, Reserve | Checksum | Upkeep) for step in self.write_set.steps):
-            return  # it changed nothing that certification looks at
+        if not self.written and all(isinstance(step, _Unseen) for step in self.write_set.steps):
+            return
         self._record_rows()
 
     def _record_rows(self) -> None:
@@ -333,17 +377,24 @@ class TransactionEntry(ABC):
         # The entry may have written rows into a table that it renamed or dropped later.
         for name in sorted(altered.keys() | (self.differences.keys() - names)):
             table_schema, given = rows.table_schema_of(name), altered.get(name)
-            fingerprint = EMPTY
+            fingerprint, unhashed = EMPTY, 0
             if table_schema is not None:
-                fingerprint = sum_of(rows.images(table_schema)) if given is None else adopt(rows, given)
+                if given is None or given.sum is not None:
+                    fingerprint = sum_of(rows.images(table_schema)) if given is None else adopt(rows, given)
+                elif given.is_unchanged:
+                    fingerprint, unhashed = (found := self.versions.table(name)).fingerprint, found.unhashed
+                else:
+                    unhashed = self.index
                 if not rows.keeps_sum(table_schema):
                     continue
                 if name in counters and table_schema.autoincrement and self.counter(name) < counters[name]:
                     self.set_counter(name, counters[name])
-            if given is not None and given.sum != fingerprint:
+            if given is not None and given.sum not in (None, fingerprint):
                 self.unlike_origin.append(name)
             self.counted[name] = fingerprint
-            self.versions.set_table(name, TableVersions(self.index, self.index, self.index, fingerprint))
+            self.versions.set_table(
+                name, TableVersions(self.index, self.index, self.index, fingerprint, unhashed=unhashed)
+            )
         self.versions.open().last_schema = self.index
 
     def finish(self) -> tuple[bytes, list[Group]]:

@@ -20,6 +20,7 @@ OWN_TABLES: Final = (
     "raftlog_tables",
     "raftlog_rows",
     "raftlog_counters",
+    "raftlog_fragments",
     *NODE_LOCAL_TABLES,
 )
 OWN_TABLES_SQL: Final = ", ".join(f"'{name}'" for name in OWN_TABLES)
@@ -98,6 +99,13 @@ class TableSchema:
     def key_of(self, image: Sequence[object]) -> tuple[object, ...]:
         key = self.key
         return (image[key[0]],) if len(key) == 1 else tuple(image[position] for position in key)
+
+
+class Definition(NamedTuple):
+    """Texts that change with a table's schema: one for its storage and its row images, and one for all the rest."""
+
+    rows: str
+    rest: str
 
 
 class BaseSchema(Protocol):

@@ -12,7 +12,7 @@ Rules: bounded messages, certification, order of changes.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Sequence
 from hashlib import blake2b
 from itertools import takewhile
 from typing import Any, Final, NamedTuple
@@ -21,7 +21,6 @@ import msgspec
 
 from raftlog.consensus.entries import HEADER_BYTES, WRITE_SET_KINDS
 from raftlog.exceptions import InvalidEntry
-from raftlog.state_machine.transactions.table_schema import TableSchema
 
 FORMAT: Final = 1
 HASH_BYTES: Final = 16
@@ -31,6 +30,8 @@ FOREIGN_KEYS_OFF: Final = 1  # ran under PRAGMA foreign_keys = OFF: no foreign k
 SNAPSHOT: Final = 2  # ran under snapshot isolation; informational only
 FAST_INSERT: Final = 4  # did not run before, so its rows have no keys yet and may be refused (rule: insert fast path)
 SOLE_WRITER: Final = 8  # had the cluster's write lock from BEGIN on, so no rows may have changed since its base
+HAS_STATEMENTS: Final = 16  # it has Statement steps, so it is a schema entry
+HAS_REPLAYS: Final = 32  # it has Replay steps
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -87,7 +88,7 @@ class Reserve(msgspec.Struct, array_like=True, frozen=True, tag=5):
     above: int = 0
 
 
-class Checksum(msgspec.Struct, array_like=True, frozen=True, tag=16):
+class Checksum(msgspec.Struct, array_like=True, frozen=True, tag=10):
     """Completes the fingerprint of an unhashed table with the Remainder that a majority has found."""
 
     table: str
@@ -110,13 +111,13 @@ class SearchPath(msgspec.Struct, array_like=True, frozen=True, tag=7):
     schemas: str
 
 
-class Statistics(msgspec.Struct, array_like=True, tag=20):
+class Statistics(msgspec.Struct, array_like=True, tag=11):
     """SQLite: the new rows of sqlite_stat1 for these tables, as (index, statistics)."""
 
     tables: dict[str, list[tuple[str | None, str]]]
 
 
-class UpkeepStatement(msgspec.Struct, array_like=True, frozen=True, tag=21):
+class UpkeepStatement(msgspec.Struct, array_like=True, frozen=True, tag=12):
     """PostgreSQL: an ANALYZE or VACUUM that has run on the node `origin`. The others run it in the background."""
 
     sql: str
@@ -125,7 +126,25 @@ class UpkeepStatement(msgspec.Struct, array_like=True, frozen=True, tag=21):
 
 
 Upkeep = Statistics | UpkeepStatement
-Captured = RowChange | tuple[Any, ...] | Statement | SequenceSet | VirtualWrite | SearchPath
+
+
+class Replay(msgspec.Struct, array_like=True, frozen=True, tag=8):
+    """An UPDATE, DELETE or INSERT that changes many rows of `table`. Every node runs it (rule: large statements)."""
+
+    table: str
+    operation: int
+    sql: str
+    parameters: Any
+    settings: dict[str, str]  # as in Statement
+    # The other tables that its result depends on.
+    reads: list[str]
+    # The proof: how many rows it changed on the origin, and a checksum of these columns of those rows.
+    columns: list[int]
+    count: int = 0
+    checksum: int = 0
+
+
+Captured = RowChange | tuple[Any, ...] | Statement | SequenceSet | VirtualWrite | SearchPath | Replay
 
 
 # Steps of a write set. `table` is a position in its `tables`.
@@ -153,15 +172,45 @@ class Deletes(msgspec.Struct, array_like=True, tag=2):
     rows: list[list[Any]]
 
 
-Step = Inserts | Updates | Deletes | Statement | SequenceSet | Reserve | Checksum | VirtualWrite | SearchPath | Upkeep
+class Fragment(msgspec.Struct, array_like=True, frozen=True, tag=9):
+    """The bytes from `start` of one part of a large transaction (fragments.py). Empty `data` discards the stream."""
+
+    stream: bytes
+    part: int
+    start: int
+    data: bytes
+
+
+Step = (
+    Inserts
+    | Updates
+    | Deletes
+    | Statement
+    | SequenceSet
+    | Reserve
+    | Checksum
+    | VirtualWrite
+    | SearchPath
+    | Upkeep
+    | Replay
+    | Fragment
+)
+
+
+class Fragments(msgspec.Struct, array_like=True, frozen=True):
+    """Names the fragments that an entry commits. They have `size` bytes, and `parts` parts with steps."""
+
+    stream: bytes
+    parts: int
+    size: int
 
 
 class Altered(msgspec.Struct, array_like=True, frozen=True):
     """The rows of an altered table on the origin (altered.py). A host whose `sum` differs adopts them."""
 
     table: str
-    # The sum of the row hashes.
-    sum: bytes
+    # The sum of the row hashes, or None if the rows were not read, because they are the same on every host anyway.
+    sum: bytes | None
     # (position, value) of each column that has one value in all rows.
     constants: list[tuple[int, Any]] = []
     # Positions of columns, and their values in `rows`, each of which begins with its key.
@@ -169,6 +218,8 @@ class Altered(msgspec.Struct, array_like=True, frozen=True):
     rows: list[list[Any]] = []
     # Whether `rows` contains the complete images of all rows in the table.
     is_whole: bool = False
+    # Whether the row images are as they were, so that the table keeps its fingerprint.
+    is_unchanged: bool = False
 
 
 class DrawnFrom(msgspec.Struct, array_like=True, frozen=True):
@@ -190,7 +241,7 @@ class WriteSet(msgspec.Struct, array_like=True):
     base: int
     flags: int
     tables: list[tuple[str, bytes]]  # name and schema digest
-    steps: list[Step]
+    steps: list[Step]  # in a large write set, the Parts of fragments.py take the place of the list
     # Tables that were read other than by key. They are certified by their table versions.
     read_tables: list[str]
     # Rows that were read by key, whether or not they existed, as (position in tables, *key). A query by another column
@@ -207,10 +258,21 @@ class WriteSet(msgspec.Struct, array_like=True):
     uses: list[str] | None = None
     # For a migration: each table that it has locked, and the entry as of which it saw that table.
     bases: dict[str, int] | None = None
+    # If set, the steps, `read_rows`, `locked_rows` and `altered` are in these fragments instead.
+    fragments: Fragments | None = None
 
     @property
     def is_schema(self) -> bool:
-        return Statement in map(type, self.steps)
+        return bool(self.flags & HAS_STATEMENTS)
+
+    @property
+    def is_fragment(self) -> bool:
+        return not self.tables and bool(self.steps) and type(next(iter(self.steps))) is Fragment
+
+    @property
+    def is_applied_alone(self) -> bool:
+        """Whether it may take long, so that it must not be repeated when another entry of its batch fails."""
+        return bool(self.flags & (HAS_STATEMENTS | HAS_REPLAYS)) or self.fragments is not None
 
     @property
     def foreign_keys_off(self) -> bool:
@@ -268,148 +330,3 @@ def is_same(left: Value, right: Value) -> bool:
     if type(left) is not type(right) or left != right:
         return False
     return left != 0 or type(left) is not float or repr(left) == repr(right)
-
-
-def columns_to_set(table_schema: TableSchema, values: Sequence[Any]) -> tuple[int, ...]:
-    """Return the columns to set when redoing an update: the changed ones, and any needed to fire the same triggers."""
-    width = len(table_schema.columns)
-    changed = {position for position in range(width) if not is_same(values[position], values[width + position])}
-    if isinstance(values, Assigned):
-        changed |= values.columns
-    if not changed and table_schema.watched is not None:  # `UPDATE … SET a = a` is used to refill an index
-        changed = {max(set(range(width)) - table_schema.watched, default=0)}
-    return tuple(sorted(changed))
-
-
-class StepBuilder:
-    """Turns captured changes into steps by grouping consecutive changes, hashing old rows and merging updates.
-
-    An update is merged into an earlier change of the same row unless it changes a key or unique column, where order
-    matters (rule: order of changes). Only the committing thread uses a builder.
-    """
-
-    def __init__(self, table_schemas: Mapping[int, TableSchema]) -> None:
-        self._table_schemas = table_schemas  # by capture's numbers
-        self._numbers: dict[int, int] = {}  # capture's number -> position in tables
-        self.tables: list[tuple[str, bytes]] = []
-        self.steps: list[Step] = []
-        # (table, key) -> the last change of the row, if a later update may be merged into it
-        self._mergeable: dict[tuple[Any, ...], tuple[tuple[int, ...] | None, list[Any]]] = {}
-        # (table, key) of each row that this write set has changed. Its next change needs no hash of the old row.
-        self._touched: set[tuple[Any, ...]] = set()
-        self.changes_anything = False  # False if every update set existing values, so no entry is needed
-
-    def add_all(self, captured: Iterable[Captured]) -> None:
-        for change in captured:
-            if isinstance(change, (Statement, SequenceSet, SearchPath)):
-                # Never merge across a schema statement. Rows that this write set wrote still need no hash.
-                self._mergeable.clear()
-                self.steps.append(change)
-                self.changes_anything |= not isinstance(change, SearchPath)
-                continue
-            if isinstance(change, VirtualWrite):
-                self._write_virtual(change)
-                continue
-            operation, number, values = change
-            table_schema = self._table_schemas[number]
-            table = self.table(number)
-            if operation == INSERT:
-                self._insert(table, table_schema, values)
-            elif operation == DELETE:
-                self._delete(table, table_schema, values)
-            else:
-                self._update(table, table_schema, values)
-            if table_schema.watched is not None:  # a trigger has seen all rows as they are now
-                self._mergeable.clear()
-
-    def _write_virtual(self, change: VirtualWrite) -> None:
-        """Stop merging here, because the statement may read rows of this write set as they were when it ran."""
-        self._mergeable.clear()
-        self.changes_anything = True
-        last = self.steps[-1] if self.steps else None
-        if isinstance(last, VirtualWrite) and (last.sql, last.settings) == (change.sql, change.settings):
-            last.runs += change.runs
-            return
-        self.steps.append(VirtualWrite(change.table, change.sql, list(change.runs), change.settings))
-        if (change.table, b"") not in self.tables:  # certification checks whether its schema has changed
-            self.tables.append((change.table, b""))
-
-    def table(self, number: int) -> int:
-        position = self._numbers.get(number)
-        if position is None:
-            position = self._numbers[number] = self.table_of(self._table_schemas[number])
-        return position
-
-    def table_of(self, table_schema: TableSchema) -> int:
-        """Return the position of a table in `tables`, adding it if necessary."""
-        described = (table_schema.name, table_schema.digest)
-        if described not in self.tables:
-            self.tables.append(described)
-        return self.tables.index(described)
-
-    def _hash_of(self, row: tuple[Any, ...], image: Sequence[Any]) -> bytes:
-        if row in self._touched:
-            return b""
-        self._touched.add(row)
-        return row_hash(image)
-
-    def _insert(self, table: int, table_schema: TableSchema, values: Sequence[Any]) -> None:
-        self.changes_anything = True
-        row = (table, table_schema.key_of(values))
-        self._touched.add(row)
-        image = list(values)
-        self._mergeable[row] = (None, image)
-        last = self.steps[-1] if self.steps else None
-        if type(last) is Inserts and last.table == table:
-            last.rows.append(image)
-        else:
-            self.steps.append(Inserts(table, [image]))
-
-    def _delete(self, table: int, table_schema: TableSchema, values: Sequence[Any]) -> None:
-        self.changes_anything = True
-        key = table_schema.key_of(values)
-        row = (table, key)
-        self._mergeable.pop(row, None)
-        change = [*key, self._hash_of(row, values)]
-        last = self.steps[-1] if self.steps else None
-        if type(last) is Deletes and last.table == table:
-            last.rows.append(change)
-        else:
-            self.steps.append(Deletes(table, [change]))
-
-    def _update(self, table: int, table_schema: TableSchema, values: Sequence[Any]) -> None:
-        width = len(table_schema.columns)
-        old, new = values[:width], values[width:]
-        changed = columns_to_set(table_schema, values)
-        if changed:
-            self.changes_anything = True
-        key = table_schema.key_of(old)
-        row = (table, key)
-        if table_schema.unique.isdisjoint(changed):
-            if self._merge(row, changed, new):
-                return
-        elif not set(table_schema.key).isdisjoint(changed):
-            self._mergeable.pop(row, None)
-        change = [*key, self._hash_of(row, old), *(new[position] for position in changed)]
-        new_row = (table, table_schema.key_of(new))
-        self._touched.add(new_row)
-        self._mergeable[new_row] = (changed, change)
-        last = self.steps[-1] if self.steps else None
-        if type(last) is Updates and last.table == table and last.columns == list(changed):
-            last.rows.append(change)
-        else:
-            self.steps.append(Updates(table, list(changed), [change]))
-
-    def _merge(self, row: tuple[Any, ...], changed: tuple[int, ...], new: Sequence[Any]) -> bool:
-        earlier = self._mergeable.get(row)
-        if earlier is None:
-            return False
-        columns, change = earlier
-        if columns is None:  # an insert: its image holds every column
-            for position in changed:
-                change[position] = new[position]
-            return True
-        if columns != changed:
-            return False
-        change[len(change) - len(changed) :] = [new[position] for position in changed]
-        return True

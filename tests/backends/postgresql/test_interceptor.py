@@ -7,7 +7,7 @@ from django.core.management import call_command
 from django.db import DatabaseError, IntegrityError, models, transaction
 
 from raftlog.backends.postgresql.row_text import fields, record
-from raftlog.client.exceptions import NotReplicable, TransactionTooLarge
+from raftlog.client.exceptions import NotReplicable
 from tests.backends.postgresql import Database, connect
 
 ALIAS = "replicated"
@@ -381,16 +381,6 @@ def test_a_transaction_without_autocommit_is_one_entry(database):
     assert len(database.entries) == before + 1
     connection.set_autocommit(True)
     assert database.run("SELECT name FROM parent") == [("b",)]
-    database.assert_equal()
-
-
-def test_a_transaction_beyond_the_limit_says_what_fits(database):
-    database.interceptor.max_bytes = 20_000
-    rows = "INSERT INTO worded SELECT 'w' || i, i FROM generate_series(1, %s) i"
-    with pytest.raises(TransactionTooLarge, match=r"batch_size=\d+"):
-        database.run(rows, 5_000)
-    database.run(rows, 50)
-    assert database.run("SELECT count(*) FROM worded") == [(50,)]
     database.assert_equal()
 
 

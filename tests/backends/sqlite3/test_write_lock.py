@@ -17,7 +17,7 @@ from django.db import transaction
 
 from raftlog.backends.sqlite3 import write_lock
 from raftlog.backends.sqlite3.write_lock import Watchdog, WriteLock
-from raftlog.client.exceptions import DatabaseLocked, TransactionTooLarge
+from raftlog.client.exceptions import DatabaseLocked
 from tests.waiting import wait_until
 
 ALIAS = "replicated"
@@ -248,22 +248,6 @@ def test_in_a_test_database_a_writer_waits_for_the_timeout_and_can_go_on_afterwa
         database.run("INSERT INTO plain VALUES (2, 2)")
     other.close()
     assert database.run("SELECT a FROM plain") == [(2,)]
-
-
-def test_a_transaction_beyond_the_limit_says_what_fits(make_database):
-    database = make_database()
-    local = database.local_transaction
-    local.max_bytes = local.capture.sink.max_bytes = 20_000
-    rows = (
-        "INSERT INTO plain WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < %s) "
-        "SELECT i, %s FROM n"
-    )
-    for count, size in ((100_000, 10), (200, 200)):
-        with pytest.raises(TransactionTooLarge, match=r"batch_size=\d+"):
-            database.run(rows, count, "x" * size)
-    database.run(rows, 50, "x" * 200)
-    assert database.run("SELECT count(*) FROM plain") == [(50,)]
-    database.assert_equal()
 
 
 def test_who_may_not_write_the_database_is_told_so(tmp_path, monkeypatch):

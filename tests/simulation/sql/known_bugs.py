@@ -65,7 +65,8 @@ def _capture_kept_after_rollback() -> list[Patch]:
     def rollback_to(self: Any, *arguments: Any) -> None:
         captured = list(self.capture.sink.changes)
         original(self, *arguments)
-        self.capture.sink.changes[:] = captured
+        for change in captured[len(self.capture.sink.changes) :]:
+            self.capture.sink.changes.append(change)
 
     original = Transaction._rollback_to
     return [(Transaction, "_rollback_to", rollback_to)]

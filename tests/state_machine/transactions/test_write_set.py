@@ -6,16 +6,17 @@ import pytest
 
 from raftlog.exceptions import InvalidEntry
 from raftlog.state_machine.sqlite.schema import Schema
+from raftlog.state_machine.transactions.step_builder import StepBuilder
 from raftlog.state_machine.transactions.write_set import (
     DELETE,
     FOREIGN_KEYS_OFF,
     FORMAT,
+    HAS_STATEMENTS,
     INSERT,
     UPDATE,
     Deletes,
     Inserts,
     Statement,
-    StepBuilder,
     Updates,
     WriteSet,
     decode_write_set,
@@ -153,7 +154,7 @@ def test_encoding_keeps_every_value_and_type(table_schema):
     write_set = WriteSet(
         format=FORMAT,
         base=7,
-        flags=FOREIGN_KEYS_OFF,
+        flags=FOREIGN_KEYS_OFF | HAS_STATEMENTS,
         tables=[("t", table_schema.digest)],
         steps=[Inserts(0, [row]), Statement("DROP TABLE x", [], {"legacy_alter_table": "1"})],
         read_tables=["r"],

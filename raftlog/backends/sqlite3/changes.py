@@ -1,0 +1,80 @@
+"""The captured changes of a transaction, which move to a temporary file as they grow (rule: fragments)."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any, Final
+
+import msgspec
+
+from raftlog.state_machine.transactions import step_builder
+from raftlog.state_machine.transactions.spool import Spool
+from raftlog.state_machine.transactions.step_builder import size_of
+from raftlog.state_machine.transactions.write_set import Assigned, Captured, Step
+
+# A change as (operation, table, values, extra). `extra` is Assigned.columns, an encoded step, or None.
+_Row = tuple[int, int, tuple[Any, ...], set[int] | bytes | None]
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_rows: Final = msgspec.msgpack.Decoder(list[_Row]).decode
+_decode_step: Final = msgspec.msgpack.Decoder(Step).decode
+
+
+def _as_row(change: Captured) -> _Row:
+    if not isinstance(change, tuple):
+        return 0, 0, (), _encode(change)
+    return change[0], change[1], change[2], getattr(change[2], "columns", None)
+
+
+def _from_row(operation: int, table: int, values: tuple[Any, ...], extra: Any) -> Any:
+    if isinstance(extra, bytes):
+        return _decode_step(extra)
+    assigned = Assigned(values)
+    assigned.columns = extra
+    return operation, table, assigned
+
+
+class Changes:
+    """Changes in the order in which they happened. Callers hold the connection's lock."""
+
+    def __init__(self) -> None:
+        self._spool = Spool()  # the older changes, in encoded lists
+        self._starts = [0]  # the position of the first change of each of those lists, and last that of `_recent`
+        self._recent: list[Captured] = []
+        self._size = 0  # of `_recent`, including changes that were cut
+
+    def __len__(self) -> int:
+        return self._starts[-1] + len(self._recent)
+
+    def __iter__(self) -> Iterator[Captured]:
+        return self.between(0, len(self))
+
+    def between(self, start: int, stop: int) -> Iterator[Captured]:
+        for number in range(bisect_right(self._starts, start) - 1, bisect_right(self._starts, stop)):
+            first = self._starts[number]
+            yield from islice(self._list(number), max(start - first, 0), stop - first)
+
+    def append(self, change: Captured) -> None:
+        """Raises OperationalError if the temporary file cannot be written."""
+        if self._size > step_builder.PART_BYTES and self._recent:
+            self._spool.append(_encode(list(map(_as_row, self._recent))))
+            self._starts.append(len(self))
+            self._recent, self._size = [], 0
+        self._recent.append(change)
+        self._size += size_of(change)
+
+    def cut(self, length: int) -> None:
+        """Discard all but the first `length` changes."""
+        number = bisect_right(self._starts, length) - 1
+        if number < len(self._spool):
+            self._recent = self._list(number)
+            self._spool.truncate(number)
+            del self._starts[number + 1 :]
+        del self._recent[length - self._starts[-1] :]
+
+    def _list(self, number: int) -> list[Captured]:
+        if number == len(self._spool):
+            return self._recent
+        return [row[:3] if row[3] is None else _from_row(*row) for row in _decode_rows(self._spool[number])]

@@ -1,0 +1,27 @@
+"""Lowers the thresholds for large statements, tables and transactions, so that a few rows take those paths."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from unittest import mock
+
+from raftlog.backends import large_statements
+from raftlog.state_machine.transactions import altered, certify, fragments, spool, step_builder
+
+LOW = (
+    (large_statements, "LARGE_ROWS", 1),
+    (altered, "SMALL", 0),
+    (step_builder, "PART_BYTES", 300),
+    (fragments, "FRAGMENT_BYTES", 400),
+    (spool, "IN_MEMORY", 200),
+    (certify, "MAX_SUSPECTS", 1),
+)
+
+
+@contextmanager
+def low_thresholds(**others: int) -> Iterator[None]:
+    with ExitStack() as stack:
+        for module, name, value in LOW:
+            stack.enter_context(mock.patch.object(module, name, others.get(name, value)))
+        yield
