@@ -32,6 +32,9 @@ from raftlog.state_machine.transactions.versions import TableVersions
 from raftlog.state_machine.transactions.write_set import row_hash
 
 CHUNK: Final = 2_048  # rows that are hashed and compared at a time
+# A table's sum is computed from fewer rows at a time if they are large, as estimated from a sample of the last chunk.
+CHUNK_BYTES: Final = 8 << 20
+FIRST_CHUNK: Final = 8  # rows
 MAX_ROWS: Final = 10  # maximum number of differing rows to report
 SHOWN: Final = 200  # maximum number of characters or bytes to show of a value
 COMPUTED: Final = " (computed)"  # table name suffix that selects its rows along with the values each host computes
@@ -144,15 +147,18 @@ def sum_rows(
     `on_chunk` is called with the number of rows in each chunk. It may sleep, or raise to end the scan.
     """
     total = count = 0
+    limit = min(FIRST_CHUNK, CHUNK)
     while True:
         with open_snapshot() as snapshot:
-            rows = snapshot.rows(table, after, upto, CHUNK)
+            rows = snapshot.rows(table, after, upto, limit)
         total += sum(row_number(row.image) for row in rows)
         count += len(rows)
         on_chunk(len(rows))
-        if len(rows) < CHUNK:
+        if len(rows) < limit:
             return count, as_sum(total)
-        after = rows[-1].key
+        sample = rows[:: len(rows) // FIRST_CHUNK or 1]
+        size = sum(len(value) for row in sample for value in row.image if isinstance(value, str | bytes))
+        after, limit = rows[-1].key, max(1, min(CHUNK, CHUNK_BYTES * len(sample) // (size or 1)))
 
 
 def remainder_of(snapshot: Snapshot, table: str, pause: Callable[[], None]) -> Remainder:

@@ -46,6 +46,7 @@ logger = logging.getLogger("raftlog.snapshots")
 POLL: Final = 0.2  # seconds between checks for whether a snapshot is needed, or is ready
 PAUSE: Final = 1.0  # seconds to wait after every peer has failed
 REPORT: Final = 0.25  # seconds between reports to the leader
+CHUNK_TIME: Final = 0.5  # seconds' worth of data in one request, so that round trips do not limit the rate
 TIMEOUT: Final = 10.0  # seconds to wait for a response
 ATTEMPTS: Final = 3  # per request, before trying another peer
 SLOWEST: Final = 1 << 20  # bytes per second; a peer that is slower at a step of making a snapshot counts as stuck
@@ -296,7 +297,8 @@ class Puller:
         before, began = received, monotonic()
         limit = RateLimit(self._bytes_per_second, began)
         while received < about.bytes:
-            data = self._request(peer, "snapshot_read", snapshot=about.snapshot, offset=received)
+            size = round(self._speed * CHUNK_TIME) if received > before else 0
+            data = self._request(peer, "snapshot_read", snapshot=about.snapshot, offset=received, bytes=size)
             if not data:
                 raise TransportError(f"the snapshot of {peer} ends after {received} of {about.bytes} bytes")
             incoming.append(data)

@@ -26,7 +26,8 @@ from raftlog.snapshots.tally import Tally
 logger = logging.getLogger("raftlog.snapshots")
 
 DIRECTORY: Final = "snapshots"  # in DATA_DIR
-CHUNK_BYTES: Final = 256 << 10  # maximum size of one response
+CHUNK_BYTES: Final = 2 << 20  # maximum size of one response
+SMALL_CHUNK_BYTES: Final = 256 << 10  # of a response whose puller asks for less, such as on a slow line
 KEEP: Final = 600.0  # seconds to keep a snapshot after the last read, so that a disconnected puller can resume
 LINGER: Final = 30.0  # the same, once every puller has closed the snapshot
 MAX_SNAPSHOTS: Final = 2  # at any one time, including the one being created
@@ -131,7 +132,7 @@ class SnapshotServer:
 
     @request("snapshot_read")
     def _read(self, arguments: dict[str, Any]) -> bytes:
-        """Return the chunk of "snapshot" at "offset", which is empty at the end. Raises NoSuchSnapshot."""
+        """Return up to "bytes" of "snapshot" from "offset", or nothing at the end. Raises NoSuchSnapshot."""
         with self._lock:
             snapshot = self._snapshots.get(str(arguments["snapshot"]))
             if snapshot is None:
@@ -140,7 +141,7 @@ class SnapshotServer:
             snapshot.readers.add(str(arguments["by"]))
         with snapshot.path.open("rb") as file:
             file.seek(int(arguments["offset"]))
-            return file.read(CHUNK_BYTES)
+            return file.read(min(max(int(arguments.get("bytes", 0)), SMALL_CHUNK_BYTES), CHUNK_BYTES))
 
     @request("snapshot_close")
     def _close(self, arguments: dict[str, Any]) -> dict[str, Any]:

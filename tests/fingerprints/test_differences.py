@@ -19,6 +19,7 @@ from raftlog.fingerprints.secrets import hide
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata.tables import read_diverged
 from raftlog.state_machine.transactions.certify import ApplyStatus, decode_apply_result
+from raftlog.state_machine.transactions.fingerprint import sum_of
 from raftlog.state_machine.transactions.write_set import FORMAT, Inserts, Updates, WriteSet, row_hash
 from tests.state_machine.conftest import replicated_sqlite
 from tests.state_machine.log import apply_all, batch
@@ -249,3 +250,13 @@ def test_a_key_is_hidden_if_its_column_has_a_secret_name(two):
     for here, there in ((a, b), (b, a)):
         [found] = row_differences(here.ask, there.ask, "invite")
         assert found.key == [7, hide("sesame")]
+
+
+def test_large_rows_are_summed_a_few_at_a_time(tmp_path, monkeypatch):
+    monkeypatch.setattr(differences, "CHUNK_BYTES", 5_000)
+    database, chunks = Database(tmp_path / "db"), []
+    rows = [[key, "x" * 1_000] for key in range(20)]
+    database.apply("t", rows)
+    assert differences.sum_rows(database.reader.snapshot, "t", on_chunk=chunks.append) == (20, sum_of(rows))
+    assert chunks == [8, 5, 5, 2]
+    database.close()

@@ -150,3 +150,11 @@ def test_a_puller_gets_the_reason_of_a_failure_and_can_try_again(host):
         host.open()
     host.problem = None
     host.open_again()
+
+
+def test_a_puller_chooses_the_size_of_a_chunk_within_limits(host, monkeypatch):
+    monkeypatch.setattr(serving, "SMALL_CHUNK_BYTES", 10)
+    monkeypatch.setattr(serving, "CHUNK_BYTES", 50)
+    snapshot = host.open()["snapshot"]
+    sizes = [len(host.ask("snapshot_read", snapshot=snapshot, offset=0, bytes=size)) for size in (-1, 20, 99)]
+    assert sizes == [10, 20, 50]
