@@ -37,7 +37,7 @@ from raftlog.cluster.conditions import STOP, describe_condition, raft_step
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
-from raftlog.management.output import Output, in_plain_text, render_steps
+from raftlog.management.output import PERCENT, Output, in_plain_text, render_steps
 from raftlog.snapshots.unreplicated import count_rows, describe_rows, look
 
 # Tables that `migrate` populates in any database.
@@ -60,7 +60,8 @@ def run(options: dict[str, Any], output: Output) -> None:
             f"STATE_MACHINE is {settings.state_machine!r}, so there is no database to adopt. Remove that setting."
         )
     tables = prepare(settings, options, output)
-    configuration = adopt(settings)
+    with output.progress("computing the tables' checksums", counts=PERCENT):
+        configuration = adopt(settings)
     output.line(f"Created cluster {configuration.cluster_id} on {settings.node_id} with {len(tables)} tables.", "green")
     steps = next_steps(settings)
     output.line("Then:")
