@@ -175,11 +175,15 @@ def test_make_durable_returns_the_last_index_on_the_disk(machine, monkeypatch):
     assert synced == [wal]  # SQLite syncs the database (test_durable.py: why nobody else may)
 
 
-def test_make_durable_frees_the_space_of_a_large_wal(machine, monkeypatch):
+def test_a_node_frees_the_space_of_a_large_wal(machine, monkeypatch):
     monkeypatch.setattr(sqlite, "LARGE_WAL", 0)
+    monkeypatch.setattr("raftlog.backends.sqlite3.apply_port.LARGE_WAL", 0)
     wal = database_file().with_name(database_file().name + "-wal")
     assert wal.stat().st_size > 0
-    snapshots.make_durable(machine.alias)
+    if machine.captures:
+        machine.notice_other_writers()
+    else:
+        snapshots.make_durable(machine.alias)
     assert wal.stat().st_size == 0
 
 
