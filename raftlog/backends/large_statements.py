@@ -22,7 +22,6 @@ OPERATIONS: Final = {"INSERT": INSERT, "UPDATE": UPDATE, "DELETE": DELETE}
 
 _NEVER: Final = frozenset({"WITH", "OVER", "RETURNING", "CONFLICT", "TABLESAMPLE", "FETCH", "OFFSET", "COLLATE"})
 _NOT_AT_TOP: Final = frozenset({"LIMIT", "GROUP", "DISTINCT", "UNION", "INTERSECT", "EXCEPT", "USING"})
-_MAX_PROVED: Final = 100  # columns; a function takes only so many arguments
 
 FindTable = Callable[[str], TableSchema | None]
 
@@ -53,8 +52,8 @@ def proved_columns(words: Words, target: TableSchema, find: FindTable) -> list[i
     if words[0] == "UPDATE":
         assigned = _assigned(words, target)
         # Whether `SET position = position + 1` violates a unique index depends on the order.
-        return [*target.key, *assigned][:_MAX_PROVED] if assigned and target.unique.isdisjoint(assigned) else None
-    return list(target.key if words[0] == "DELETE" else range(len(target.columns)))[:_MAX_PROVED]
+        return [*target.key, *assigned] if assigned and target.unique.isdisjoint(assigned) else None
+    return list(target.key if words[0] == "DELETE" else range(len(target.columns)))
 
 
 def _assigned(words: Words, target: TableSchema) -> list[int] | None:

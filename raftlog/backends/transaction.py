@@ -12,6 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
+from operator import length_hint
 from typing import Any, Final
 
 from raftlog.backends.altering import BaseAltering
@@ -51,6 +52,11 @@ logger = logging.getLogger("raftlog.backends")
 
 MAX_ATTEMPTS: Final = 50  # for a single statement in autocommit mode
 MAX_PACKED_BYTES: Final = 32 << 20  # of the keys that a transaction has read; enough for 3.7 million
+
+
+def has_large_values(parameters: Any) -> bool:
+    """Return whether a statement's parameters take more than one fragment."""
+    return isinstance(parameters, (list, tuple)) and sum(map(length_hint, parameters)) > fragments.FRAGMENT_BYTES
 
 
 class State(enum.Enum):
@@ -193,9 +199,9 @@ class BaseTransaction(ABC):
 
     # Statements in autocommit mode
 
-    def alone(self, run: Callable[[], None], sql: str) -> None:
+    def alone(self, run: Callable[[], None], sql: str, parameters: Any = ()) -> None:
         """Run a statement in a transaction of its own, and retry it if it conflicts."""
-        is_hot = retry.conflicted_lately(sql)
+        is_hot = retry.conflicted_lately(sql) or has_large_values(parameters)  # those are costly to repeat
         for attempt in range(1, MAX_ATTEMPTS + 1):
             try:
                 self._run_alone(run, attempt + is_hot)
@@ -308,16 +314,16 @@ class BaseTransaction(ABC):
 
     def _send(self, write_set: WriteSet) -> ApplyResult:
         """Propose the write set as one entry or, if it is large, in fragments (rule: fragments)."""
-        steps = write_set.steps
-        body = b"" if isinstance(steps, fragments.Parts) else encode_write_set(write_set)
-        size = steps.size if isinstance(steps, fragments.Parts) else len(body)
+        body = fragments.encode_rest(write_set)
+        in_parts = write_set.steps.size if isinstance(write_set.steps, fragments.Parts) else 0
+        size = len(body) + in_parts
         if size > self.max_bytes:
             raise too_large(size, self.max_bytes, (name for name, _ in write_set.tables))
-        if body and size <= fragments.FRAGMENT_BYTES:
+        if not in_parts and size <= fragments.FRAGMENT_BYTES:
             return self.apply_result_of(write_set, body)
         stream = os.urandom(16)
         try:
-            for entry in fragments.cut(write_set, stream):
+            for entry in fragments.cut(write_set, body, stream):
                 if not entry.is_fragment:
                     return self.apply_result_of(entry, encode_write_set(entry))
                 self._commit_entry(entry, encode_write_set(entry))

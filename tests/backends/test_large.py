@@ -141,6 +141,15 @@ def test_rows_are_copied_with_the_keys_that_the_origin_gave_them(cluster):
     assert cluster.one.run("SELECT max(id) FROM copy") == [(2 * ROWS,)]
 
 
+def test_the_cursor_of_a_large_statement_has_the_usual_result(cluster):
+    cluster.one.run("CREATE TABLE copy (id integer PRIMARY KEY)")
+    with cluster.one.connection.cursor() as cursor:
+        cursor.execute("INSERT INTO copy (id) SELECT id FROM thing ORDER BY id; -- all of them")
+        assert (cursor.rowcount, cursor.description) == (ROWS, None)
+        assert not cluster.is_sqlite or cursor.lastrowid == ROWS
+    assert was_replayed(cluster)
+
+
 def test_rows_and_savepoints_around_a_large_statement_keep_their_order(cluster):
     things, name = cluster.things, cluster.one.name
     with transaction.atomic(name):

@@ -171,6 +171,12 @@ END $$"""
 # Auto-increment counters. Sequences are unsuitable, because rolled-back transactions advance them too.
 _COUNTERS: Final = "CREATE TABLE IF NOT EXISTS raftlog_counters (name text PRIMARY KEY, value bigint NOT NULL)"
 
+# Compressing fragments would take longer than applying them. ALTER TABLE waits for all readers, so it runs only once.
+_UNCOMPRESSED: Final = """DO $$ BEGIN
+    IF (SELECT attstorage FROM pg_attribute WHERE attrelid = 'raftlog_fragments'::regclass AND attname = 'data') <> 'e'
+    THEN ALTER TABLE raftlog_fragments ALTER data SET STORAGE EXTERNAL; END IF;
+END $$"""
+
 # A project may write under another role (SET ROLE), and raftlog's triggers must still work.
 _GRANTS: Final = (
     "GRANT USAGE ON SCHEMA raftlog TO PUBLIC; GRANT USAGE, SELECT ON ALL SEQUENCES IN SCHEMA raftlog TO PUBLIC; "
@@ -222,6 +228,7 @@ def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> No
         cursor.execute("SELECT raftlog.install()")
         make_versions()
         cursor.execute(*in_own_schema)
+        cursor.execute(_UNCOMPRESSED)
         cursor.execute(_GRANTS)
         cursor.execute("COMMIT")
     except BaseException:

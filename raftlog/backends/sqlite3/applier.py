@@ -15,7 +15,6 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.backends.sqlite3.entry import SqliteEntry
-from raftlog.backends.sqlite3.proof import Proof
 from raftlog.backends.sqlite3.versions import Versions
 from raftlog.state_machine.failures import describe_refusal, is_refusal
 from raftlog.state_machine.sqlite.schema import Schema, Table
@@ -44,7 +43,6 @@ class TransactionApplier(BaseApplier):
         cursor, schema = connection.cursor(sqlite3.Cursor), Schema(connection)
         cursor.row_factory = None
         super().__init__(cursor, schema, TableRows(connection, schema), Versions(cursor))
-        self.proof = Proof(connection)
 
     def make_tables(self) -> None:
         """Create the version tables atomically, because other code checks for only one. Call outside a transaction."""

@@ -106,7 +106,7 @@ class RowSink:
         # Trigger number -> the watched columns that the next update sets.
         self._assigned: dict[int, set[int]] = {}
         # References that a replayed statement has left dangling, at least for a moment.
-        self.suspects: dict[tuple[ForeignKey, tuple[Any, ...]], None] = {}
+        self.suspects: set[tuple[ForeignKey, tuple[Any, ...]]] = set()
 
     def on_row(self, operation: int, table: int, *values: Any) -> None:
         if not self.enabled:

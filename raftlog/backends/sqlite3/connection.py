@@ -26,12 +26,12 @@ class GuardedCursor(sqlite3.Cursor):
     _rows: Iterator[Any] | None = None
     # The error that lose() recorded, if the rest of the result cannot be fetched.
     _loss: Exception | None = None
-    # The number of rows that the insert fast path added, or None if SQLite ran the statement.
-    _inserted: int | None = None
+    # The number of rows that raftlog has changed for the statement, or None if this cursor ran it.
+    _changed: int | None = None
 
     @property
     def rowcount(self) -> int:
-        return super().rowcount if self._inserted is None else self._inserted
+        return super().rowcount if self._changed is None else self._changed
 
     def execute(self, sql: str, parameters: Any = ()) -> GuardedCursor:
         self.connection.interceptor.execute(self, sql, parameters)
@@ -62,11 +62,16 @@ class GuardedCursor(sqlite3.Cursor):
 
     def clear(self) -> None:
         """Forget the previous statement's result."""
-        self._rows = self._loss = self._inserted = None
+        self._rows = self._loss = self._changed = None
 
     def inserted(self, keys: list[int]) -> None:
         """Provide the result of an INSERT that took the fast path."""
-        self._rows, self._inserted = zip(keys), len(keys)
+        self._rows, self._changed = zip(keys), len(keys)
+
+    def replayed(self, count: int) -> None:
+        """Provide the result of a large statement, which another cursor ran."""
+        self.run("PRAGMA raftlog_replayed", ())  # it does nothing, but the cursor reads lastrowid
+        self._rows, self._changed = iter(()), count
 
     def read_ahead(self) -> None:
         """Fetch the rest of the result, so that its statement no longer pins a snapshot."""

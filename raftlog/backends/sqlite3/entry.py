@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from raftlog.backends.sqlite3.proof import run_proved
 from raftlog.backends.sqlite3.statement_pragmas import pragmas_set
 from raftlog.state_machine.sqlite.config import switch_triggers
 from raftlog.state_machine.sqlite.schema import Schema, Table
@@ -194,10 +195,8 @@ class SqliteEntry(TransactionEntry):
         self.references.forget()
 
     def run_proved(self, table_schema: Table, step: Replay) -> tuple[int, int]:
-        proof = self.applier.proof
-        with pragmas_set(self.cursor, step.settings), proof.watching(self.cursor, table_schema.columns, step):
-            self.cursor.execute(step.sql, step.parameters)
-        return proof.count, proof.checksum
+        with pragmas_set(self.cursor, step.settings):
+            return run_proved(self.cursor, self.schema, step)[:2]
 
     def write_virtual(self, step: VirtualWrite) -> None:
         with pragmas_set(self.cursor, step.settings):

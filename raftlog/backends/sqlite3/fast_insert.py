@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple
 from raftlog.backends.sqlite3.capture import table_schema_of
 from raftlog.backends.sqlite3.entry import has_row
 from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.transaction import has_large_values
 from raftlog.state_machine.sqlite.schema import Table, affinity
 from raftlog.state_machine.transactions.certify import ApplyStatus
 from raftlog.state_machine.transactions.fragments import FRAGMENT_BYTES
@@ -106,6 +107,8 @@ class FastInsert:
             return None
         self.announced = None
         if transaction.applies or transaction.cluster.is_settled or not transaction.in_autocommit:
+            return None
+        if has_large_values(parameters):
             return None
         transaction.read_ahead()  # an open result would hide the new rows from the next query
         with transaction.internal():

@@ -1,69 +1,61 @@
-"""Computes the checksum of the rows that a large statement changes, on its origin and on each node.
+"""Runs a large statement and computes the checksum of the rows that it changes, on its origin and on each node.
 
-A temporary trigger passes a few columns of each row to a function, which is much cheaper than capturing the row.
+RETURNING gives a few columns of each row, which is much cheaper than capturing the row with a trigger.
 """
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 import msgspec
 
+from raftlog.state_machine.sqlite.schema import Schema, affinity
 from raftlog.state_machine.transactions.table_schema import ForeignKey, quoted
-from raftlog.state_machine.transactions.write_set import DELETE, INSERT, UPDATE, Replay
+from raftlog.state_machine.transactions.write_set import DELETE, Replay
 
-_EVENTS: Final = {INSERT: "INSERT", UPDATE: "UPDATE", DELETE: "DELETE"}
+BATCH: Final = 100  # rows
+
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class Proof:
-    """The findings about one connection's last statement. Like RowSink, it must not refer to the connection."""
+class Proof(NamedTuple):
+    """The number and checksum of the changed rows, and the references that dangled just after their row had changed."""
 
-    def __init__(self, connection: sqlite3.Connection) -> None:
-        self.count = self.checksum = 0
-        self.dangling: set[tuple[int, tuple[Any, ...]]] = set()  # the number of a foreign key, and its values
-        connection.create_function("raftlog_prove", -1, self._on_row)
-        connection.create_function("raftlog_dangles", -1, self._on_dangling)
-
-    def _on_row(self, *values: Any) -> None:
-        self.count += 1
-        self.checksum += crc32(_encode(values))
-
-    def _on_dangling(self, number: int, *values: Any) -> None:
-        self.dangling.add((number, values))
-
-    @contextmanager
-    def watching(
-        self, cursor: sqlite3.Cursor, columns: Sequence[str], step: Replay, keys: Sequence[ForeignKey] = ()
-    ) -> Iterator[None]:
-        """Watch the statement that runs in this block, inside a transaction.
-
-        Args:
-            columns: Those of the step's table.
-            keys: Foreign keys to watch, too: those that refer to the table for a DELETE, and otherwise its own.
-        """
-        self.count, self.checksum, self.dangling = 0, 0, set()
-        row = "OLD" if step.operation == DELETE else "NEW"
-        body = f"SELECT raftlog_prove({', '.join(f'{row}.{quoted(columns[at])}' for at in step.columns)});"
-        body += "".join(_check(number, key, is_delete=row == "OLD") for number, key in enumerate(keys))
-        event = f"AFTER {_EVENTS[step.operation]} ON main.{quoted(step.table)}"
-        cursor.execute(f"CREATE TEMP TRIGGER raftlog_proof {event} BEGIN {body} END")
-        try:
-            yield
-        finally:
-            cursor.execute("DROP TRIGGER IF EXISTS temp.raftlog_proof")
+    rows: int
+    checksum: int
+    dangling: set[tuple[ForeignKey, tuple[Any, ...]]]
 
 
-def _check(number: int, key: ForeignKey, *, is_delete: bool) -> str:
-    """Return a statement that reports the row if a reference dangles just after it was changed."""
-    own, table, other = (
-        (key.parent_columns, key.table, key.columns) if is_delete else (key.columns, key.parent, key.parent_columns)
-    )
-    values = [f"{'OLD' if is_delete else 'NEW'}.{quoted(column)}" for column in own]
-    where = " AND ".join(f"other.{quoted(column)} = {value}" for column, value in zip(other, values, strict=True))
-    exists = f"EXISTS (SELECT 1 FROM main.{quoted(table)} AS other WHERE {where})"
-    return f"SELECT raftlog_dangles({number}, {', '.join(values)}) WHERE {'' if is_delete else 'NOT '}{exists};"
+def run_proved(cursor: sqlite3.Cursor, schema: Schema, step: Replay, keys: Sequence[ForeignKey] = ()) -> Proof:
+    """Run the statement. `keys` are foreign keys to watch: for a DELETE those to the table, and otherwise its own."""
+    columns, declared = schema.table(step.table).columns, schema.declared_types(step.table)
+    # An expression escapes Django's converters. Some releases return a whole number of a REAL column as an integer.
+    returned = [
+        f"{quoted(name)} * 1.0" if affinity(declared[name]) == "REAL" else f"+{quoted(name)}"
+        for name in (columns[position] for position in step.columns)
+    ]
+    width, places = len(returned), []
+    for key in keys:
+        check = _check(step.table, key, is_delete=step.operation == DELETE)
+        places.append((key, len(returned), len(returned) + len(check)))
+        returned += check
+    listed = ", ".join(f"{value} AS c{number}" for number, value in enumerate(returned))
+    cursor.execute(f"{step.sql} RETURNING {listed}", step.parameters)
+    count, checksum, dangling = 0, 0, set()
+    while rows := cursor.fetchmany(BATCH):
+        count += len(rows)
+        checksum += sum(map(crc32, map(_encode, [row[:width] for row in rows] if keys else rows)))
+        dangling |= {(key, row[start + 1 : stop]) for key, start, stop in places for row in rows if row[start]}
+    return Proof(count, checksum, dangling)
+
+
+def _check(table: str, key: ForeignKey, *, is_delete: bool) -> list[str]:
+    """Return expressions for whether a changed row's reference dangles, and then for its values."""
+    own, other = (key.parent_columns, key.columns) if is_delete else (key.columns, key.parent_columns)
+    values = [f"+{quoted(table)}.{quoted(column)}" for column in own]
+    where = " AND ".join(f"raftlog_other.{quoted(name)} = {value}" for name, value in zip(other, values, strict=True))
+    exists = f"EXISTS (SELECT 1 FROM main.{quoted(key.table if is_delete else key.parent)} raftlog_other WHERE {where})"
+    return [exists if is_delete else f"{values[0]} IS NOT NULL AND NOT {exists}", *values]

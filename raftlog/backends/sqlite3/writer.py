@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from raftlog.backends import large_statements
 from raftlog.backends.sqlite3.capture import ManyRows
 from raftlog.backends.sqlite3.connection import GuardedCursor
+from raftlog.backends.sqlite3.proof import run_proved
 from raftlog.backends.sqlite3.replayable import as_replay
 from raftlog.backends.sqlite3.statement_pragmas import read_pragmas
 from raftlog.backends.sqlite3.statements import StatementInfo
@@ -45,7 +46,7 @@ class Writer:
         transaction.raise_if_dead()
         run = partial(self._captured, cursor, sql, runs, info, is_many)
         if transaction.in_autocommit:
-            transaction.alone(run, sql)
+            transaction.alone(run, sql, runs[0] if runs else ())
             return
         if transaction.state is not State.WRITING:
             transaction.start_writing()
@@ -98,7 +99,7 @@ class Writer:
         """Run a statement that was stopped after many rows, and record it as SQL. False: it must be captured."""
         transaction = self._transaction
         transaction.write_under_lock(transaction.cluster.take)
-        capture, proof = transaction.capture, transaction.applier.proof
+        capture = transaction.capture
         table = next((name for name in info.writes if name.lower() == info.target), "")
         if transaction.altering.has_computed:  # each host has other values until the end of the entry
             return False
@@ -108,13 +109,12 @@ class Writer:
                 step = as_replay(transaction.cursor, capture.schema, sql, parameters, table)
                 if step is None:
                     return False
-                table_schema, keys = capture.schema.table(table), self._keys_at_risk(step)
-                with proof.watching(transaction.cursor, table_schema.columns, step, keys):
-                    cursor.run(step.sql, step.parameters)
+                proof = run_proved(transaction.cursor, capture.schema, step, self._keys_at_risk(step))
+                cursor.replayed(proof.rows)
         except sqlite3.Error as error:
             self.fail(error, info)
-        capture.sink.suspects |= {(keys[number], values): None for number, values in proof.dangling}
-        capture.sink.changes.append(replace(step, count=proof.count, checksum=proof.checksum))
+        capture.sink.suspects |= proof.dangling
+        capture.sink.changes.append(replace(step, count=proof.rows, checksum=proof.checksum))
         return True
 
     def _keys_at_risk(self, step: Replay) -> list[ForeignKey]:

@@ -64,11 +64,20 @@ class Parts:
             yield from steps
 
 
-def cut(write_set: WriteSet, stream: bytes) -> Iterator[WriteSet]:
-    """Yield the FRAGMENT entries for a write set, and last the entry that commits them. `stream` is a unique name."""
-    steps = write_set.steps
-    parts = steps if isinstance(steps, Parts) else Parts(lambda _: encode_part(steps), 1, 0)
-    rest = encode_write_set(msgspec.structs.replace(write_set, steps=[]))
+def encode_rest(write_set: WriteSet) -> bytes:
+    """Encode all of a write set that is not in Parts. For most, that is everything."""
+    is_divided = isinstance(write_set.steps, Parts)
+    return encode_write_set(msgspec.structs.replace(write_set, steps=[]) if is_divided else write_set)
+
+
+def cut(write_set: WriteSet, rest: bytes, stream: bytes) -> Iterator[WriteSet]:
+    """Yield the FRAGMENT entries for a write set, and last the entry that commits them.
+
+    Args:
+        rest: The result of encode_rest().
+        stream: A unique name.
+    """
+    parts = write_set.steps if isinstance(write_set.steps, Parts) else Parts(bytes, 0, 0)
     pieces: list[Step] = []
     room, size = FRAGMENT_BYTES, 0
     for number in range(parts.count + 1):
@@ -120,7 +129,8 @@ class FragmentStore:
             return b"".join(data for (data,) in self._execute(sql, stream, part, **self._options).fetchall())
 
         write_set = decode_write_set(read(fragments.parts))
-        write_set.steps = Parts(read, fragments.parts, size)  # type: ignore[assignment]
+        if fragments.parts:
+            write_set.steps = Parts(read, fragments.parts, size)  # type: ignore[assignment]
         return write_set
 
     def _execute(self, sql: str, *parameters: object, **options: Any) -> Any:
