@@ -248,7 +248,8 @@ class Table(TableSchema):
 
     @cached_property
     def _rows_given(self) -> str:
-        return f"unnest(%s::text[]::{self.sql_name}[]) AS given"
+        """The array is sent in binary, because escaping a large value would hold the GIL for seconds."""
+        return f"unnest(%b::text[]::{self.sql_name}[]) AS given"
 
     @cached_property
     def image_text(self) -> str:
