@@ -58,6 +58,13 @@ class BaseAltering(ABC):
         if changed and computes():
             self._computed |= self._with_rows(changed)
 
+    def redefined(self) -> set[str]:
+        """Return the tables that the statements so far have created, dropped or given another definition."""
+        if (before := self._before) is None:
+            return set()
+        after = self._applier.schema.definitions()
+        return {name for name in before.keys() | after.keys() if before.get(name) != after.get(name)}
+
     def settle(self) -> tuple[list[Altered], list[KeptTable]]:
         """Return the tables that were altered, created or dropped: those that need no reading, and the others."""
         schema, before = self._applier.schema, self._before or {}

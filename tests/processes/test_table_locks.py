@@ -111,7 +111,8 @@ def test_only_writes_to_a_locked_table_wait_and_they_outlast_the_proposal_timeou
     run(migration, "COMMIT")
     assert second["c"].answer() == []
     run(second["c"], "COMMIT")
-    assert [each.answer() for each in waiting[:3]] == [[], [2], []]
+    updated, [key], inserted = (each.answer() for each in waiting[:3])
+    assert (updated, inserted, key > 1) == ([], [], True)
     assert migration.run("SELECT one.n, two.n, extra FROM one, two") == [[2, 2, None]]
 
 
@@ -160,8 +161,9 @@ def test_reads_and_writes_wait_for_a_node_that_applies_a_long_entry(site):
         lines[site.first["b"]] = "SELECT x FROM slow"
         for application, line in lines.items():
             application.send(line)
-        assert sorted(str(each.answer()) for each in lines) == ["[2]", "[3]", "[[False]]", "[]"]
+        [key], updated, [other_key], read = (each.answer() for each in lines)
     run(site.first["b"], "COMMIT")
+    assert (abs(key - other_key), updated, read) == (1, [], [[False]])
     assert site.first["a"].answer() == []
 
 

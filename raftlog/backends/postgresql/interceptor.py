@@ -240,6 +240,7 @@ class StatementInterceptor(Transaction):
 
     def _run_limited(self, call: Call) -> bool:
         """Run a statement and, if it changes many rows, restart it to replicate it as SQL. False: it has not run."""
+        is_first = not self.capture.has_changes
         self.execute_internally(f"SAVEPOINT raftlog_large; SET LOCAL raftlog.rows_left = {large_statements.LARGE_ROWS}")
         try:
             self._try(call)
@@ -251,6 +252,8 @@ class StatementInterceptor(Transaction):
         finally:
             if self.connection.pgconn.transaction_status == TransactionStatus.INTRANS:
                 self.execute_internally("RELEASE raftlog_large; SET LOCAL raftlog.rows_left = ''")
+        if is_first:  # nothing has been written, so the transaction can still move to a new snapshot
+            self.restart_capture()
         return not self.altering.has_computed and self._replay_large(call)
 
     def _replay_large(self, call: Call) -> bool:
@@ -259,7 +262,9 @@ class StatementInterceptor(Transaction):
             return as_replay(self._cursor, self.schema, self._merged(call.sql, call.parameters), settings)
 
         # Without the lock, a statement that takes long would always conflict on a busy table, even if it is captured.
+        self.execute_internally("SAVEPOINT raftlog_large")
         step = examine()
+        self.execute_internally("ROLLBACK TO raftlog_large; RELEASE raftlog_large")  # its locks would count as reads
         self.context.is_opaque |= self._runs_own_code(call.info)  # a new snapshot would end _run_code()'s savepoint
         self.lock_tables(self.schema.named(call.info.words) if step is None else step.reads)
         step = step and examine()  # in the new snapshot, and at the new time

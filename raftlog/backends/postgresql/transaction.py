@@ -250,6 +250,7 @@ class Transaction(BaseTransaction):
             return None
         if self.migration is not None:  # its entry does not check foreign keys, so their tables must be locked too
             self.migration.run(_CHECK_DEFERRED, describe(""), partial(self.execute_internally, _CHECK_DEFERRED))
+            self.migration.lock(self.altering.redefined())  # renaming a table also alters those that refer to it
         cursor = self._cursor.execute(f"{LOCKS}; {_CHECK_DEFERRED}; {ROWS}".encode())
         locks = [Lock(*row) for row in cursor.fetchall()]
         if any(lock.kind == ADVISORY for lock in locks):

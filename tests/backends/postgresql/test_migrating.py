@@ -43,6 +43,30 @@ def test_a_migration_conflicts_only_with_writes_to_a_table_that_it_had_already_u
         two.catch_up()
 
 
+def test_a_table_that_a_migration_alters_without_using_it_may_be_written_until_the_commit(cluster):
+    one, two = cluster.hosts
+    with transaction.atomic(one.name):
+        one.run("ALTER TABLE parent RENAME TO renamed")
+        two.run("INSERT INTO child VALUES (1, NULL, '')")
+        one.catch_up()
+
+
+def test_a_large_statement_sees_the_writes_from_before_its_lock(cluster, monkeypatch):
+    one, two = cluster.hosts
+    one.run("INSERT INTO worded VALUES ('a', 0), ('b', 0), ('c', 0)")
+    two.catch_up()
+
+    def take_write_lock(user, timeout, *, yields, **kind):
+        if not yields:
+            two.run("INSERT INTO worded VALUES ('d', 0)")
+            one.catch_up()
+
+    monkeypatch.setattr("raftlog.backends.large_statements.LARGE_ROWS", 2)
+    monkeypatch.setattr(one, "take_write_lock", take_write_lock)
+    with transaction.atomic(one.name):
+        assert one.run("UPDATE worded SET n = n + 1") == 4
+
+
 def test_an_entry_names_the_tables_that_applying_it_uses(cluster):
     host = cluster.hosts[0]
     for sql, uses in [
