@@ -32,7 +32,7 @@ class Proof(NamedTuple):
 def run_proved(cursor: sqlite3.Cursor, schema: Schema, step: Replay, keys: Sequence[ForeignKey] = ()) -> Proof:
     """Run the statement. `keys` are foreign keys to watch: for a DELETE those to the table, and otherwise its own."""
     columns, declared = schema.table(step.table).columns, schema.declared_types(step.table)
-    # An expression escapes Django's converters. Some releases return a whole number of a REAL column as an integer.
+    # An expression escapes Django's converters. For REAL columns, see findings/sqlite-returning-real.sh.
     returned = [
         f"{quoted(name)} * 1.0" if affinity(declared[name]) == "REAL" else f"+{quoted(name)}"
         for name in (columns[position] for position in step.columns)

@@ -91,7 +91,7 @@ def _clock_calls(words: Words) -> Iterator[range]:
 
 def _program_of(cursor: sqlite3.Cursor, sql: str, parameters: Any) -> Program | None:
     """Return None if the statement runs a trigger, or uses a function or table that may differ between hosts."""
-    # SQLite never notices that a cached EXPLAIN is out of date, so each has a text of its own.
+    # A cached EXPLAIN may be out of date (findings/sqlite-cached-explain.sh), so each has a text of its own.
     opcodes = cursor.execute(f"EXPLAIN /* {os.urandom(8).hex()} */ {sql}", parameters).fetchall()
     trees = {
         page: (kind, table)
