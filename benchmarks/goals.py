@@ -311,7 +311,8 @@ def large_goals(engine: str) -> Iterator[Goal]:
         yield Goal(f"{engine}, {name}", "MB", figure(name, "MB"), at_most=bound)
     for step in (*instant, *ratios):
         yield Goal(f"{engine}, {step}: failed writes where none fails on stock", "", has_new_failures(step), at_most=0)
-    yield Goal(f"{engine}, an idle node with 300 tables", "% of a core", figure("idle", "% of a core"), at_most=1)
+    for name in ("idle", "idle, two heartbeats a second"):
+        yield Goal(f"{engine}, {name}: a node with 300 tables", "% of a core", figure(name, "% of a core"), at_most=1)
 
 
 def judge(rows: Sequence[Row]) -> list[Judged]:

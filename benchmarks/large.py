@@ -32,6 +32,11 @@ TIMEOUT: Final = 7200.0  # seconds
 STOCK_TIMEOUT: Final = 5  # seconds that Django's SQLite backend waits for the write lock
 SAMPLE_INTERVAL: Final = 0.1  # seconds
 IDLE_SECONDS: Final = 30.0
+# An idle node spends most on heartbeats, so it is measured with the default settings and with slower ones.
+IDLE_OPTIONS: Final = {
+    "idle": {},
+    "idle, two heartbeats a second": {"HEARTBEAT_INTERVAL": 0.5, "ELECTION_TIMEOUT": 2.5},
+}
 MEASURED: Final = "measured"  # the application's name in pg_stat_activity
 SERVER: Final = {"HOST": os.environ.get("PGHOST", "127.0.0.1"), "USER": os.environ.get("PGUSER", "postgres")}
 
@@ -66,9 +71,9 @@ class Client:
 class Site:
     """The databases of hosts a, b and c. Until replicate(), all applications use that of a through a stock backend."""
 
-    def __init__(self, stack: ExitStack, directory: Path, engine: str, rows: int) -> None:
+    def __init__(self, stack: ExitStack, directory: Path, engine: str, rows: int, options: Any = None) -> None:
         self.engine, self.is_replicated = engine, False
-        self.cluster = ProcessCluster(3, directory, settings_module=SETTINGS)
+        self.cluster = ProcessCluster(3, directory, settings_module=SETTINGS, options=options)
         self._prefix = f"raftlog_bench_{os.getpid()}_"
         self._server: Any = stack.enter_context(self._databases()) if engine == "postgresql" else None
         stack.enter_context(self.cluster)
@@ -206,17 +211,26 @@ def measure(site: Site, application: Client, writer: Client, step: str, rows: in
     yield row("failed writes", "writes", len(errors), note)
 
 
-def idle(run: Run, engine: str) -> Row:
+def has_scanned(statuses: dict[str, Any]) -> bool:
+    threads = [status and status["threads"][f"raftlog-{host}-scan"] for host, status in statuses.items()]
+    return all(thread and thread["doing"].startswith("waiting") for thread in threads)
+
+
+def idle(run: Run, engine: str, name: str) -> Row:
     """Measure the busiest of three idle nodes, between two scans."""
     with ExitStack() as stack:
-        site = Site(stack, run.directory / f"{engine}-idle", engine, 0)
+        site = Site(
+            stack,
+            Path(stack.enter_context(tempfile.TemporaryDirectory(dir=run.directory))),
+            engine,
+            0,
+            IDLE_OPTIONS[name],
+        )
         with site.client("a") as client:
             client.call("create_idle")
         site.replicate()
         site.cluster.wait_for(
-            lambda found: all(
-                status and "waiting" in status["threads"]["raftlog-scan"]["doing"] for status in found.values()
-            ),
+            has_scanned,
             TIMEOUT,
             "the first scan has ended",
         )
@@ -224,7 +238,7 @@ def idle(run: Run, engine: str) -> Row:
         with Usage(site) as usage:
             time.sleep(seconds)
     share = round(100 * max(usage.cpu.values()) / seconds, 2)
-    return Row("large", "idle", "raftlog", {"engine": engine}, "% of a core", [share], note="busiest node, 300 tables")
+    return Row("large", name, "raftlog", {"engine": engine}, "% of a core", [share], note="busiest node, 300 tables")
 
 
 @case(
@@ -257,6 +271,6 @@ def large(run: Run) -> Iterator[Row]:
                         failures.append(f"{step} on {engine}, {system}: {str(error)[:60]!r}")
         if not run.steps or "idle" in run.steps:
             run.note(f"{engine}: idle")
-            yield idle(run, engine)
+            yield from (idle(run, engine, name) for name in IDLE_OPTIONS)
     if failures:
         raise StepFailed("; ".join(failures))

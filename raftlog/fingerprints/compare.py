@@ -41,6 +41,7 @@ from raftlog.state_machine.port import port_of
 logger = logging.getLogger("raftlog.divergence")
 
 INTERVAL: Final = 1.0  # seconds between comparisons
+QUIET_INTERVAL: Final = 10.0  # the same, while nothing is applied and all peers are in sync
 HELD_INTERVAL: Final = 0.05  # the same, while an entry is waiting for the result
 DIAGNOSIS_TIME: Final = 3.0  # seconds allowed for finding the rows that differ
 
@@ -155,13 +156,21 @@ class Comparison(Component):
 
     def _compare_main(self, set_status: Callable[[str], None]) -> None:
         """Run the thread's main loop."""
+        quiet_until = 0.0
         while not self.stopping.is_set():
             set_status("comparing with the peers")
-            if not self._watch.diverged:
+            if not self._watch.diverged and not (self._is_quiet() and clock.monotonic() < quiet_until):
                 self.compare()
+                quiet_until = clock.monotonic() + QUIET_INTERVAL
             is_awaited = self._watch.held is not None or self._watch.unconfirmed
             set_status("waiting to compare again")
             self._watch.wait(HELD_INTERVAL if is_awaited else INTERVAL)
+
+    def _is_quiet(self) -> bool:
+        """Whether another round could only find that a peer has reported an edit, or replaced its database."""
+        watch = self._watch
+        is_open = watch.held is not None or watch.unconfirmed or self.differing or self.undecided
+        return not is_open and all(self.in_sync.get(peer) == watch.history.last_index for peer in self._peers())
 
     def compare(self) -> None:
         """Run one round: decide the held or unconfirmed entry if there is one, and otherwise check each peer."""

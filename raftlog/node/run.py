@@ -182,7 +182,7 @@ def is_listening(settings: Settings) -> bool:
 
 def _stop_when_asked(node: Node, then: Callable[[], None], stopping: threading.Event) -> None:
     """Wait for a signal, a failure or removal from the cluster, then stop everything. Runs in its own thread."""
-    while not stopping.wait(0.2):
+    while not stopping.wait(0.5):
         if node.failed.is_set() or node.removed.is_set():
             break
     try:

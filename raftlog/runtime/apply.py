@@ -17,7 +17,8 @@ from raftlog.exceptions import ApplyStopped, DatabaseReplaced, LogCompacted, Nee
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.ports import MaintenanceHooks, Outcome, StateMachine
 
-CHECK_INTERVAL: Final = 0.25  # seconds between checks for other writers to the database
+CHECK_INTERVAL: Final = 1.0  # seconds between checks for other writers to the database
+BEHIND_INTERVAL: Final = 0.25  # the same while it catches up, because applications may be waiting for that
 MAX_APPLY_BYTES: Final = 1 << 20  # payload bytes of one batch, and so about the size of one database transaction
 
 OnApplied = Callable[[int, list[Outcome]], None]
@@ -76,7 +77,7 @@ class StateMachineThread:
         state, set_status = self._state, self._set_status
         if state.monitor.monotonic() >= self._check_at:
             self._maintenance.notice_other_writers()
-            self._check_at = state.monitor.monotonic() + CHECK_INTERVAL
+            self._check_at = state.monitor.monotonic() + (BEHIND_INTERVAL if self._is_behind else CHECK_INTERVAL)
         if self._is_behind and self._has_caught_up():
             self._is_behind = False
             self._maintenance.caught_up()

@@ -15,6 +15,7 @@ from raftlog.runtime.deferred import run
 SHORTEST_WAIT: Final = 0.001  # seconds for which the thread yields the monitor, even if more is due
 # The thread wakes at least this often, so it needs no notification for deadlines that are further away.
 LONGEST_WAIT: Final = 0.05
+SLOW_LONGEST_WAIT: Final = 0.25  # with slow heartbeats it wakes twice per heartbeat instead, but at least this often
 
 
 def election_timer_main(state: ConsensusState, set_status: Callable[[str], None]) -> None:
@@ -43,6 +44,7 @@ def election_timer_main(state: ConsensusState, set_status: Callable[[str], None]
 def step_down_timer_main(state: ConsensusState, set_status: Callable[[str], None]) -> None:
     """Call ConsensusState.tick() whenever something other than an election is due. Monitor: takes it."""
     ticked_at = -inf
+    longest_wait = min(max(LONGEST_WAIT, state.raft.settings.heartbeat_interval / 2), SLOW_LONGEST_WAIT)
     while True:
         with state.monitor:
             if state.stopping:
@@ -55,7 +57,7 @@ def step_down_timer_main(state: ConsensusState, set_status: Callable[[str], None
                 set_status("waiting for the next deadline")
                 # Under load, this thread wakes by itself for delayed messages, so that commits need not wake it.
                 look_at = state.commit_notice_at if state.commit_notice_at > now else inf
-                state.step_down_timer_work.wait_until(min(due_at, look_at, now + LONGEST_WAIT))
+                state.step_down_timer_work.wait_until(min(due_at, look_at, now + longest_wait))
                 continue
             set_status("doing what is due")
             deferred = state.tick(now)

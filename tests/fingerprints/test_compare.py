@@ -105,6 +105,18 @@ def test_the_majority_decides_about_a_held_entry(monkeypatch, voters, peers, exp
     assert bool(watch.diverged) == (expected == "diverged")
 
 
+def test_comparisons_slow_down_only_while_all_peers_are_in_sync_at_the_last_entry(monkeypatch):
+    peers = {"b": (A, {})}
+    comparison, _ = made("abc", peers, monkeypatch=monkeypatch)
+    comparison.compare()
+    assert not comparison._is_quiet()
+    peers["c"] = (A, {})
+    comparison.compare()
+    assert comparison._is_quiet()
+    comparison._watch.history.extend([Link(12, B, b"")], 12)
+    assert not comparison._is_quiet()
+
+
 def holding(comparison):
     """Make the comparison's node hold entry 11, which its database has rejected."""
     watch = comparison._watch = Watch(History(START, b"0" * 16), "")

@@ -33,6 +33,7 @@ class State(SimpleNamespace):
 
     def __init__(self):
         super().__init__(monitor=ScriptedMonitor(), raft=Core(), stopping=False, leader_arrivals={})
+        self.raft.settings = SimpleNamespace(heartbeat_interval=0.1)
         self.deadline = float("inf")
         self.commit_notice_at = float("-inf")
         self.election_timer_work = self.monitor.condition()
