@@ -288,6 +288,11 @@ GOALS = (
 )
 
 
+# The steps of the case "large": those that must not depend on the size of the table, and the others' bounds over stock.
+INSTANT = ("add_null", "drop_index", "max_length")
+COST_RATIOS = {"add_index": 5, "rewrite": 5, "update": 5, "delete": 5, "bulk_create": 3}
+
+
 def large_goals(engine: str) -> Iterator[Goal]:
     """The goals of the case "large"."""
 
@@ -298,18 +303,16 @@ def large_goals(engine: str) -> Iterator[Goal]:
         ours, stock = (figure(f"{step}: failed writes", "writes", system) for system in ("raftlog", "stock"))
         return lambda rows: 0 if stock(rows) and ours(rows) is not None else ours(rows)
 
-    instant = ("add_null", "drop_index", "max_length")
-    ratios = {"add_index": 5, "rewrite": 5, "update": 5, "delete": 5, "bulk_create": 3}
-    for step in instant:
+    for step in INSTANT:
         yield Goal(f"{engine}, {step}: time", "s", figure(f"{step}: time", "s"), at_most=1)
-    for step, ratio in ratios.items():
+    for step, ratio in COST_RATIOS.items():
         cost = over(figure(f"{step}: cost", "CPU s"), figure(f"{step}: cost", "CPU s", "stock"))
         yield Goal(f"{engine}, {step}: cost over that of stock", "×", cost, at_most=ratio)
     growths = [(step, whose, 100) for step in ("update", "delete") for whose in ("the application", "a node")]
     for step, whose, bound in [*growths, ("bulk_create", "a node", 200)]:
         name = f"{step}: growth of {whose}"
         yield Goal(f"{engine}, {name}", "MB", figure(name, "MB"), at_most=bound)
-    for step in (*instant, *ratios):
+    for step in (*INSTANT, *COST_RATIOS):
         yield Goal(f"{engine}, {step}: failed writes where none fails on stock", "", has_new_failures(step), at_most=0)
     for name in ("idle", "idle, two heartbeats a second"):
         yield Goal(f"{engine}, {name}: a node with 300 tables", "% of a core", figure(name, "% of a core"), at_most=1)

@@ -23,11 +23,13 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.cases import Row, Run, case, not_measured
+from benchmarks.goals import COST_RATIOS, INSTANT
 from benchmarks.nodes import SETTINGS
 from benchmarks.usage import cpu_seconds
+from raftlog.fingerprints import scan
 from raftlog.testing.processes import ProcessCluster
 
-STEPS: Final = ("add_null", "drop_index", "max_length", "add_index", "rewrite", "update", "delete", "bulk_create")
+STEPS: Final = (*INSTANT, *COST_RATIOS)
 TIMEOUT: Final = 7200.0  # seconds
 STOCK_TIMEOUT: Final = 5  # seconds that Django's SQLite backend waits for the write lock
 SAMPLE_INTERVAL: Final = 0.1  # seconds
@@ -122,6 +124,17 @@ class Site:
         if self.is_replicated:
             self.cluster.wait_all_applied(TIMEOUT)
 
+    def wait_for_scans(self) -> None:
+        """Wait until no node reads its tables in the background, as each does when it has started."""
+
+        def have_ended(statuses: dict[str, Any]) -> bool:
+            threads = [status and status["threads"][f"raftlog-{host}-scan"] for host, status in statuses.items()]
+            return all(thread and thread["doing"].startswith("waiting") for thread in threads)
+
+        if self.is_replicated:
+            time.sleep(2 * scan.INTERVAL)
+            self.cluster.wait_for(have_ended, TIMEOUT, "the scans have ended")
+
     def backends(self) -> dict[int, str]:
         """PostgreSQL process -> MEASURED or the host whose database it serves. Autovacuum is left out."""
         sql = (
@@ -211,11 +224,6 @@ def measure(site: Site, application: Client, writer: Client, step: str, rows: in
     yield row("failed writes", "writes", len(errors), note)
 
 
-def has_scanned(statuses: dict[str, Any]) -> bool:
-    threads = [status and status["threads"][f"raftlog-{host}-scan"] for host, status in statuses.items()]
-    return all(thread and thread["doing"].startswith("waiting") for thread in threads)
-
-
 def idle(run: Run, engine: str, name: str) -> Row:
     """Measure the busiest of three idle nodes, between two scans."""
     with ExitStack() as stack:
@@ -229,11 +237,7 @@ def idle(run: Run, engine: str, name: str) -> Row:
         with site.client("a") as client:
             client.call("create_idle")
         site.replicate()
-        site.cluster.wait_for(
-            has_scanned,
-            TIMEOUT,
-            "the first scan has ended",
-        )
+        site.wait_for_scans()
         seconds = run.seconds if run.quick else IDLE_SECONDS
         with Usage(site) as usage:
             time.sleep(seconds)
@@ -265,6 +269,8 @@ def large(run: Run) -> Iterator[Row]:
                 application, writer = (stack.enter_context(site.client(host)) for host in "ab")
                 for step in steps:
                     run.note(f"{engine}, {system}: {step}")
+                    if step == next((each for each in steps if each not in INSTANT), None):
+                        site.wait_for_scans()  # later scans are caused by the steps, and count towards their cost
                     try:
                         yield from measure(site, application, writer, step, run.rows)
                     except StepFailed as error:
