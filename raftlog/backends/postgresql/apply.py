@@ -330,6 +330,10 @@ class _Entry(TransactionEntry):
 
     def sequence(self, step: SequenceSet) -> None:
         value = step.value or 0
+        if step.covers_rows:
+            table_schema = self.table(step.table)
+            sql = f"SELECT max({quoted(table_schema.autoincrement)})::bigint FROM {table_schema.sql_name}"
+            value = max(value, self.cursor.execute(sql.encode()).fetchall()[0][0] or 0)
         if value < self.counter(step.table):
             self.set_back.add(step.table)
         self.versions.set_counter(step.table, value)

@@ -220,7 +220,7 @@ class StatementInterceptor(Transaction):
         if info.restarts:
             self.capture.note(None)
         for name in info.sets:
-            self._note_sequence(name)
+            self._note_sequence(name, covers_rows=info.resets)
         if info.sets_context:
             self.context.set(call.sql, call.parameters, lasts=info.lasts)
         for name in info.lasting_names or ():  # rerunning the statement could write, or set a different value
@@ -374,7 +374,7 @@ class StatementInterceptor(Transaction):
             if is_alone:
                 self.commit()
 
-    def _note_sequence(self, name: str) -> None:
+    def _note_sequence(self, name: str, *, covers_rows: bool) -> None:
         """Record that a statement set a table's key sequence. `name` is that of the sequence or of the table."""
         found = self._cursor.execute(
             "SELECT CASE c.relkind WHEN 'S' THEN d.refobjid ELSE c.oid END FROM pg_class c "
@@ -386,7 +386,7 @@ class StatementInterceptor(Transaction):
         if table_schema is None or not table_schema.sequence:
             return
         ((last, is_called),) = self.execute_internally(f"SELECT last_value, is_called FROM {table_schema.sequence}")
-        self.capture.note(SequenceSet(table_schema.name, last if is_called else (last - 1 or None)))
+        self.capture.note(SequenceSet(table_schema.name, last if is_called else (last - 1 or None), covers_rows))
 
     def _replay(self, call: Call) -> None:
         """Run a statement that every other host will also run."""

@@ -62,6 +62,7 @@ class ReadSet:
         # The same for statements whose locks were released by a savepoint rollback, and for those with FOR UPDATE.
         self._lost_words: set[str] = set()
         self._locking_words: set[str] = set()
+        self._resets: list[StatementInfo] = []  # the last statements, if they reset sequences (see add())
         # Reads from before renew_snapshot().
         self._kept = Reads()
 
@@ -69,6 +70,12 @@ class ReadSet:
         return bool(self._lookups or self._words or self._inserting_words)
 
     def add(self, info: StatementInfo, parameters: Any) -> None:
+        """Apply repeats the read of a sequence's reset, so it only counts if a later statement may depend on it."""
+        if info.resets:
+            self._resets.append(info)
+            return
+        while self._resets:
+            self._add_words(self._resets.pop())
         if info.by_column is None or not isinstance(parameters, Sequence):
             self._add_words(info)
             return
@@ -106,10 +113,11 @@ class ReadSet:
         """Record that a statement failed on an existing row, which counts as reading it."""
         self._lost_words |= info.words
 
-    def settle(self, locks: Sequence[Lock], *, targets_only: bool) -> Reads:
+    def settle(self, locks: Sequence[Lock], *, targets_only: bool, has_only_rows: bool = False) -> Reads:
         """Compute the read set from `locks`, all the locks that the transaction holds.
 
         With `targets_only`, include only the rows it looked up to change or lock, as snapshot isolation requires.
+        `has_only_rows` says that the entry consists of rows, whose foreign keys every host checks.
         """
         reads = Reads() if targets_only else Reads(set(self._kept.tables), dict(self._kept.rows))
         keyed = self._settle_lookups(reads, targets_only)
@@ -119,7 +127,10 @@ class ReadSet:
             or not (self._words | self._inserting_words).isdisjoint(self._schema.functions())
             or any(self._schema.table(name).is_opaque for lock, name in names.items() if lock.mode not in _READING)
         )
+        checked = self._only_checked(names) if has_only_rows and not is_opaque else set()
         for lock, name in names.items():
+            if lock.mode == "RowShareLock" and name in checked:
+                continue
             if lock.mode in _READING:
                 words = self._target_words if targets_only else self._words
                 counts = is_opaque or name not in keyed or lock.table in words
@@ -136,6 +147,14 @@ class ReadSet:
         if self._locking_words:
             reads.locked_tables |= self._tables_named(self._locking_words)
         return reads
+
+    def _only_checked(self, names: dict[Lock, str]) -> set[str]:
+        """Return the parent tables in which only SET CONSTRAINTS, as `loaddata` runs it, can have locked rows."""
+        words = self._words.union(*(lookups.info.words for lookups in self._lookups.values()))
+        if "constraints" not in words or not words.isdisjoint(("for", "execute", "fetch", "call", "do")):
+            return set()
+        written = (self._schema.table(name) for lock, name in names.items() if lock.mode not in _READING)
+        return {key.parent for table_schema in written for key in table_schema.foreign_keys}
 
     def _settle_lookups(self, reads: Reads, targets_only: bool) -> set[str]:
         keyed = set()

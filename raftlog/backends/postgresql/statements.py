@@ -16,6 +16,11 @@ from raftlog.backends.statements import KINDS, Kind
 from raftlog.state_machine.tokens import Kind as TokenKind
 from raftlog.state_machine.tokens import Words, postgresql_statements, postgresql_tokens, without_comments
 
+# The statement of Django's sequence_reset_sql(), with which `loaddata` ends.
+_RESET: Final = re.compile(
+    r"""SELECT setval\(pg_get_serial_sequence\('("[^"']+")','(\w+)'\), coalesce\(max\("\2"\), 1\), """
+    r"""max\("\2"\) IS NOT null\) FROM \1"""
+)
 _KINDS: Final = {
     **KINDS,
     **dict.fromkeys(("MERGE", "TRUNCATE", "EXECUTE"), Kind.WRITE),
@@ -137,6 +142,7 @@ class StatementInfo:
     lasting_names: tuple[str, ...] | None = ()
     # Names of sequences, or of tables with a sequence, that it sets.
     sets: tuple[str, ...] = ()
+    resets: bool = False  # it sets a table's sequence to that table's highest key
     # TRUNCATE … RESTART IDENTITY, which resets the tables' auto-increment counters.
     restarts: bool = False
     is_concurrent: bool = False  # a schema statement with CONCURRENTLY
@@ -185,6 +191,7 @@ def describe(sql: str) -> StatementInfo:
         and not (word == "SET" and words[words.main_keyword() + 1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION")),
         lasting_names=_lasting_names(words) if words.has(("SET_CONFIG",)) else (),
         sets=tuple(_sequences_set(words)),
+        resets=bool(_RESET.fullmatch(sql.rstrip("; "))),
         restarts=word == "TRUNCATE" and words.has(("RESTART",), ("IDENTITY",)),
         is_concurrent=_concurrently(words) >= 0,
         may_change_any_table=word == "DO" or (word in ("ALTER", "DROP") and words[1] not in _OF_ONE_TABLE),

@@ -262,7 +262,9 @@ class Transaction(BaseTransaction):
         builder.add_all(changes)
         if not builder.changes_anything:
             return None
-        return self.write_set(builder, self.read_set.settle(locks, targets_only=self.snapshot_isolation))
+        has_only_rows = self.migration is None and not builder.flags
+        reads = self.read_set.settle(locks, targets_only=self.snapshot_isolation, has_only_rows=has_only_rows)
+        return self.write_set(builder, reads)
 
     def write_set(self, builder: StepBuilder, reads: Reads, flags: int = 0) -> WriteSet:
         write_set = super().write_set(builder, reads, flags)

@@ -78,6 +78,8 @@ class SequenceSet(msgspec.Struct, array_like=True, frozen=True, tag=4):
 
     table: str
     value: int | None
+    # PostgreSQL: the value was the table's highest key. Each host raises it to the highest key at the entry's index.
+    covers_rows: bool = False
 
 
 class Reserve(msgspec.Struct, array_like=True, frozen=True, tag=5):
