@@ -26,7 +26,6 @@ from benchmarks.cases import Row, Run, case, not_measured
 from benchmarks.goals import COST_RATIOS, INSTANT
 from benchmarks.nodes import SETTINGS
 from benchmarks.usage import cpu_seconds
-from raftlog.fingerprints import scan
 from raftlog.testing.processes import ProcessCluster
 
 STEPS: Final = (*INSTANT, *COST_RATIOS)
@@ -132,7 +131,7 @@ class Site:
             return all(thread and thread["doing"].startswith("waiting") for thread in threads)
 
         if self.is_replicated:
-            time.sleep(2 * scan.INTERVAL)
+            time.sleep(2.0)  # a scan begins within a second
             self.cluster.wait_for(have_ended, TIMEOUT, "the scans have ended")
 
     def backends(self) -> dict[int, str]:
