@@ -174,6 +174,16 @@ def test_a_row_edited_by_hand_is_found_and_named(cluster, role, sql, here, there
     heal(cluster, victim)
 
 
+def test_an_edit_of_an_unhashed_table_is_found_when_the_majority_has_established_its_checksum(cluster):
+    victim = roles(cluster)[0]
+    cluster[victim].manage(*SHELL, f"{IMPORTS}\nunhash.propose()", timeout=BOUND)
+    edit(cluster[victim], f"UPDATE {TABLE} SET balance = -1 WHERE name = 'account 7'")
+    statuses = cluster.wait_for(lambda found: bool(found[victim] and found[victim]["divergence"]), BOUND, "it knows")
+    assert [name for name, status in statuses.items() if status and status["divergence"]] == [victim]
+    assert statuses[victim]["divergence"]["rows"][0]["here"]["balance"] == -1
+    heal(cluster, victim)
+
+
 def test_a_row_edited_while_the_node_was_down_is_found_when_it_is_back(cluster):
     victim = roles(cluster)[1]
     cluster[victim].stop()
@@ -242,13 +252,3 @@ def test_a_schema_entry_that_the_majority_refuses_is_refused(cluster):
     cluster.wait_all_applied(timeout=BOUND)
     for node in cluster:
         edit(node, "DROP TABLE IF EXISTS refused")
-
-
-def test_an_edit_of_an_unhashed_table_is_found_when_the_majority_has_established_its_checksum(cluster):
-    victim = roles(cluster)[0]
-    cluster[victim].manage(*SHELL, f"{IMPORTS}\nunhash.propose()", timeout=BOUND)
-    edit(cluster[victim], f"UPDATE {TABLE} SET balance = -1 WHERE name = 'account 7'")
-    statuses = cluster.wait_for(lambda found: bool(found[victim] and found[victim]["divergence"]), BOUND, "it knows")
-    assert [name for name, status in statuses.items() if status and status["divergence"]] == [victim]
-    assert statuses[victim]["divergence"]["rows"][0]["here"]["balance"] == -1
-    heal(cluster, victim)
