@@ -30,7 +30,8 @@ class OneNode:
         self.answer_unknown = lambda payloads: False  # not applied; the caller hears "unknown"
         self.refuse = lambda payloads: ""  # not proposed, with this exception's name
         self.silent = False  # reads are never answered
-        self.confirms = lambda: (self.machine.last_applied, "")  # the answer to a read: (index, error)
+        # The answer to a read: (index, error). A real node has applied at least its configuration.
+        self.confirms = lambda: (max(self.machine.last_applied, 1), "")
         self.reads = 0
         self.hold = False  # keep proposals until release()
         self.held: list = []  # the proposals that are kept: (payloads, done)
