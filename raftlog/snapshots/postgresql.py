@@ -97,6 +97,9 @@ WHERE d.refclassid = 'pg_namespace'::regclass AND d.deptype = 'n' AND object.sch
 _PLACEHOLDERS: Final = """DO $$ DECLARE name text; BEGIN
     IF to_regnamespace('raftlog') IS NULL THEN CREATE SCHEMA raftlog; END IF;
     CREATE SEQUENCE IF NOT EXISTS raftlog.newest MINVALUE 0;
+    IF to_regprocedure('raftlog.count_down()') IS NULL THEN
+        CREATE FUNCTION raftlog.count_down() RETURNS boolean LANGUAGE sql AS 'SELECT true';
+    END IF;
     FOREACH name IN ARRAY ARRAY['raftlog.capture()', 'raftlog.capture_truncate()', 'raftlog.watch()'] LOOP
         IF to_regprocedure(name) IS NULL THEN
             EXECUTE format('CREATE FUNCTION %s RETURNS trigger LANGUAGE plpgsql AS %L', name,
