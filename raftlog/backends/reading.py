@@ -54,6 +54,9 @@ class BaseSnapshot(ABC):
             )
         return None if table_schema is None else self._image(table_schema, key)
 
+    def blocks_others(self) -> bool:
+        return False
+
     def last_written(self, table: str, key: list[Any]) -> int:
         return self._versions.newest_row(table.removesuffix(COMPUTED), [tuple(key)])
 

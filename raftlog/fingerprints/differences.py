@@ -81,6 +81,9 @@ class Snapshot(Protocol):
     def stale_indexes(self, pause: Callable[[], None]) -> dict[str, str]:
         """Table -> how one of its indexes differs from what this host computes now, for example after an upgrade."""
 
+    def blocks_others(self) -> bool:
+        """Whether a schema change is waiting for this view to end."""
+
     def last_written(self, table: str, key: list[Any]) -> int:
         """Return an index after which no entry has written this row, or 0 if none ever has."""
 
@@ -120,6 +123,10 @@ class RowDifference(msgspec.Struct, frozen=True):
 
 class ScanEnded(Exception):
     """A scan was interrupted because the node is stopping or the time limit has passed."""
+
+
+class GivesWay(Exception):
+    """A table's scan has to start over, because a schema change is waiting for it."""
 
 
 def pausing(ended: threading.Event, rest: float, max_rest: float) -> Callable[[], None]:
@@ -162,8 +169,14 @@ def sum_rows(
 
 
 def remainder_of(snapshot: Snapshot, table: str, pause: Callable[[], None]) -> Remainder:
-    """Return the sum of a table's rows minus its checksum. `pause` is called after each chunk."""
-    _, total = sum_rows(lambda: nullcontext(snapshot), table, on_chunk=lambda count: pause())
+    """Return the sum of a table's rows minus its checksum. `pause` is called after each chunk. Raises GivesWay."""
+
+    def on_chunk(count: int) -> None:
+        pause()
+        if count and snapshot.blocks_others():
+            raise GivesWay
+
+    _, total = sum_rows(lambda: nullcontext(snapshot), table, on_chunk=on_chunk)
     return snapshot.versions(table).remainder(total)
 
 
@@ -177,8 +190,11 @@ def remainders(
             tables = sorted({*snapshot.tables(), *kept}) if kept else []
     for name in tables:
         while True:
-            with reader.snapshot() as snapshot:
-                index, found = snapshot.applied_index, remainder_of(snapshot, name, pause)
+            try:
+                with reader.snapshot() as snapshot:
+                    index, found = snapshot.applied_index, remainder_of(snapshot, name, pause)
+            except GivesWay:
+                continue
             if found.sum == EMPTY:
                 break
             with reader.snapshot() as snapshot:  # on PostgreSQL, a schema change shows through an older snapshot

@@ -24,6 +24,9 @@ _FILLED_VIEWS: Final = (
     "SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace "
     "WHERE c.relkind = 'm' AND c.relispopulated"
 )
+_BLOCKS_OTHERS: Final = (
+    "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid)))"
+)
 
 
 class TableReader:
@@ -88,6 +91,9 @@ class Snapshot(BaseSnapshot):
         """Materialized views are among them, because a host that installs a snapshot runs their queries again."""
         views = [self._schema.name(*view) for view in self._cursor.execute(_FILLED_VIEWS).fetchall()]
         return sorted([*super().computing_tables(), *views])
+
+    def blocks_others(self) -> bool:
+        return bool(self._value(_BLOCKS_OTHERS))
 
     def last_written(self, table: str, key: list[Any]) -> int:
         table_schema = self.table_schema(table)

@@ -12,7 +12,7 @@ from typing import Final
 
 Image = tuple[str | None, ...]
 
-_FIELD: Final = re.compile(r'"([^"]*+(?:""[^"]*+)*+)"|([^,]*)')
+_FIELD: Final = re.compile(r'(?:(")([^"]*+(?:""[^"]*+)*+)"|([^,)]*+))[,)]')
 _SPECIAL: Final = re.compile(r'["\\(),\s]', re.ASCII)
 
 
@@ -20,16 +20,12 @@ def fields(record: str) -> Image:
     """The fields of a composite value, as text."""
     if '"' not in record:
         return tuple(value or None for value in record[1:-1].split(","))
-    found: list[str | None] = []
-    position, end = 1, len(record) - 1
-    while True:
-        match = _FIELD.match(record, position, end)
-        assert match is not None  # the second alternative matches the empty text
-        quoted, plain = match.groups()
-        found.append(plain or None if quoted is None else quoted.replace('""', '"').replace("\\\\", "\\"))
-        position = match.end() + 1
-        if position > end:
-            return tuple(found)
+    return tuple(
+        [
+            quoted.replace('""', '"').replace("\\\\", "\\") if is_quoted else plain or None
+            for is_quoted, quoted, plain in _FIELD.findall(record, 1)
+        ]
+    )
 
 
 def record(values: Iterable[str | None]) -> str:

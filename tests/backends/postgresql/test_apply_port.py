@@ -1,6 +1,7 @@
 """The connection that applies entries, beside the connections of the host."""
 
 import threading
+from contextlib import closing
 
 import pytest
 from django.db import transaction
@@ -12,6 +13,7 @@ from raftlog.fingerprints.differences import remainders
 from raftlog.state_machine.metadata.tables import ensure_tables
 from tests.backends.conftest import end_with
 from tests.backends.postgresql import SCHEMA, Cluster, Running, connect
+from tests.waiting import wait_until
 
 
 @pytest.fixture
@@ -114,6 +116,25 @@ def test_a_reader_sees_one_snapshot_and_what_differs_from_the_sums(host):
         assert [table for table, _, found in remainders(reader, lambda: None) if found.is_edit] == ["pair"]
     finally:
         reader.close()
+
+
+def test_a_scan_gives_way_to_a_schema_change_and_starts_over(host):
+    with host.connection.applying():
+        ensure_tables(host.name)
+    waiting = "SELECT 1 FROM pg_locks WHERE NOT granted AND relation = 'worded'::regclass"
+    with closing(host.connection.table_reader()) as reader, connect(host.connection.settings_dict) as raw:
+        change = threading.Thread(target=raw.execute, args=["BEGIN; LOCK TABLE worded; COMMIT"])
+        pauses = []
+
+        def pause():
+            if not pauses:
+                change.start()
+                wait_until(lambda: host.replica.connection.execute(waiting).fetchall(), "the change waits")
+            pauses.append(None)
+
+        [(_, _, found)] = remainders(reader, pause, ["worded"])
+        change.join()
+    assert (len(pauses), found.is_edit) == (2, False)
 
 
 def test_a_role_that_may_not_switch_triggers_off_cannot_apply(host):
