@@ -16,6 +16,7 @@ from raftlog.state_machine.transactions.entry import TransactionEntry
 from raftlog.state_machine.transactions.write_set import HAS_REPLAYS, decode_write_set
 from tests.backends import cluster as sqlite
 from tests.backends import postgresql
+from tests.backends.conftest import Database
 from tests.backends.sizes import low_thresholds
 
 ROWS = 12
@@ -402,3 +403,22 @@ def test_a_migration_checks_the_foreign_keys_that_it_may_have_broken(cluster):
     for sql in ("UPDATE thing SET owner_id = 9", "DELETE FROM owner WHERE id = 1"):
         with pytest.raises(IntegrityError), cluster.one.connection.schema_editor() as editor:
             editor.execute(sql)
+
+
+# A project's test database, which has no node
+
+
+@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
+def test_a_test_database_takes_the_same_paths(vendor, tmp_path, django_db_blocker):
+    with django_db_blocker.unblock(), low_thresholds():
+        database = Database(tmp_path / "db") if vendor == "sqlite" else postgresql.Database()
+        with contextlib.closing(database):
+            database.run("CREATE TABLE copy (id integer NOT NULL PRIMARY KEY, text text)")
+            with transaction.atomic(database.connection.alias):
+                for n in range(ROWS):
+                    database.run("INSERT INTO copy VALUES (%s, %s)", n, "x" * 200)
+                assert database.run("UPDATE copy SET text = 'all'") == ROWS
+            last = decode_write_set((database.replica.entries if vendor == "sqlite" else database.entries)[-1][1])
+            assert (last.fragments is not None, last.flags & HAS_REPLAYS) == (True, HAS_REPLAYS)
+            assert database.run("SELECT count(*) FROM copy WHERE text = 'all'") == [(ROWS,)]
+            database.assert_equal()
