@@ -30,6 +30,7 @@ from raftlog.runtime.consensus_state import ConsensusState
 logger = logging.getLogger("raftlog.snapshots")
 
 INTERVAL: Final = 1.0  # seconds between two checks
+TIME_SEARCH_BYTES: Final = 64 << 10
 
 
 class LogFile(NamedTuple):
@@ -167,7 +168,12 @@ class Compactor:
         for file in files:
             index = max(file.first_index, store.first_index)
             with contextlib.suppress(LogCompacted, LogTruncated):
-                known = self._log_times.get(file.first_index)
-                times[file.first_index] = store.read(index, index, 1).runs[0].log_time if known is None else known
+                if log_time := self._log_times.get(file.first_index) or self._first_time(index):
+                    times[file.first_index] = log_time
         self._log_times = times
         return [file._replace(age=(now - times.get(file.first_index, now)) / 1e6) for file in files]
+
+    def _first_time(self, index: int) -> int:
+        """Return the first log time from `index` on, or 0. A cluster's entries have none until its first proposal."""
+        runs = self._state.log_store.read(index, max(index, self._state.log_store.last_index), TIME_SEARCH_BYTES).runs
+        return next((run.log_time for run in runs if run.log_time), 0)

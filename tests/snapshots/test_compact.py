@@ -125,11 +125,15 @@ def test_an_only_member_without_its_database_gets_an_error_with_the_ways_out(tmp
             refuse_lost(raft, 3)
 
 
+BEGAN_AT = 1_800_000_000 * 10**6
+
+
 @pytest.fixture
 def quiet(tmp_path, monkeypatch):
     """A node's compactor with the default settings, and a log on disk whose only file has a secret."""
     storage = open_storage(tmp_path, node_id="a", cluster="c", new_incarnation="i", segment_bytes=65_536)
-    storage.log.append(EntryBatch(1, [Run(3, 1, 1)], [b"\0a secret"] * 3))
+    # As in a real cluster, the first entry has no log time.
+    storage.log.append(EntryBatch(1, [Run(1, 1, 0), Run(2, 1, BEGAN_AT)], [b"\0a secret"] * 3))
     storage.log.sync()
     raft = Mock(last_applied=3, progress={}, compaction_floor=lambda now: 3, settings=RaftSettings())
     raft.log = Mock(stable_index=3, base=LogBase())
@@ -139,7 +143,7 @@ def quiet(tmp_path, monkeypatch):
     state.monitor.monotonic, state.settle = lambda: 100.0, lambda now: []
     made = Compactor(state, load_settings(), lambda: log_files(storage), lambda: 3, threading.Event())
     made.days = 0
-    monkeypatch.setattr(clock, "wall_microseconds", lambda: made.days * 86_400 * 10**6)
+    monkeypatch.setattr(clock, "wall_microseconds", lambda: BEGAN_AT + made.days * 86_400 * 10**6)
     yield made
     storage.close()
 
