@@ -65,14 +65,14 @@ class Mirror:
     def take(self, value: raftlog.Change | raftlog.FeedReset | raftlog.FeedProgress) -> None:
         if isinstance(value, raftlog.FeedReset):
             self._note("reset", value.index)
-            self._read_all(value.index)
+            again(self._read_all, value.index)
             self.resets += 1
             self._unsaved = SAVE_EVERY
         elif isinstance(value, raftlog.Change):
             self._note("change", value.index, blake2b(repr((value.rows, value.command)).encode()).hexdigest()[:16])
             if value.index > self.read_at:
                 for row in value.rows:
-                    self._take_row(value.index, row)
+                    again(self._take_row, value.index, row)
         self.index = value.index
         self._unsaved += 1
         if self._unsaved >= SAVE_EVERY or isinstance(value, raftlog.FeedProgress):
@@ -120,23 +120,23 @@ def read(folder: Path, how: str) -> None:
     models = list(mirror.models.values())
     if how == "changes":
         for value in raftlog.changes(mirror.index, models=models, progress=PROGRESS):
-            again(mirror.take, value)
+            mirror.take(value)
         return
 
     async def main() -> None:
         from asgiref.sync import sync_to_async
 
         async for value in raftlog.changes(mirror.index, models=models, progress=PROGRESS):
-            await sync_to_async(again)(mirror.take, value)
+            await sync_to_async(mirror.take)(value)
 
     asyncio.run(main())
 
 
-def again(function: Any, value: Any) -> None:
+def again(function: Any, *arguments: Any) -> None:
     """Repeat the call until it works. The node may be restarting, or replacing its database."""
     while True:
         try:
-            function(value)
+            function(*arguments)
             return
         except DatabaseError:
             connection.close()
