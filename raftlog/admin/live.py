@@ -110,7 +110,8 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
         """Forward reports until they stop. The caller then rejoins the group, because membership expires in a day."""
         while True:
             try:
-                message = await asyncio.wait_for(channels.receive(channel), SILENCE)
+                async with asyncio.timeout(SILENCE):
+                    message = await channels.receive(channel)
             except TimeoutError:
                 await self._send_json(off=_("No reports are arriving over the channel layer. Check CHANNEL_LAYERS."))
                 return

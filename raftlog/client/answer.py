@@ -47,7 +47,8 @@ class Answer(Generic[Result]):
         self._tasks.append(task)
         try:
             if self.result is None:  # read after the append: either set() sees the task, or this sees the result
-                await asyncio.wait_for(is_set.wait(), timeout)
+                async with asyncio.timeout(timeout):  # in Python 3.11, wait_for() can lose a cancellation
+                    await is_set.wait()
         except TimeoutError:
             return self.result
         finally:

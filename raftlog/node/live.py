@@ -104,7 +104,8 @@ class Live:
             if now < self._watched_until:
                 await self._send_report()
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._woken.wait(), max(next_sample - clock.monotonic(), 0.0))
+                async with asyncio.timeout(next_sample - clock.monotonic()):
+                    await self._woken.wait()
                 await asyncio.sleep(QUICK)
             self._woken.clear()
 
