@@ -72,6 +72,7 @@ class BackupSchedule(Component):
         self._problems = {"archive": "", "backup": ""}
         # The last backup that this node has made since it started, if any. Written by the backup thread.
         self._newest_backup: dict[str, Any] | None = None
+        self.on_backup: Callable[[], None] = lambda: None  # the node sets it once, before start()
         if settings.archive_interval:
             self.add_thread("archive", partial(self._repeat, "archive", settings.archive_interval, self.archive))
         if settings.backup_interval:
@@ -185,6 +186,7 @@ class BackupSchedule(Component):
             settings.backup_keep,
         )
         self._newest_backup = {"name": name, "index": header.index, "made_at": header.created_at}
+        self.on_backup()
         fields = log_fields("backup_made", index=header.index, about=name)
         logger.info("backup %s of entry %d; %d older files deleted", name, header.index, len(deleted), extra=fields)
 

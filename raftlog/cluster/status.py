@@ -8,6 +8,7 @@ from concurrent.futures import Future, wait
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from raftlog.cluster.dates import dates_of
 from raftlog.cluster.diagnosis import SILENT, diagnose, when_all_diverged
 from raftlog.cluster.survivors import SurvivorError, read_directory
 from raftlog.conf import Settings
@@ -42,6 +43,8 @@ _SHOWN = (
     "cluster_id",
     "incarnation",
     "database",
+    "last_backup",
+    "certificate_expiry",
 )
 
 Status = dict[str, Any]
@@ -209,6 +212,7 @@ def summarize(answers: dict[str, Answer], here: str, known: Status, first_member
         "write_lock": leader.get("write_lock") if leader else None,
         "configuration": newest.get("configuration"),
         "members": rows,
+        **dates_of(rows),
     }
     found = diagnose(report, here)
     report["conditions"] = when_all_diverged(found, report)

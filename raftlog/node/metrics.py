@@ -86,6 +86,12 @@ def _of_node(status: Data) -> Iterator[Metric]:
     yield _counts("raftlog_thread_busy_seconds", "Seconds in which a thread was not waiting.", ["thread"], busy)
     yield GaugeMetricFamily("raftlog_log_bytes", "Size of the node's data directory.", status["disk"]["taken"])
     yield GaugeMetricFamily("raftlog_disk_free_bytes", "Free space on the data disk.", status["disk"]["free"])
+    if backup := status.get("last_backup"):
+        text = "Unix time of the newest backup in BACKUP_STORAGE, or 0 if none has been found."
+        yield GaugeMetricFamily("raftlog_last_backup_timestamp_seconds", text, backup["made_at"])
+    if expiry := status.get("certificate_expiry"):
+        text = "Unix time at which a certificate that this node has loaded expires."
+        yield _gauges("raftlog_certificate_expiry_timestamp_seconds", text, ["certificate"], expiry)
 
 
 def of_cluster(report: Data) -> Iterator[Metric]:

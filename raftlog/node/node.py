@@ -18,16 +18,14 @@ from django.db import connections
 import raftlog
 from raftlog import signals
 from raftlog.backup.make import describe_applied
+from raftlog.backup.newest import NewestBackup
 from raftlog.backup.schedule import BackupSchedule
 from raftlog.cluster.ask import Connections, client_tls
 from raftlog.cluster.peer_addresses import PeerAddresses, name_of_run
 from raftlog.conf import Settings
-from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.events import ConfigurationChanged, Event, RemovedFromCluster
-from raftlog.consensus.log import RaftLog
 from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.raft import Raft
-from raftlog.consensus.settings import RaftSettings
 from raftlog.consensus.state import Role
 from raftlog.exceptions import DirectoryInUse, DiskFull
 from raftlog.fingerprints.compare import Comparison
@@ -36,6 +34,7 @@ from raftlog.fingerprints.digest import Digests
 from raftlog.fingerprints.scan import Scanner
 from raftlog.log_fields import log_fields
 from raftlog.node import markers
+from raftlog.node.from_settings import first_members, first_peers, known_commands, raft_settings, vendor_of
 from raftlog.node.history import History
 from raftlog.node.lost_writes import LostWrites
 from raftlog.node.snapshots import Snapshots
@@ -43,7 +42,7 @@ from raftlog.node.status import node_status
 from raftlog.node.upkeep import Upkeep
 from raftlog.runtime import clock, staleness
 from raftlog.runtime.component import Component, Request, requests_of
-from raftlog.runtime.known_commands import IDEMPOTENCY_KEYS, KnownCommands
+from raftlog.runtime.known_commands import KnownCommands
 from raftlog.runtime.log_only import LogOnlyStateMachine
 from raftlog.runtime.ports import ChannelFactory, Outcome, PeerChannel, StateMachine
 from raftlog.runtime.scrubber import Scrubber
@@ -51,7 +50,6 @@ from raftlog.runtime.server import RaftServer
 from raftlog.runtime.threads import NodeThread
 from raftlog.snapshots.unreplicated import refuse_unreplicated
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.commands.registry import autodiscover, registry
 from raftlog.state_machine.metadata.position import check_position
 from raftlog.state_machine.transactions.write_set import tables_used
 from raftlog.storage import Storage, open_storage
@@ -68,8 +66,6 @@ logger = logging.getLogger("raftlog.node")
 
 STOP_TIMEOUT = 10.0  # seconds
 POLL_INTERVAL = 0.01  # seconds between attempts to lock the data directory
-STABILIZATION_PERIOD = 10  # election timeouts: see RaftSettings.stabilization_period
-COMMIT_DELAY = 0.01  # seconds: see RaftSettings.commit_delay and batch_delay
 MAX_PAYLOAD_BYTES = 64 << 20  # the largest command. It leaves room in a message of MAX_MESSAGE_BYTES
 
 
@@ -104,6 +100,8 @@ class Node:
         self.components: list[Component] = []
         self.history = History(settings.node_id)
         self.refusals = Refusals()
+        # When the certificates that `raft run` has loaded expire (transport/certificates.py). Empty without TLS.
+        self.certificate_expiry: dict[str, float] = {}
         # Set by the event thread once this node has been removed from the cluster. The process then exits.
         self.removed = threading.Event()
         self.peer_addresses = PeerAddresses(
@@ -240,6 +238,7 @@ class Node:
             "pid": os.getpid(),
             "uptime": round(clock.monotonic() - self._started_at, 3),
             "address": self.settings.address,
+            "certificate_expiry": self.certificate_expiry,
         }
 
     def requests(self) -> dict[str, Request]:
@@ -318,9 +317,13 @@ class Node:
         backups = None
         if settings.scrub_bytes_per_second:
             yield Scrubber(storage, node_id, settings.scrub_bytes_per_second, self._has_damage, service.died)
-        if self._keeps_backups and (settings.archive_interval or settings.backup_interval):
-            backups = BackupSchedule(settings, service, storage.log, self.describe, service.died)
-            yield backups
+        if self._keeps_backups and settings.backup_storage:
+            newest = NewestBackup(settings, lambda: service.state.raft.configuration.cluster_id, service.died)
+            yield newest
+            if settings.archive_interval or settings.backup_interval:
+                backups = BackupSchedule(settings, service, storage.log, self.describe, service.died)
+                backups.on_backup = newest.look_now
+                yield backups
         if not isinstance(machine, DatabaseStateMachine):
             return
         machine.on_unknown_entry = service.stop_serving
@@ -446,45 +449,3 @@ class Node:
                     error,
                     extra=log_fields("write_postponed", about="cluster id", reason=str(error)),
                 )
-
-
-# From the settings
-
-
-def raft_settings(settings: Settings) -> RaftSettings:
-    return RaftSettings(
-        election_timeout=settings.election_timeout,
-        heartbeat_interval=settings.heartbeat_interval,
-        stabilization_period=STABILIZATION_PERIOD * settings.election_timeout,
-        commit_delay=min(COMMIT_DELAY, settings.heartbeat_interval),
-        batch_delay=min(COMMIT_DELAY, settings.heartbeat_interval),
-        max_uncommitted_bytes=settings.max_uncommitted_bytes,
-        read_lease=settings.read_lease,
-    )
-
-
-def first_members(settings: Settings) -> Configuration:
-    """The configuration in which an empty node may take component in the first election (rule: first election)."""
-    servers = {node_id: Server(address) for node_id, address in settings.members.items()}
-    return Configuration("", servers, tuple(sorted(servers)))
-
-
-def first_peers(settings: Settings, log: RaftLog) -> list[str]:
-    """The peers to connect to before a configuration is known. A node that waits to be added connects to none."""
-    if log.configurations or settings.node_id not in settings.members:
-        return []
-    return [node_id for node_id in settings.members if node_id != settings.node_id]
-
-
-def vendor_of(settings: Settings) -> str:
-    """Return the kind of state machine. It must match on all nodes because one vendor cannot read another's rows."""
-    return connections[settings.database].vendor if settings.state_machine == "database" else settings.state_machine
-
-
-def known_commands() -> dict[str, list[int]]:
-    """The commands that this node can apply: name -> versions."""
-    autodiscover()
-    commands: dict[str, list[int]] = {}
-    for name, version in [*registry.known(), IDEMPOTENCY_KEYS]:
-        commands.setdefault(name, []).append(version)
-    return commands

@@ -19,14 +19,15 @@ from raftlog.conf import Settings
 from raftlog.exceptions import DirectoryInUse, TransportError
 from raftlog.log_fields import log_fields
 from raftlog.node.allocator import use_few_heaps
+from raftlog.node.from_settings import vendor_of
 from raftlog.node.live import Live
-from raftlog.node.node import STOP_TIMEOUT, Node, vendor_of
+from raftlog.node.node import STOP_TIMEOUT, Node
 from raftlog.node.requests import NodeRequests
 from raftlog.runtime import clock
 from raftlog.runtime.component import Request, requests_of
 from raftlog.storage.access import share_socket
 from raftlog.storage.data_directory import LastEnd, forget_last_end, write_last_end
-from raftlog.transport.certificates import HOW_TO_MAKE, TlsFiles
+from raftlog.transport.certificates import HOW_TO_MAKE, TlsFiles, read_expiry
 from raftlog.transport.consumers import raft_application
 from raftlog.transport.leader_requests import LeaderRequests
 from raftlog.transport.local import LocalServer
@@ -85,7 +86,7 @@ def run_node(
         raft_application(inbound, project),
         host,
         port,
-        tls=server_tls(settings) if settings.uses_tls else None,
+        tls=_load_tls(node),
         on_listening=lambda addresses: _start_serving(settings, local, on_ready),
         background=lambda: project.run(live.run()),  # an in-memory channel layer only works within one loop
     )
@@ -137,6 +138,15 @@ def server_tls(settings: Settings) -> TlsFiles:
     if settings.tls_certificate is None or settings.tls_key is None:
         raise TransportError(f"{settings.address} needs a certificate: {HOW_TO_MAKE}")
     return TlsFiles(str(settings.tls_certificate), str(settings.tls_key), str(settings.tls_ca or ""))
+
+
+def _load_tls(node: Node) -> TlsFiles | None:
+    """Return the files to serve with, if any, and note when they expire. Raises like server_tls()."""
+    if not node.settings.uses_tls:
+        return None
+    files, made = server_tls(node.settings), made_certificates(node.settings)
+    node.certificate_expiry = read_expiry(files.certificate, str(made.authority) if made else files.ca)
+    return files
 
 
 def _start_serving(settings: Settings, local: LocalServer, on_ready: Callable[[], None]) -> None:

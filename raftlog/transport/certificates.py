@@ -88,6 +88,30 @@ def make_certificates(files: Certificates, cluster: str, secret_keys: Sequence[b
     _write(files.authority, b"".join(_sign(each, cluster, "", each).public_bytes(pem) for each in authorities))
 
 
+def read_expiry(certificate: str, authorities: str) -> dict[str, float]:
+    """Return the Unix times at which the "host" and "authority" certificates in these PEM files expire.
+
+    The host's is the earliest in its chain. Of several authorities, the one that signed the chain counts, or else the
+    first to expire. A file that is unnamed or unreadable is left out, because TLS reports that itself.
+    """
+    from cryptography import x509
+
+    def load(path: str) -> list[x509.Certificate]:
+        try:
+            return x509.load_pem_x509_certificates(Path(path).read_bytes())
+        except (OSError, ValueError):
+            return []
+
+    chain, trusted = load(certificate), load(authorities)
+    # A renewed authority may be listed beside its predecessor.
+    signers = [each.not_valid_after_utc for each in trusted if chain and each.subject == chain[-1].issuer]
+    found = {
+        "host": min((each.not_valid_after_utc for each in chain), default=None),
+        "authority": max(signers) if signers else min((each.not_valid_after_utc for each in trusted), default=None),
+    }
+    return {name: when.timestamp() for name, when in found.items() if when}
+
+
 def _authority_key(secret: bytes, cluster: str) -> EllipticCurvePrivateKey:
     from cryptography.hazmat.primitives.asymmetric import ec
 

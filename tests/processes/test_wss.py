@@ -35,6 +35,10 @@ def test_a_running_cluster_is_encrypted_host_by_host_while_a_writer_writes(tmp_p
         )
         report = json.loads(cluster["b"].manage("raft", "status", "--json"))
         assert (report["voters_up"], report["conditions"]) == (3, [])
+        assert "Certificates: none expires." in cluster["b"].manage("raft", "status")
+        metrics = cluster["b"].manage("raft", "metrics")
+        for name in ("host", "authority"):
+            assert f'raftlog_certificate_expiry_timestamp_seconds{{certificate="{name}"}} 2.53402300799e+11' in metrics
 
 
 def restart_with(cluster, name, members):

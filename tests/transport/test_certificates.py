@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime
 import socket
 import ssl
 import threading
@@ -9,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.transport.certificates import Certificates, make_certificates
+from raftlog.transport import certificates
+from raftlog.transport.certificates import Certificates, make_certificates, read_expiry
 
 OLD, NEW, OTHER = (word * 4 for word in (b"old secret ", b"new secret ", b"other secret "))
 
@@ -64,3 +66,17 @@ def test_while_secrets_rotate_hosts_of_the_old_and_the_new_one_trust_each_other(
     assert connects(before, after)
     assert connects(after, before)
     assert not connects(made(tmp_path / "done", NEW), before), "once the old secret is gone, so is its authority"
+
+
+def test_expiry_is_that_of_the_host_and_of_the_authority_that_signed_it(tmp_path: Path, monkeypatch) -> None:
+    def until(year: int, secret: bytes) -> tuple[Certificates, float]:
+        end = datetime.datetime(year, 1, 1, tzinfo=datetime.UTC)
+        monkeypatch.setattr(certificates, "_FOREVER", end)
+        return made(tmp_path / str(year), secret), end.timestamp()
+
+    (retired, in_2001), (host, in_2030), (renewed, in_2040) = until(2001, OLD), until(2030, NEW), until(2040, NEW)
+    bundle = tmp_path / "bundle.pem"
+    bundle.write_bytes(b"".join(each.authority.read_bytes() for each in (retired, host, renewed)))
+    assert read_expiry(str(host.certificate), str(bundle)) == {"host": in_2030, "authority": in_2040}
+    assert read_expiry(str(host.certificate), str(retired.authority)) == {"host": in_2030, "authority": in_2001}
+    assert read_expiry(str(host.certificate), "") == {"host": in_2030}

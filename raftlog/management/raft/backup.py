@@ -31,15 +31,18 @@ exit codes:
 from __future__ import annotations
 
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 from django.core.management.base import CommandError, CommandParser
 
 from raftlog.backup.make import back_up_to_file, back_up_to_storage, describe_here, verify_file, verify_storage
+from raftlog.backup.newest import LOOK_FOR_BACKUPS
 from raftlog.backup.store import open_storage_named, stores_of
-from raftlog.cluster.ask import fetch_status
+from raftlog.cluster.ask import ask, fetch_status
 from raftlog.conf import Settings, load_settings
+from raftlog.exceptions import RaftlogError
 from raftlog.management.output import Output, table, utc
 from raftlog.snapshots.file import SnapshotHeader, read_header
 
@@ -94,6 +97,8 @@ def back_up(settings: Settings, options: dict[str, Any], output: Output) -> None
         else:
             storage = open_storage_named(options["storage"])
             header, name, deleted = back_up_to_storage(settings, storage, describe, on_progress, options["keep"])
+            with suppress(RaftlogError, OSError):  # the node is not running, or has no BACKUP_STORAGE
+                ask(settings, LOOK_FOR_BACKUPS, timeout=1.0)
     output.line(f"{name}: {summary(header)}", style="green")
     for old in deleted:
         output.line(f"deleted {old}")

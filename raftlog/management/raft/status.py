@@ -7,6 +7,9 @@ A voter is up if it responds, is in contact with the leader and reports no probl
 not. Problems are listed below the table, with the commands that fix them and the host to run each on. The admin's
 Cluster page shows the same information, and --json includes it as "conditions".
 
+With BACKUP_STORAGE or wss://, the newest backup and the first certificate to expire are shown too ("last_backup" and
+"first_expiry" in --json, with Unix times).
+
 columns:
   committed  highest index that the node knows to be stored on a majority
   applied    last index applied to the node's database
@@ -43,6 +46,7 @@ from rich.live import Live
 from rich.text import Text
 
 from raftlog.cluster.ask import fetch_status
+from raftlog.cluster.dates import date_sentences
 from raftlog.cluster.status import collect, health, milliseconds, role_word, sentence, snapshot_of, write_lock_sentence
 from raftlog.conf import load_settings
 from raftlog.management.output import Foldable, Output, render_condition
@@ -117,7 +121,8 @@ def rendered(report: dict[str, Any]) -> RenderableType:
     ]
     summary = " ".join(filter(None, [sentence(report), health(report), write_lock_sentence(report)]))
     shown = Foldable(columns, rows, at=columns.index("trip"))
-    return Group(Text(summary, style="bold"), shown, *releases(report), *map(render_condition, report["conditions"]))
+    facts = [*releases(report), *map(Text, date_sentences(report, clock.wall_microseconds() / 1e6))]
+    return Group(Text(summary, style="bold"), shown, *facts, *map(render_condition, report["conditions"]))
 
 
 def releases(report: dict[str, Any]) -> list[Text]:

@@ -236,7 +236,7 @@ def test_the_log_shows_the_key():
 
 
 def test_nodes_say_that_they_heed_keys():
-    from raftlog.node.node import known_commands
+    from raftlog.node.from_settings import known_commands
 
     name, version = runtime_commands.IDEMPOTENCY_KEYS
     assert known_commands()[name] == [version]

@@ -1,0 +1,54 @@
+"""Derives from the settings and the installed code what a node is assembled with (node.py)."""
+
+from __future__ import annotations
+
+from django.db import connections
+
+from raftlog.conf import Settings
+from raftlog.consensus.configuration import Configuration, Server
+from raftlog.consensus.log import RaftLog
+from raftlog.consensus.settings import RaftSettings
+from raftlog.runtime.known_commands import IDEMPOTENCY_KEYS
+from raftlog.state_machine.commands.registry import autodiscover, registry
+
+STABILIZATION_PERIOD = 10  # election timeouts: see RaftSettings.stabilization_period
+COMMIT_DELAY = 0.01  # seconds: see RaftSettings.commit_delay and batch_delay
+
+
+def raft_settings(settings: Settings) -> RaftSettings:
+    return RaftSettings(
+        election_timeout=settings.election_timeout,
+        heartbeat_interval=settings.heartbeat_interval,
+        stabilization_period=STABILIZATION_PERIOD * settings.election_timeout,
+        commit_delay=min(COMMIT_DELAY, settings.heartbeat_interval),
+        batch_delay=min(COMMIT_DELAY, settings.heartbeat_interval),
+        max_uncommitted_bytes=settings.max_uncommitted_bytes,
+        read_lease=settings.read_lease,
+    )
+
+
+def first_members(settings: Settings) -> Configuration:
+    """The configuration in which an empty node may take part in the first election (rule: first election)."""
+    servers = {node_id: Server(address) for node_id, address in settings.members.items()}
+    return Configuration("", servers, tuple(sorted(servers)))
+
+
+def first_peers(settings: Settings, log: RaftLog) -> list[str]:
+    """The peers to connect to before a configuration is known. A node that waits to be added connects to none."""
+    if log.configurations or settings.node_id not in settings.members:
+        return []
+    return [node_id for node_id in settings.members if node_id != settings.node_id]
+
+
+def vendor_of(settings: Settings) -> str:
+    """Return the kind of state machine. It must match on all nodes because one vendor cannot read another's rows."""
+    return connections[settings.database].vendor if settings.state_machine == "database" else settings.state_machine
+
+
+def known_commands() -> dict[str, list[int]]:
+    """The commands that this node can apply: name -> versions."""
+    autodiscover()
+    commands: dict[str, list[int]] = {}
+    for name, version in [*registry.known(), IDEMPOTENCY_KEYS]:
+        commands.setdefault(name, []).append(version)
+    return commands
