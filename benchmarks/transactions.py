@@ -231,7 +231,7 @@ class Sides:
 def stock_application(node: NodeProcess, database: Path) -> NodeProcess:
     """An application like those beside the node, but on Django's own backend. Its process is never started."""
     found = NodeProcess(node.options, database.parent, node.command, node.environment)
-    found.environment |= {"RAFTLOG_BENCH_DATABASE": json.dumps(STOCK_DATABASE), "RAFTLOG_DATABASE": str(database)}
+    found.environment |= {"RAFTLOG_BENCH_DATABASE": json.dumps(STOCK_DATABASE), "RAFTLOG_SQLITE_FILE": str(database)}
     return found
 
 

@@ -5,7 +5,7 @@ By default it runs as a single node. Multiple nodes share these settings and dif
 - RAFTLOG_NODE_ID: the name of this node, such as b
 - RAFTLOG_MEMBERS: all nodes, as in a=ws://127.0.0.1:8001,b=ws://127.0.0.1:8002,c=ws://127.0.0.1:8003
 - RAFTLOG_DATA_DIR: this node's data directory (default: demo-data/<node id> next to manage.py)
-- RAFTLOG_DATABASE: this node's SQLite file (default: db.sqlite3 in that directory)
+- RAFTLOG_SQLITE_FILE: this node's SQLite file (default: db.sqlite3 in that directory)
 - RAFTLOG_OPTIONS: additional RAFTLOG settings, as a JSON object
 """
 
@@ -24,8 +24,6 @@ NODE_DIR = Path(os.environ.get("RAFTLOG_DATA_DIR", BASE_DIR / "demo-data" / NODE
 NODE_DIR.mkdir(parents=True, exist_ok=True)
 
 RAFTLOG = {"CLUSTER": "demo", "NODE_ID": NODE_ID, "DATA_DIR": NODE_DIR}
-if "RAFTLOG_MEMBERS" in os.environ:
-    RAFTLOG["MEMBERS"] = dict(member.split("=", 1) for member in os.environ["RAFTLOG_MEMBERS"].split(","))
 RAFTLOG |= json.loads(os.environ.get("RAFTLOG_OPTIONS", "{}"))
 
 INSTALLED_APPS = [
@@ -69,7 +67,7 @@ TEMPLATES = [
 DATABASES = {
     "default": {
         "ENGINE": "raftlog.backends.sqlite3",
-        "NAME": os.environ.get("RAFTLOG_DATABASE", NODE_DIR / "db.sqlite3"),
+        "NAME": os.environ.get("RAFTLOG_SQLITE_FILE", NODE_DIR / "db.sqlite3"),
         # The raft log is the write-ahead log that survives a power cut; SQLite need not sync at each commit.
         "OPTIONS": {"timeout": 20, "init_command": "PRAGMA synchronous=NORMAL;"},
     },

@@ -30,6 +30,7 @@ from raftlog.cluster.ask import made_certificates
 from raftlog.cluster.conditions import HOW_TO_ENCRYPT, HOW_TO_SILENCE, READABLE, readable_on_the_wire
 from raftlog.conf import Settings
 from raftlog.exceptions import DatabaseNotAdopted, SnapshotError
+from raftlog.program import reword
 from raftlog.runtime.staleness import local_reads
 from raftlog.snapshots.hooks import load_hooks
 from raftlog.snapshots.unreplicated import refuse_unreplicated
@@ -113,11 +114,11 @@ def _shows_warnings(shown_by: str) -> bool:
 
 
 def error(code: str, message: str, hint: str) -> CheckMessage:
-    return checks.Error(message, hint=hint, id=f"raftlog.{code}")
+    return checks.Error(reword(message), hint=reword(hint), id=f"raftlog.{code}")
 
 
 def warning(code: str, message: str, hint: str) -> CheckMessage:
-    return checks.Warning(message, hint=hint, id=f"raftlog.{code}")
+    return checks.Warning(reword(message), hint=reword(hint), id=f"raftlog.{code}")
 
 
 def _has_raftlog_engine(alias: str) -> bool:

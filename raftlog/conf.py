@@ -2,8 +2,9 @@
 
 All keys are optional. By default, a node called "node1" forms a single-node cluster at ws://127.0.0.1:8000.
 
-Only `load_settings()` reads django.conf.settings.RAFTLOG, and any thread may call it. It collects every mistake as a
-`Problem` with the key and a fix, which the system checks report as raftlog.E001 to E010 (docs/reference/checks.md).
+`load_settings()` reads django.conf.settings.RAFTLOG and the RAFTLOG_* environment variables that override it, and any
+thread may call it. It collects every mistake as a `Problem` with the key and a fix, which the system checks report as
+raftlog.E001 to E010 (docs/reference/checks.md).
 """
 
 from __future__ import annotations
@@ -17,13 +18,15 @@ import stat
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping
-from dataclasses import Field, dataclass, field, fields
+from dataclasses import Field, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 from django.conf import settings as django_settings
 from django.core.exceptions import ImproperlyConfigured
+
+from raftlog import environment
 
 KIB = 1 << 10
 MIB = 1 << 20
@@ -170,15 +173,35 @@ def _short_directory(data_dir: Path) -> Path:
 
 _PATH = (str, os.PathLike)
 _SIMPLE = tuple(each for each in fields(Settings) if "limits" in each.metadata)
-KNOWN_KEYS = frozenset(each.name.upper() for each in fields(Settings))
+_TYPES = {each.name.upper(): str(each.type) for each in fields(Settings)}
+KNOWN_KEYS = frozenset(_TYPES)
 
 DEFAULT_NODE_ID = "node1"
 DEFAULT_ADDRESS = "ws://127.0.0.1:8000"
 
 
 def load_settings(raw: Mapping[str, Any] | None = None) -> Settings:
-    """Read RAFTLOG (or `raw`, a dictionary of the same keys). Raises SettingsError with every mistake found."""
-    return _Reader(getattr(django_settings, "RAFTLOG", {}) if raw is None else raw).read()
+    """Read RAFTLOG and the environment, or only `raw`, a dictionary of the same keys. Raises SettingsError."""
+    if raw is not None:
+        return _Reader(raw).read()
+    reader = _Reader(getattr(django_settings, "RAFTLOG", {}))
+    overrides, mistakes = environment.read(_TYPES)
+    reader.raw = {**reader.raw, **overrides}
+    reader.problems += [Problem(*mistake) for mistake in mistakes]
+    try:
+        return reader.read()
+    except SettingsError as error:
+        for key in overrides:  # name the variable, because that is what must be corrected
+            old, new = f"RAFTLOG[{key!r}]", environment.PREFIX + key
+            error.problems = [replace(each, message=each.message.replace(old, new)) for each in error.problems]
+        raise SettingsError(error.problems) from None
+
+
+def absorb_environment() -> dict[str, Any]:
+    """Copy the environment's settings into RAFTLOG and return it. Tests can then override any key."""
+    django_settings.RAFTLOG = merged = {**getattr(django_settings, "RAFTLOG", {}), **environment.read(_TYPES)[0]}
+    environment.ignore_current()
+    return merged
 
 
 def find_problems(raw: Mapping[str, Any] | None = None) -> list[Problem]:

@@ -5,9 +5,18 @@ Each docstring tells the code that catches the exception what happened. The code
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import ClassVar
+
 
 class RaftlogError(Exception):
     """Base class of all raftlog exceptions."""
+
+    # Puts the real name of `manage.py` into the message. Set by program.py.
+    reword: ClassVar[Callable[[str], str]] = str
+
+    def __str__(self) -> str:
+        return RaftlogError.reword(super().__str__())
 
 
 # propose()
@@ -96,6 +105,8 @@ class CommandFailed(RaftlogError):
 
     `type_name` and `text` are the class name and message of the original exception."""
 
+    __str__ = Exception.__str__  # the text is stored with the command's result, so it must be the same on all hosts
+
     def __init__(self, type_name: str, text: str) -> None:
         self.type_name = type_name
         self.text = text
@@ -106,6 +117,8 @@ class NotMigrated(RaftlogError):
     """The command uses a table or column that the replicated database lacks. Its changes were rolled back.
 
     Run `manage.py migrate` and propose it again."""
+
+    __str__ = Exception.__str__  # as for CommandFailed
 
 
 class IdempotencyKeyReused(RaftlogError):

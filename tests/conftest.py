@@ -23,6 +23,7 @@ def pytest_configure(config):
     # Hundreds of processes are started: each would compile all modules again.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(STARTUP)]))
+    os.environ["RAFTLOG_PROGRAM"] = "manage.py"  # tests follow messages word for word, and run `python -m django`
     # pytest finds raftlog's plugin only if this checkout is installed, with its present entry points.
     if not config.pluginmanager.hasplugin("raftlog"):
         config.pluginmanager.register(pytest_plugin, "raftlog")

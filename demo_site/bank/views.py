@@ -11,6 +11,7 @@ from django.shortcuts import redirect, render
 from demo_site.bank.commands import NotEnoughMoney, open_account, transfer
 from demo_site.bank.models import Account, Transfer
 from raftlog import RaftlogError, max_staleness
+from raftlog.conf import load_settings
 
 
 @max_staleness(math.inf)  # the page shows this node's own copy, even while it is cut off
@@ -22,9 +23,10 @@ def front(request: HttpRequest) -> HttpResponse:
         except (RaftlogError, NotEnoughMoney, IntegrityError, ValueError) as error:
             messages.error(request, f"{type(error).__name__}: {error}")
         return redirect("front")
+    members = load_settings().members
     context = {
         "node_id": settings.NODE_ID,
-        "members": settings.RAFTLOG.get("MEMBERS", {}),
+        "members": members if len(members) > 1 else {},
         "accounts": Account.objects.all(),
         "transfers": Transfer.objects.select_related("source", "target").order_by("-number")[:20],
         "transfer_count": Transfer.objects.count(),

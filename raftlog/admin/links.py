@@ -28,6 +28,7 @@ from raftlog.cluster.ask import ask
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.log_fields import log_fields
+from raftlog.program import reword
 from raftlog.runtime import clock
 from raftlog.runtime.component import request
 
@@ -171,7 +172,7 @@ class LinkedPages:
 
 
 def refused() -> HttpResponse:
-    return HttpResponse(gettext(REFUSED), status=403, content_type="text/plain; charset=utf-8", headers=HEADERS)
+    return HttpResponse(reword(gettext(REFUSED)), status=403, content_type="text/plain; charset=utf-8", headers=HEADERS)
 
 
 @cache

@@ -20,6 +20,7 @@ from raftlog.cluster.read_log import WINDOW, NodeSource, Reader, columns_of
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.fingerprints.secrets import SECRET, hide, without_secret_literals, without_secrets
+from raftlog.program import reword
 from raftlog.runtime.ports import APPLIED, FAILED, Outcome
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.failures import decode_failure, refusal_of
@@ -184,6 +185,6 @@ def details_of(entry: dict[str, Any]) -> str:
     text = msgspec.json.format(msgspec.json.encode(plain(kept)), indent=2).decode()
     if len(text) <= DETAILS:
         return text
-    command = f"manage.py raft log --from {entry['index']} --limit 1 --json"
+    command = reword(f"manage.py raft log --from {entry['index']} --limit 1 --json")
     note = _("%(count)s characters in total. To see them all, run: %(command)s")
     return f"{text[:DETAILS]}…\n({note % {'count': format(len(text), ','), 'command': command}})"

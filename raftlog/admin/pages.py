@@ -13,6 +13,7 @@ from django.utils.translation import gettext as _
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.status import collect
 from raftlog.conf import Settings, load_settings
+from raftlog.program import reword
 
 TIMEOUT: Final = 1.0  # seconds for each node's answer
 
@@ -27,7 +28,8 @@ def refuse_unless(request: HttpRequest, permission: str) -> None:
 
 
 def node_not_responding(error: Exception) -> str:
-    return _("This host's node is not responding (%(error)s). Is `manage.py raft run` running?") % {"error": error}
+    message = _("This host's node is not responding (%(error)s). Is `manage.py raft run` running?")
+    return reword(message % {"error": error})
 
 
 def path_of(scope: dict[str, Any]) -> str:

@@ -20,6 +20,7 @@ from django.utils.module_loading import import_string
 from raftlog.client.node_log import log_replaced
 from raftlog.client.propose import NodeOffLimits, limits, proposing_to, set_proposer_factory
 from raftlog.client.transaction_log import InlineLog
+from raftlog.conf import absorb_environment
 
 # Alias of a test database -> the cleanup that ends its isolation.
 _isolated: dict[str, ExitStack] = {}
@@ -71,7 +72,7 @@ class InlineTestDatabases(BaseDatabaseCreation):
         set_proposer_factory(refuse_node)  # for what outlives the test database, such as a lock released at exit
         inline = import_string("raftlog.testing.inline.DefaultInline")(alias)
         stack.enter_context(proposing_to(inline, inline=inline))
-        real = getattr(settings, "RAFTLOG", {})
+        real = absorb_environment()
         settings.RAFTLOG = {key: value for key, value in real.items() if key != "MEMBERS"} | {
             "ADDRESS": "ws://127.0.0.1:1",  # nothing listens on this port
             "DATA_DIR": Path(tempfile.gettempdir(), f"raftlog-test-{secrets.token_hex(8)}"),

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 from django.conf import settings as django_settings
 
 from raftlog.conf import parse_address
+from raftlog.program import reword
 
 READABLE: Final = "W012"  # the system check for unencrypted traffic
 HOW_TO_ENCRYPT: Final = (
@@ -227,7 +228,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
 
 def raft_step(node_id: str, arguments: str) -> dict[str, str]:
     """Return a step in the format of describe_condition(), for use outside a condition."""
-    return {"on": node_id, "run": f"{_RAFT} {arguments}"}
+    return {"on": node_id, "run": reword(f"{_RAFT} {arguments}")}
 
 
 def describe_condition(name: str, node_id: str = "", **fields: Any) -> dict[str, Any]:
@@ -237,12 +238,12 @@ def describe_condition(name: str, node_id: str = "", **fields: Any) -> dict[str,
     steps = []
     for step in condition.steps:
         on, _, run = step.format_map(fields).partition("$ ")
-        steps.append({"on": on, "run": run})
+        steps.append({"on": on, "run": reword(run)})
     return {
         "name": name,
         "node_id": node_id,
-        "text": condition.text.format_map(fields),
-        "advice": condition.advice.format_map(fields),
+        "text": reword(condition.text.format_map(fields)),
+        "advice": reword(condition.advice.format_map(fields)),
         "steps": steps,
         "is_up": condition.is_up,
     }

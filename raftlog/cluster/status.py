@@ -14,6 +14,7 @@ from raftlog.cluster.survivors import SurvivorError, read_directory
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import configuration_as_data
 from raftlog.exceptions import RaftlogError
+from raftlog.program import reword
 from raftlog.runtime import clock
 from raftlog.runtime.write_lock_queue import name_of_lock
 from raftlog.storage.data_directory import read_last_end
@@ -328,7 +329,7 @@ def sentence(report: dict[str, Any]) -> str:
     if report["runs_in_clients"]:
         return "No node process runs, and none is needed: each process that writes acts as the node."
     if report["exit_code"] == UNREACHABLE:
-        return "No member answers: is `manage.py raft run` running anywhere?"
+        return reword("No member answers: is `manage.py raft run` running anywhere?")
     if report["leader_id"] is None:
         return "No leader."
     return f"{report['leader_id']} leads in term {report['term']}."

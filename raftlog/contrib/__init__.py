@@ -15,12 +15,13 @@ from django.db import connections, router
 
 import raftlog
 from raftlog.exceptions import NotMigrated
+from raftlog.program import reword
 
 
 def require_app(package: str) -> None:
     """Raise ImproperlyConfigured unless the app `package` is in INSTALLED_APPS."""
     if not apps.is_installed(package):
-        raise ImproperlyConfigured(f"add {package!r} to INSTALLED_APPS, and run `manage.py migrate`")
+        raise ImproperlyConfigured(f"add {package!r} to INSTALLED_APPS, and run the `migrate` command")
 
 
 def require_tables(label: str) -> None:
@@ -43,4 +44,4 @@ def _find_tables(label: str, alias: str, database: str) -> None:
         if wanted <= set(connections[alias].introspection.table_names()):
             return
     if missing := sorted(wanted - set(connections[alias].introspection.table_names())):
-        raise NotMigrated(f"this host's database has no table {missing[0]}: run `manage.py migrate {label}`")
+        raise NotMigrated(reword(f"this host's database has no table {missing[0]}: run `manage.py migrate {label}`"))

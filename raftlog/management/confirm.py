@@ -10,6 +10,7 @@ from raftlog.backup.losses import Loss
 from raftlog.conf import Settings
 from raftlog.management.output import Output
 from raftlog.node.run import is_listening
+from raftlog.program import reword
 
 
 def add_noinput_argument(parser: CommandParser) -> None:
@@ -64,6 +65,6 @@ def confirm_loss(output: Output, question: str, loss: Loss, options: dict[str, A
 
 def _answer(question: str, no_input_message: str) -> str:
     try:
-        return input(question).strip().lower()
+        return input(reword(question)).strip().lower()
     except EOFError:
         raise CommandError(no_input_message) from None

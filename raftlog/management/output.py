@@ -28,6 +28,7 @@ from rich.table import Table
 from rich.text import Text
 
 from raftlog.cluster.conditions import STOP
+from raftlog.program import reword
 from raftlog.runtime import clock
 
 UNLIMITED_WIDTH: Final = 1_000  # columns; enough to measure any table at its natural width
@@ -49,6 +50,7 @@ class Output:
         self.stream: TextIO = getattr(stream, "_out", stream)  # Django's OutputWrapper adds newlines of its own
         self.errors = errors
         self.as_json = as_json
+        self.is_verbatim = False  # whether to leave `manage.py` as it is
         self.console = Console(file=self.stream, highlight=False)
 
     @property
@@ -58,7 +60,7 @@ class Output:
     def line(self, text: str = "", style: str | None = None) -> None:
         """Print a line without wrapping it, however narrow the terminal is."""
         if not self.as_json:
-            self.console.print(text, style=style, markup=False, soft_wrap=True)
+            self.console.print(self._reworded(text), style=style, markup=False, soft_wrap=True)
             self.stream.flush()
 
     def show(self, renderable: RenderableType) -> None:
@@ -73,7 +75,7 @@ class Output:
 
     def note(self, text: str) -> None:
         """Write to standard error, for subcommands that leave standard output to a child process."""
-        self.errors.write(text)
+        self.errors.write(self._reworded(text))
 
     @contextlib.contextmanager
     def progress(self, what: str, *, counts: Counts = BYTES) -> Iterator[Callable[..., None]]:
@@ -103,8 +105,12 @@ class Output:
     def result(self, value: Any) -> None:
         """Print the complete result as JSON."""
         if self.as_json:
-            self.stream.write(json.dumps(value, default=str) + "\n")
+            text = self._reworded(json.dumps(value, default=str), lambda name: json.dumps(name)[1:-1])
+            self.stream.write(text + "\n")
             self.stream.flush()
+
+    def _reworded(self, text: str, escape: Callable[[str], str] = str) -> str:
+        return text if self.is_verbatim else reword(text, escape)
 
 
 def table(columns: Sequence[str], rows: Sequence[Sequence[Any]], title: str = "") -> Table:

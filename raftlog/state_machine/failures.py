@@ -23,6 +23,7 @@ from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog import exceptions
 from raftlog.exceptions import ApplyStopped, CommandFailed, NotLeader, NotMigrated, NotProposed, SessionExpired
+from raftlog.program import reword
 from raftlog.runtime.ports import REFUSED, Outcome
 
 MAX_TEXT: Final = 2_000  # characters of an exception's text that are kept
@@ -195,7 +196,7 @@ def decode_failure(result: bytes) -> Exception:
     kind = _declared.get(name) or known.get(name)
     if kind is None:
         return CommandFailed(name.removeprefix("builtins."), text)
-    return _make(kind, text)
+    return _make(kind, reword(text) if kind is NotMigrated else text)
 
 
 def _make(kind: type[Exception], text: str) -> Exception:

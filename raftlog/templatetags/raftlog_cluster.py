@@ -7,9 +7,11 @@ from typing import Any
 from django import template
 from django.template.defaultfilters import filesizeformat
 
+from raftlog import program
 from raftlog.cluster import status as view
 
 register = template.Library()
+register.simple_tag(program.name, name="program")
 register.filter(view.role_word)
 register.filter(view.snapshot_of)
 

@@ -97,7 +97,7 @@ class NodeProcess:
         self.environment = dict(environment) | {
             "RAFTLOG_NODE_ID": self.node_id,
             "RAFTLOG_DATA_DIR": str(self.settings.data_dir),
-            "RAFTLOG_DATABASE": str(self.database),
+            "RAFTLOG_SQLITE_FILE": str(self.database),
             "RAFTLOG_OPTIONS": json.dumps(self.options, default=str),
             "PYTHONUNBUFFERED": "1",
         }
@@ -251,7 +251,7 @@ class ProcessCluster:
         Args:
             count: The number of nodes. They are named a, b, c, …, or n1, n2, … if there are more than 26.
             directory: The parent of the nodes' directories.
-            settings_module: Django settings that read RAFTLOG_OPTIONS and RAFTLOG_DATABASE, as node_settings.py does.
+            settings_module: Django settings that read RAFTLOG_OPTIONS and RAFTLOG_SQLITE_FILE, like node_settings.py.
             command: The command line that takes the place of `manage.py`.
             options: Additional RAFTLOG keys for all nodes.
             environment: Additional environment variables for all nodes.
@@ -265,7 +265,9 @@ class ProcessCluster:
         members = {name: f"ws://127.0.0.1:{port}" for name, port in zip(names, free_ports(count), strict=True)}
         shared = {"CLUSTER": "processes", "MEMBERS": members, "SECRET_KEYS": [secrets.token_urlsafe(32)]}
         shared |= options or {}
-        variables = dict(os.environ) | {"DJANGO_SETTINGS_MODULE": settings_module} | dict(environment or {})
+        own = {f"RAFTLOG_{key}" for key in conf.KNOWN_KEYS}  # these describe this host's real node
+        variables = {name: value for name, value in os.environ.items() if name not in own}
+        variables |= {"DJANGO_SETTINGS_MODULE": settings_module} | dict(environment or {})
         variables["PYTHONPATH"] = os.pathsep.join(filter(None, [str(Path.cwd()), os.environ.get("PYTHONPATH")]))
         self.directory = directory
         self.nodes: dict[str, NodeProcess] = {}  # by ID, whether running or not; new_node() adds to it

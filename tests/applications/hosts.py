@@ -27,7 +27,7 @@ HOST = pathlib.Path(os.environ["HOST_DIRECTORY"])
 SECRET_KEY = "the same on every host, and it protects nothing"
 ALLOWED_HOSTS = ["127.0.0.1"]
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]  # every round logs in
-DATABASES["default"]["NAME"] = os.environ["RAFTLOG_DATABASE"]
+DATABASES["default"]["NAME"] = os.environ["RAFTLOG_SQLITE_FILE"]
 if "RAFTLOG_OPTIONS" in os.environ:
     INSTALLED_APPS = [*INSTALLED_APPS, "raftlog"]
     DATABASES["default"]["ENGINE"] = "raftlog.backends.sqlite3"
@@ -89,7 +89,7 @@ class Hosts:
             host.environment |= {"HOST_DIRECTORY": str(host.directory), "PYTHONPATH": f"{self.project}:{ROOT}"}
             if not replicated:
                 host.database = self.cluster["a"].database
-                host.environment["RAFTLOG_DATABASE"] = str(host.database)
+                host.environment["RAFTLOG_SQLITE_FILE"] = str(host.database)
                 del host.environment["RAFTLOG_OPTIONS"]
 
     def start(self) -> None:

@@ -31,7 +31,7 @@ LAYERS: list[set[str]] = [
     {"runtime"},
     {"storage"},
     {"consensus"},
-    {"conf", "signals", "exceptions", "log_fields"},
+    {"conf", "environment", "program", "signals", "exceptions", "log_fields"},
 ]
 ABOVE = {name: depth for depth, names in enumerate(LAYERS) for name in names}
 SIBLINGS_APART = {("snapshots", "fingerprints"), ("fingerprints", "snapshots")}
@@ -127,7 +127,7 @@ def test_the_lower_layers_load_without_django(part):
 
 
 # The modules of raftlog that contrib may import, beside its own. Every project may import them.
-PUBLIC = {"exceptions", "log_fields", "signals", "models", "middleware", "runtime.clock"}
+PUBLIC = {"exceptions", "log_fields", "program", "signals", "models", "middleware", "runtime.clock"}
 
 
 def test_contrib_apps_use_the_public_api_only():

@@ -18,7 +18,7 @@ def test_the_stock_application_has_djangos_backend_and_a_file_of_its_own(tmp_pat
     node = NodeProcess(OPTIONS | {"DATA_DIR": str(tmp_path / "raft")}, tmp_path, ["/bin/true"], {})
     found = stock_application(node, tmp_path / "stock.sqlite3").environment
     assert json.loads(found["RAFTLOG_BENCH_DATABASE"])["ENGINE"] == "django.db.backends.sqlite3"
-    assert found["RAFTLOG_DATABASE"] == str(tmp_path / "stock.sqlite3") != node.environment["RAFTLOG_DATABASE"]
+    assert found["RAFTLOG_SQLITE_FILE"] == str(tmp_path / "stock.sqlite3") != node.environment["RAFTLOG_SQLITE_FILE"]
 
 
 def window(latencies, commits=(), cpu=0.5, node_cpu=None):

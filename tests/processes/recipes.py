@@ -76,4 +76,5 @@ def change_settings(node: NodeProcess, **options: Any) -> None:
     node.settings = conf.load_settings(node.options)
     node.address = node.settings.address
     node.environment["RAFTLOG_OPTIONS"] = json.dumps(node.options, default=str)
+    node.environment |= {"RAFTLOG_NODE_ID": node.settings.node_id, "RAFTLOG_DATA_DIR": str(node.settings.data_dir)}
     node.close()

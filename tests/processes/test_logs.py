@@ -77,7 +77,7 @@ def test_what_keeps_a_node_from_starting_is_a_record_too(node):
     assert node.stop() == 0
     before = len(records(node))
     options = node.options | {"NODE_ID": "z", "MEMBERS": {"z": node.address}}
-    node.environment["RAFTLOG_OPTIONS"] = json.dumps(options, default=str)
+    node.environment |= {"RAFTLOG_OPTIONS": json.dumps(options, default=str), "RAFTLOG_NODE_ID": "z"}
     node.start()
     assert node.wait(30) == 1
     (refused,) = [record for record in records(node)[before:] if record["level"] == "CRITICAL"]

@@ -130,7 +130,7 @@ class Clients:
         node, work = self._nodes[number], self.works[number]
         self._answered[number] = len(answered(Path(work.journal)))
         raw = self._proxies[node.node_id][0]
-        environment = node.environment | {"RAFTLOG_OPTIONS": msgspec.json.encode(raw).decode()}
+        environment = node.environment | {"RAFTLOG_OPTIONS": msgspec.json.encode(raw).decode(), "RAFTLOG_DATA_DIR": ""}
         with (self._directory / f"client-{number}.log").open("ab") as output:
             self._running[number] = process = subprocess.Popen(
                 [sys.executable, "-m", "tests.trials._once_client"],

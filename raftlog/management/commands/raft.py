@@ -5,7 +5,7 @@ its options. `run(options, output)` does the work on the main thread and returns
 subcommand that depends on a contrib app names it in REQUIRED_APP.
 
 Subcommands read this host's database as it is, because they must work during an outage. One that runs the project's
-code sets FRESH_READS.
+code sets FRESH_READS. One that prints the project's data sets PRINTS_DATA, so that `manage.py` in it is not reworded.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from raftlog.contrib import require_app
 from raftlog.exceptions import DirectoryInUse, RaftlogError
 from raftlog.management import raft
 from raftlog.management.output import Output, table
+from raftlog.program import reword
 from raftlog.runtime.staleness import local_reads
 
 # Appended to the help of subcommands that do not document their own exit codes.
@@ -74,6 +75,7 @@ class Command(BaseCommand):
             output.line("\nUse `manage.py raft SUBCOMMAND --help` for details. Start with `manage.py raft check`.")
             return
         subcommand = self.subcommands[options["subcommand"]]
+        output.is_verbatim = getattr(subcommand, "PRINTS_DATA", False)
         try:
             if hasattr(subcommand, "REQUIRED_APP"):
                 require_app(subcommand.REQUIRED_APP)
@@ -81,8 +83,11 @@ class Command(BaseCommand):
                 code = subcommand.run(options, output)
         except DirectoryInUse as error:
             raise CommandError(f"{error}. Stop it first, or set another DATA_DIR") from error
+        except CommandError as error:
+            error.args = (reword(str(error)),)
+            raise
         except (RaftlogError, ImproperlyConfigured, DatabaseError, OSError) as error:
-            raise CommandError(str(error) or type(error).__name__) from error
+            raise CommandError(reword(str(error)) or type(error).__name__) from error
         if code:
             sys.exit(code)
 
@@ -96,5 +101,5 @@ def find_subcommands(wanted: str = "") -> dict[str, Any]:
 
 def help_of(subcommand: Any) -> tuple[str, str]:
     """Split the subcommand's docstring into summary and details. There are no docstrings under `python -OO`."""
-    summary, _, details = (subcommand.__doc__ or "").partition("\n\n")
+    summary, _, details = reword(subcommand.__doc__ or "").partition("\n\n")
     return " ".join(summary.split()), details if "exit codes:" in details else details + EXIT_CODES

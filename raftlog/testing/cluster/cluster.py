@@ -21,12 +21,11 @@ from itertools import combinations, product
 from pathlib import Path
 from typing import Any
 
-from django.conf import settings as django_settings
 from django.test.utils import override_settings
 
 from raftlog.client.node_log import NodeLog, log_replaced
 from raftlog.client.propose import limits, proposing_to
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, absorb_environment, load_settings
 from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime import clock
 from raftlog.testing.cluster.contents import MAX_SHOWN, differences, read_contents
@@ -75,7 +74,7 @@ class Cluster:
     def __enter__(self) -> Cluster:
         with ExitStack() as entering:
             directory = entering.enter_context(temporary_directory())
-            own = {**getattr(django_settings, "RAFTLOG", {}), "DATABASE": self.alias, "PROPOSAL_TIMEOUT": self._timeout}
+            own = {**absorb_environment(), "DATABASE": self.alias, "PROPOSAL_TIMEOUT": self._timeout}
             entering.enter_context(override_settings(RAFTLOG=own))
             self._databases.open(directory)
             entering.callback(self._databases.close)

@@ -23,7 +23,7 @@ def host_runs_twice(operator):
     shutil.copytree(node.directory, folder, ignore=shutil.ignore_patterns("*.sock"))
     options = node.options | {"DATA_DIR": str(folder / "raft"), "BIND": f"127.0.0.1:{free_ports(1)[0]}"}
     copy = operator.cluster.nodes["the copy of c"] = NodeProcess(options, folder, node.command, node.environment)
-    copy.environment["RAFTLOG_DATABASE"] = str(folder / "db.sqlite3")
+    copy.environment["RAFTLOG_SQLITE_FILE"] = str(folder / "db.sqlite3")
     copy.start()
     yield "a"
     operator.cluster.wait_for(lambda _: (node.status() or {}).get("leader_id"), TIMEOUT, "the member goes on")

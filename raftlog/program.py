@@ -1,0 +1,88 @@
+"""The program that runs this project's management commands: `manage.py`, `django-admin`, `bugsink-manage` and so on.
+
+Messages are written with `manage.py`. reword() inserts the real name where text leaves raftlog: in the output and
+errors of subcommands, system checks, exceptions, log records and the admin.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+import os
+import re
+import shutil
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+from django.apps import apps
+from django.conf import settings as django_settings
+from django.core.management import get_commands
+
+from raftlog.exceptions import RaftlogError
+
+DEFAULT: Final = "manage.py"
+# Not the end of a path, nor the label of a process such as "manage.py migrate (process 4711)".
+_MENTION: Final = re.compile(r"(?<![\w./-])(python )?manage\.py(?= \w++(?! \(process ))")
+
+
+def argv() -> list[str]:
+    """Return the arguments that run a management command when its name is appended. Paths are absolute.
+
+    For example ["/srv/venv/bin/python", "/srv/shop/manage.py"] or ["/srv/venv/bin/bugsink-manage"]. The settings module
+    is not included, so pass DJANGO_SETTINGS_MODULE too.
+    """
+    return list(_find()[1])
+
+
+def name() -> str:
+    """Return the program's name for messages. The environment variable RAFTLOG_PROGRAM overrides it."""
+    return os.environ.get("RAFTLOG_PROGRAM") or _find()[0]
+
+
+def reword(text: str, escape: Callable[[str], str] = str) -> str:
+    """Replace `manage.py` in the commands that `text` mentions with the program's name, passed through `escape`."""
+    if DEFAULT not in text or (real := name()) == DEFAULT:
+        return text
+    needs_python = real.endswith(".py") and " " not in real
+    return _MENTION.sub(lambda found: escape(f"{found[1] or ''}{real}" if needs_python else real), text)
+
+
+def reword_exceptions_and_logs() -> None:
+    """Apply reword() to raftlog's exceptions and log records, which come from layers that cannot import this module."""
+    if name() == DEFAULT or RaftlogError.reword is reword:
+        return
+    RaftlogError.reword = reword
+    make_record = logging.getLogRecordFactory()
+
+    def make_reworded(*args: Any, **kwargs: Any) -> logging.LogRecord:
+        record = make_record(*args, **kwargs)
+        if str(record.name).startswith("raftlog.") and DEFAULT in (text := record.getMessage()):
+            record.msg, record.args = reword(text), ()
+        return record
+
+    logging.setLogRecordFactory(make_reworded)
+
+
+def _find() -> tuple[str, tuple[str, ...]]:
+    return _in_use() if apps.apps_ready else (DEFAULT, (sys.executable, "-m", "django"))
+
+
+@functools.cache
+def _in_use() -> tuple[str, tuple[str, ...]]:
+    """Return the name and the arguments of the program that is running or, in a web server, of one that would work."""
+    if "".join(sys.argv[1:2]) in {*get_commands(), "help"}:
+        spec = getattr(sys.modules["__main__"], "__spec__", None)
+        if spec is not None and spec.name != "__main__":
+            module = spec.name.removesuffix(".__main__")
+            return f"python -m {module}", (sys.executable, "-m", module)
+        script = Path(sys.argv[0] if os.path.isfile(sys.argv[0]) else shutil.which(sys.argv[0]) or "").absolute()
+        if script.is_file():
+            is_executable = script.suffix != ".py" and os.access(script, os.X_OK)
+            return script.name, (str(script),) if is_executable else (sys.executable, str(script))
+    base = Path(getattr(django_settings, "BASE_DIR", None) or ".").absolute()
+    for script in (base / DEFAULT, base.parent / DEFAULT, Path(DEFAULT).absolute()):
+        if os.path.isfile(script):
+            return DEFAULT, (sys.executable, str(script))
+    return "django-admin", (sys.executable, "-m", "django")
