@@ -17,7 +17,7 @@ import re
 import stat
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import Field, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
@@ -78,6 +78,8 @@ class Settings:
     data_dir: Path
     # Keys that authenticate members. The first one signs and all of them verify, which allows key rotation.
     secret_keys: list[bytes] = field(repr=False)
+    # Former secrets, in both forms: as given and as derived from a SECRET_KEY. They only verify backups.
+    retired_secret_keys: list[bytes] = field(default_factory=list, repr=False)
     # State outside the database to include in snapshots: name -> dotted path of its hook.
     snapshot_hooks: dict[str, str] = field(default_factory=dict)
 
@@ -137,6 +139,11 @@ class Settings:
     @property
     def uses_tls(self) -> bool:
         return self.address.startswith("wss://")
+
+    @property
+    def backup_secrets(self) -> list[bytes]:
+        """The secrets that a backup may be signed with."""
+        return [*self.secret_keys, *self.retired_secret_keys]
 
     @property
     def certificates_directory(self) -> Path:
@@ -235,6 +242,7 @@ class _Reader:
         members = self._members()
         address = self._address(node_id, members)
         bind = self._bind(address)
+        retired = self._encoded("RETIRED_SECRET_KEYS", self._typed("RETIRED_SECRET_KEYS", (list, tuple), (), "a list"))
         values |= {
             "node_id": node_id,
             "address": address,
@@ -242,6 +250,7 @@ class _Reader:
             "members": members or {node_id: address},
             "data_dir": self._data_dir(),
             "secret_keys": self._secret_keys(str(values["cluster"])),
+            "retired_secret_keys": [*retired, *_derived(retired, str(values["cluster"]))],
             "snapshot_hooks": self._snapshot_hooks(),
         }
         if "HEARTBEAT_INTERVAL" not in self.raw:
@@ -353,19 +362,21 @@ class _Reader:
             self.problem(
                 "E008", "SECRET_KEYS", "RAFTLOG['SECRET_KEYS'] must not be empty.", "Leave it out, or add one."
             )
-        encoded = []
-        for number, key in enumerate(keys):
-            if not isinstance(key, (str, bytes)):
-                message = f"RAFTLOG['SECRET_KEYS'][{number}] must be str or bytes, not {type(key).__name__}."
-                self.problem("E008", "SECRET_KEYS", message, "Use a string or bytes for each key.")
-                continue
-            encoded.append(key.encode() if isinstance(key, str) else key)
-            if len(encoded[-1]) < MIN_SECRET_BYTES:
-                size = len(encoded[-1])
+        encoded = self._encoded("SECRET_KEYS", keys)
+        for number, size in enumerate(map(len, encoded)):
+            if size < MIN_SECRET_BYTES:
                 message = f"RAFTLOG['SECRET_KEYS'][{number}] has {size} bytes; the minimum is {MIN_SECRET_BYTES}."
                 hint = "Generate a key with python -c 'import secrets; print(secrets.token_urlsafe(32))'."
                 self.problem("E008", "SECRET_KEYS", message, hint)
         return encoded
+
+    def _encoded(self, name: str, keys: Sequence[Any]) -> list[bytes]:
+        for number, key in enumerate(keys):
+            if not isinstance(key, (str, bytes)):
+                message = f"RAFTLOG[{name!r}][{number}] must be str or bytes, not {type(key).__name__}."
+                self.problem("E008", name, message, "Use a string or bytes for each key.")
+                return []
+        return [key.encode() if isinstance(key, str) else key for key in keys]
 
     def _snapshot_hooks(self) -> dict[str, str]:
         hooks = self._typed("SNAPSHOT_HOOKS", Mapping, {}, "a dictionary {name: dotted path}")
@@ -378,7 +389,10 @@ class _Reader:
 
 def derived_secret_keys(cluster: str) -> list[bytes]:
     """Derive keys for this purpose and cluster from SECRET_KEY and its fallbacks, without revealing them."""
-    sources = [django_settings.SECRET_KEY, *django_settings.SECRET_KEY_FALLBACKS]
+    return _derived([django_settings.SECRET_KEY, *django_settings.SECRET_KEY_FALLBACKS], cluster)
+
+
+def _derived(sources: Sequence[str | bytes], cluster: str) -> list[bytes]:
     purpose = b"raftlog.secret_keys\0" + cluster.encode()
     return [hmac.digest(key.encode() if isinstance(key, str) else key, purpose, "sha256") for key in sources]
 

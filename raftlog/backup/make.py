@@ -122,7 +122,7 @@ def back_up_to_storage(
 def verify_file(settings: Settings, path: Path, on_progress: Progress) -> SnapshotHeader:
     """Check the signature and checksums, then restore into a scratch database. Raises BackupError, OSError."""
     try:
-        check_signature(path, signing_keys(settings.secret_keys))
+        check_signature(path, signing_keys(settings.backup_secrets))
         header = verify_snapshot(path, on_progress)
         dry_run_snapshot(settings.database, path, on_progress, is_live=True)
     except RaftlogError as error:
@@ -146,6 +146,6 @@ def verify_storage(
     snapshot, store = max(found, key=lambda each: each[0].made_at)
     store.fetch(snapshot.name, directory / "snapshot")
     header = verify_file(settings, directory / "snapshot", on_progress)
-    keys = signing_keys(settings.secret_keys)
+    keys = signing_keys(settings.backup_secrets)
     pieces = choose_pieces(store, snapshot.index, Goal(), keys)
     return header, sum(map(len, archived_entries(store, pieces, header, Goal(), keys)))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import ssl
 import threading
 from collections.abc import Callable
@@ -9,8 +10,8 @@ from contextlib import closing
 from functools import partial
 from typing import Any, Final
 
-from raftlog.conf import Settings
-from raftlog.transport.certificates import Certificates
+from raftlog.conf import Settings, parse_address
+from raftlog.transport.certificates import Certificates, make_certificates, member_context
 from raftlog.transport.client import NodeClient
 
 PEER_TIMEOUT: Final = 1.0  # seconds for a peer's answer
@@ -24,13 +25,17 @@ def made_certificates(settings: Settings) -> Certificates | None:
     return files if files.exist() and not named else None
 
 
+def make_own_certificates(settings: Settings) -> list[str]:
+    """Write or replace this host's certificate, and return the names that it is for. Raises OSError."""
+    names = list(dict.fromkeys([parse_address(settings.address)[1], socket.gethostname(), "localhost", "127.0.0.1"]))
+    make_certificates(Certificates(settings.certificates_directory), settings.cluster, settings.secret_keys, names)
+    return names
+
+
 def client_tls(settings: Settings) -> ssl.SSLContext:
     """Return the context for outgoing wss connections, which verifies the peer's certificate. Raises OSError."""
-    if made := made_certificates(settings):
-        context = ssl.create_default_context(cafile=str(made.authority))
-        # This authority only signs for members of this cluster, and the handshake proves which member it is.
-        context.check_hostname = False
-        return context
+    if made_certificates(settings):
+        return member_context(settings.secret_keys)
     context = ssl.create_default_context(cafile=settings.tls_ca)
     if settings.tls_certificate is not None:
         context.load_cert_chain(settings.tls_certificate, settings.tls_key)

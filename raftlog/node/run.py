@@ -14,7 +14,7 @@ from django.db import connections
 
 from raftlog import signals
 from raftlog.client.this_process import set_current_node
-from raftlog.cluster.ask import made_certificates
+from raftlog.cluster.ask import made_certificates, make_own_certificates
 from raftlog.conf import Settings
 from raftlog.exceptions import DirectoryInUse, TransportError
 from raftlog.log_fields import log_fields
@@ -27,7 +27,7 @@ from raftlog.runtime import clock
 from raftlog.runtime.component import Request, requests_of
 from raftlog.storage.access import share_socket
 from raftlog.storage.data_directory import LastEnd, forget_last_end, write_last_end
-from raftlog.transport.certificates import HOW_TO_MAKE, TlsFiles, read_expiry
+from raftlog.transport.certificates import HOW_TO_MAKE, TlsFiles, is_current, read_expiry
 from raftlog.transport.consumers import raft_application
 from raftlog.transport.leader_requests import LeaderRequests
 from raftlog.transport.local import LocalServer
@@ -145,6 +145,13 @@ def _load_tls(node: Node) -> TlsFiles | None:
     if not node.settings.uses_tls:
         return None
     files, made = server_tls(node.settings), made_certificates(node.settings)
+    if made and not is_current(made, node.settings.secret_keys):
+        try:
+            make_own_certificates(node.settings)
+        except OSError as error:
+            raise TransportError(
+                f"the secrets have changed, and the certificate cannot be replaced ({error}): {HOW_TO_MAKE}"
+            ) from error
     node.certificate_expiry = read_expiry(files.certificate, str(made.authority) if made else files.ca)
     return files
 

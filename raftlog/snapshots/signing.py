@@ -23,7 +23,7 @@ class WrongSignature(RaftlogError):
     def __init__(self, name: object) -> None:
         super().__init__(
             f"{name} is not signed with a secret of this cluster. Either someone else created or modified it, or the "
-            "secret has changed. In that case, add the old secret to SECRET_KEYS (or to SECRET_KEY_FALLBACKS) and try "
+            "secret has changed. In that case, add the old secret to RAFTLOG['RETIRED_SECRET_KEYS'] and try "
             "again. `raft restore --unsigned` skips this check; use it only if no one else could have written the file"
         )
 

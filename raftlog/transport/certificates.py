@@ -1,8 +1,12 @@
 """Certificates for wss:// between members, without a certificate authority to operate.
 
-The authority's key is derived from the cluster's secret, so every host computes the same authority and signs its own
-certificate, and no key is copied between hosts. This grants nothing new: any process with the secret is already a
-member. While the secret is being rotated, hosts trust the authorities of both secrets.
+Each host makes its own key and certificate, so nothing is copied between hosts. The certificate has an *endorsement*
+for each of the host's secrets: an HMAC of its public key. A member accepts a certificate that one of its own secrets
+endorses. TLS therefore succeeds exactly when the handshake would, whenever two hosts share a secret, at every stage of
+a rotation. A chain of signatures cannot do that: it has one issuer, and certifying one authority with another would let
+whoever has the old secret impersonate members forever.
+
+For other clients, such as curl, the certificate is also signed by an authority derived from the first secret.
 
 The certificates never expire, because a cluster must not stop on a certain date or when a clock is wrong. To replace
 them, change the secret.
@@ -14,17 +18,22 @@ import datetime
 import hmac
 import ipaddress
 import os
+import ssl
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from raftlog.exceptions import HandshakeRefused
 from raftlog.storage.access import own_as_directory
+from raftlog.transport.close_codes import WRONG_SECRET
 
 if TYPE_CHECKING:
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
+    from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 
 HOW_TO_MAKE: Final = "run `manage.py raft certificates` on this host, or set TLS_CERTIFICATE and TLS_KEY"
+_ENDORSEMENT: Final = "urn:raftlog:"  # followed by the HMAC, as one of the certificate's alternative names
 _SINCE: Final = datetime.datetime(2000, 1, 1, tzinfo=datetime.UTC)
 # RFC 5280 §4.1.2.5: "To indicate that a certificate has no well-defined expiration date".
 _FOREVER: Final = datetime.datetime(9999, 12, 31, 23, 59, 59, tzinfo=datetime.UTC)
@@ -68,13 +77,14 @@ def make_certificates(files: Certificates, cluster: str, secret_keys: Sequence[b
 
     authorities = [_authority_key(secret, cluster) for secret in secret_keys]
     key = ec.generate_private_key(ec.SECP256R1())
+    endorsements = map(x509.UniformResourceIdentifier, _endorsements(key.public_key(), secret_keys))
     certificate = _sign(
         authorities[0],
         cluster,
         names[0],
         key,
         [
-            (x509.SubjectAlternativeName([_general_name(name) for name in names]), False),
+            (x509.SubjectAlternativeName([*map(_general_name, names), *endorsements]), False),
             (x509.AuthorityKeyIdentifier.from_issuer_public_key(authorities[0].public_key()), False),
         ],
     )
@@ -86,6 +96,61 @@ def make_certificates(files: Certificates, cluster: str, secret_keys: Sequence[b
     )
     _write(files.certificate, certificate.public_bytes(pem))
     _write(files.authority, b"".join(_sign(each, cluster, "", each).public_bytes(pem) for each in authorities))
+
+
+def is_current(files: Certificates, secret_keys: Sequence[bytes]) -> bool:
+    """Return whether the certificate was made with exactly these secrets. Raises OSError."""
+    try:
+        found, expected = _compare(ssl.PEM_cert_to_DER_cert(files.certificate.read_text()), secret_keys)
+    except ValueError:
+        return False
+    return found == expected
+
+
+def member_context(secret_keys: Sequence[bytes]) -> ssl.SSLContext:
+    """Return a client context, for wrap_bio() only, that accepts the certificates that one of these secrets endorses.
+
+    Its handshake raises HandshakeRefused for a certificate of other secrets, and SSLError for any other certificate.
+    """
+
+    class Session(ssl.SSLObject):
+        def do_handshake(self) -> None:
+            super().do_handshake()  # proves that the server has the certificate's key
+            try:
+                found, expected = _compare(self.getpeercert(binary_form=True) or b"", secret_keys)
+            except ValueError:
+                found = expected = []
+            if not found:
+                raise ssl.SSLError(1, "certificate verify failed: it was not created by `raft certificates`")
+            if not any(hmac.compare_digest(one.encode(), other.encode()) for one in found for other in expected):
+                raise HandshakeRefused(WRONG_SECRET, "wrong secret: its certificate matches none of SECRET_KEYS here")
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False  # raftlog's own handshake proves which member it is
+    context.verify_mode = ssl.CERT_NONE  # Session verifies instead
+    context.sslobject_class = Session
+    return context
+
+
+def _compare(der: bytes, secret_keys: Sequence[bytes]) -> tuple[list[str], list[str]]:
+    """Return the endorsements in a certificate, and those that the secrets would give it. Raises ValueError."""
+    from cryptography import x509
+
+    try:
+        certificate = x509.load_der_x509_certificate(der)
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        expected = _endorsements(certificate.public_key(), secret_keys)
+    except Exception as error:  # the bytes are not trusted, and the library's errors have no common base class
+        raise ValueError(str(error)) from error
+    uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+    return [uri for uri in uris if uri.startswith(_ENDORSEMENT)], expected
+
+
+def _endorsements(key: CertificatePublicKeyTypes, secret_keys: Sequence[bytes]) -> list[str]:
+    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+    message = b"raftlog.endorsement\0" + key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    return [_ENDORSEMENT + hmac.digest(secret, message, "sha256").hex() for secret in secret_keys]
 
 
 def read_expiry(certificate: str, authorities: str) -> dict[str, float]:

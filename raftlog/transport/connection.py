@@ -43,7 +43,10 @@ class Connection(MessageSocket[T]):
             tls = None
             if self._target.scheme == "wss":
                 tls = TlsWire(self._client_tls(), self._target.host)
-                tls.handshake(self._socket, deadline)
+                try:
+                    tls.handshake(self._socket, deadline)
+                except TimeoutError as error:  # the kernel has accepted the connection, but the process is silent
+                    raise TransportError(timeout_message) from error
             block_by_slices(self._socket)
             if self._target.scheme != "unix":
                 self._upgrade(tls, deadline, timeout_message)
@@ -51,7 +54,7 @@ class Connection(MessageSocket[T]):
             self._send_frames(self._handshake.hello())
             return self.authenticate(self._handshake, deadline, timeout_message)
         except BaseException as error:
-            if isinstance(error, HandshakeRefused | FrameRefused):
+            if self._is_connected and isinstance(error, HandshakeRefused | FrameRefused):
                 self.close(error.code, str(error))
             self.release()
             raise

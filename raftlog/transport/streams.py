@@ -68,7 +68,7 @@ class TlsWire:
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=server_hostname)
 
     def handshake(self, sock: socket.socket, deadline: float) -> None:
-        """Perform the TLS handshake. Raises OSError, including ssl.SSLError."""
+        """Perform the TLS handshake. Raises TransportError, or OSError including ssl.SSLError and TimeoutError."""
         while True:
             done = False
             with suppress(ssl.SSLWantReadError):
@@ -107,7 +107,7 @@ class TlsWire:
 def _left(deadline: float) -> float:
     left = deadline - clock.monotonic()
     if left <= 0:
-        raise TransportError("no connection within the time limit. Check the address and the firewall")
+        raise TimeoutError("timed out")
     return left
 
 

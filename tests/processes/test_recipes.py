@@ -49,9 +49,9 @@ def test_members_addresses_priorities_restarts_and_secrets(cluster):
     assert not writer.refused
     assert not writer.unknown
     writer.step = "rotate"
-    for keys in ([NEW_KEY, old], [NEW_KEY]):
+    for keys, retired in (([NEW_KEY, old], []), ([NEW_KEY], [old])):
         for node in cluster:
-            change_settings(node, SECRET_KEYS=keys)
+            change_settings(node, SECRET_KEYS=keys, RETIRED_SECRET_KEYS=retired)
         follow("rotate", cluster, hosts={"c": "e"})
     seen = len(writer.acknowledged)
     cluster.wait_for(lambda found: len(writer.acknowledged) > seen + 20, TIMEOUT, "writes go on")

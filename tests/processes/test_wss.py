@@ -11,7 +11,7 @@ pytestmark = pytest.mark.processes
 
 
 def test_a_running_cluster_is_encrypted_host_by_host_while_a_writer_writes(tmp_path):
-    """`raft certificates` on each host, then wss:// in MEMBERS of one after the other."""
+    """`raft certificates` on each host, then wss:// in MEMBERS of one after the other. Then a new secret."""
     with ProcessCluster(3, tmp_path, settings_module="benchmarks.site.settings") as cluster:
         cluster.start()
         cluster.wait_for_leader(40)
@@ -39,17 +39,29 @@ def test_a_running_cluster_is_encrypted_host_by_host_while_a_writer_writes(tmp_p
         metrics = cluster["b"].manage("raft", "metrics")
         for name in ("host", "authority"):
             assert f'raftlog_certificate_expiry_timestamp_seconds{{certificate="{name}"}} 2.53402300799e+11' in metrics
+        rotate_secret(cluster, members)
 
 
-def restart_with(cluster, name, members):
+def rotate_secret(cluster, members):
+    """After each restart, every node is connected to every other: restart_with() waits for that."""
+    files = [node.settings.certificates_directory / "key.pem" for node in cluster]
+    before = {file.read_bytes() for file in files}
+    old, new = cluster["a"].options["SECRET_KEYS"][0], "the new secret, which is long enough"
+    for keys in ([new, old], [new]):
+        for name in "abc":
+            restart_with(cluster, name, members, SECRET_KEYS=keys)
+    assert before.isdisjoint(file.read_bytes() for file in files)
+
+
+def restart_with(cluster, name, members, **options):
     old = cluster[name]
     old.stop()
     old.close()
-    new = NodeProcess(old.options | {"MEMBERS": members}, old.directory, old.command, old.environment)
+    new = NodeProcess(old.options | {"MEMBERS": members} | options, old.directory, old.command, old.environment)
     cluster.nodes[name] = new
     new.start()
     cluster.wait_for(
-        lambda found: found[name] and all(m["connected"] for m in found[name]["members"].values() if "connected" in m),
+        lambda found: all(each and all(m["connected"] for m in each["members"].values()) for each in found.values()),
         60,
         f"{name} is back",
     )

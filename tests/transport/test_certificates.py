@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import socket
 import ssl
@@ -10,10 +11,14 @@ from pathlib import Path
 
 import pytest
 
+from raftlog.exceptions import HandshakeRefused
+from raftlog.runtime import clock
 from raftlog.transport import certificates
-from raftlog.transport.certificates import Certificates, make_certificates, read_expiry
+from raftlog.transport.certificates import Certificates, is_current, make_certificates, member_context, read_expiry
+from raftlog.transport.streams import TlsWire
 
 OLD, NEW, OTHER = (word * 4 for word in (b"old secret ", b"new secret ", b"other secret "))
+STAGES = [[OLD], [OLD, NEW], [NEW, OLD], [NEW]]  # of a rotation
 
 
 def made(folder: Path, *secrets: bytes, cluster: str = "shop") -> Certificates:
@@ -66,6 +71,43 @@ def test_while_secrets_rotate_hosts_of_the_old_and_the_new_one_trust_each_other(
     assert connects(before, after)
     assert connects(after, before)
     assert not connects(made(tmp_path / "done", NEW), before), "once the old secret is gone, so is its authority"
+
+
+def member_connects(secrets: list[bytes], certificate: Path, key: Path) -> None:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate, key)
+    near, far = socket.socketpair()
+
+    def serve() -> None:
+        with far, contextlib.suppress(OSError):
+            context.wrap_socket(far, server_side=True).close()
+
+    thread = threading.Thread(target=serve)
+    thread.start()
+    try:
+        with near:
+            TlsWire(member_context(secrets), "localhost").handshake(near, clock.monotonic() + 60)
+    finally:
+        thread.join()
+
+
+@pytest.mark.parametrize("client", STAGES)
+@pytest.mark.parametrize("server", STAGES)
+def test_members_connect_exactly_if_they_share_a_secret(tmp_path: Path, client, server) -> None:
+    files = made(tmp_path, *server)
+    assert is_current(files, client) == (client == server)
+    with contextlib.nullcontext() if {*client} & {*server} else pytest.raises(HandshakeRefused, match="wrong secret"):
+        member_connects(client, files.certificate, files.key)
+
+
+def test_an_endorsement_is_worthless_in_a_certificate_for_another_key(tmp_path: Path, monkeypatch) -> None:
+    copied, _ = certificates._compare(ssl.PEM_cert_to_DER_cert(made(tmp_path, NEW).certificate.read_text()), [])
+    for endorsements, error in ((copied, HandshakeRefused), ([], ssl.SSLError)):
+        with monkeypatch.context() as patch:
+            patch.setattr(certificates, "_endorsements", lambda *_, found=endorsements: found)
+            forged = made(tmp_path, OLD)
+        with pytest.raises(error):
+            member_connects([NEW], forged.certificate, forged.key)
 
 
 def test_expiry_is_that_of_the_host_and_of_the_authority_that_signed_it(tmp_path: Path, monkeypatch) -> None:

@@ -1,8 +1,8 @@
 """Create this host's TLS certificate, to encrypt traffic between members with wss://.
 
-Run this on every host. The certificate authority is derived from the cluster's secret (SECRET_KEYS), so all hosts share
-it without copying any files. The files are stored next to DATA_DIR and never expire. If the secret or the host's name
-changes, run the command again and restart the node.
+Run this on every host. Members recognize each other's certificates by the cluster's secret (SECRET_KEYS), so you don't
+copy any files. The files are stored next to DATA_DIR and never expire. A node replaces them when it starts with changed
+secrets. If the host's name changes, run the command again and restart the node.
 
 To encrypt a running cluster, first create the certificates. Then, one host at a time, change ws:// to wss:// in MEMBERS
 (and ADDRESS) and restart the node. From then on, the node serves the site over HTTPS.
@@ -15,23 +15,21 @@ examples:
 
 from __future__ import annotations
 
-import socket
 from typing import Any
 
 from django.core.management.base import CommandError
 
-from raftlog.conf import load_settings, parse_address
+from raftlog.cluster.ask import make_own_certificates
+from raftlog.conf import load_settings
 from raftlog.management.output import Output
-from raftlog.transport.certificates import Certificates, make_certificates
+from raftlog.transport.certificates import Certificates
 
 
 def run(options: dict[str, Any], output: Output) -> None:
     settings = load_settings()
     files = Certificates(settings.certificates_directory)
-    host = parse_address(settings.address)[1]
-    names = list(dict.fromkeys([host, socket.gethostname(), "localhost", "127.0.0.1"]))
     try:
-        make_certificates(files, settings.cluster, settings.secret_keys, names)
+        names = make_own_certificates(settings)
     except OSError as error:
         raise CommandError(
             f"Could not write to {files.directory}: {error}. Check the directory's owner and the free disk space."

@@ -75,7 +75,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     goal = Goal(options["to_index"], round(time.timestamp() * 1e6) if time else None)
     if goal.is_set and not options["storage"]:
         raise BackupError("--to-time and --to-index require --storage NAME, because a backup file has no archive.")
-    keys = None if options["unsigned"] else signing_keys(settings.secret_keys)
+    keys = None if options["unsigned"] else signing_keys(settings.backup_secrets)
     with source(settings, goal, keys, options, output) as (path, entries):
         if keys is not None:
             check_signature(path, keys)

@@ -7,6 +7,7 @@ import pytest
 from django.core.management import CommandError, call_command
 
 from raftlog.backup.store import piece_name
+from raftlog.conf import load_settings
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.log_base import LogBase
 from raftlog.management.raft import backup
@@ -111,3 +112,22 @@ def test_a_restore_sets_nothing_aside_for_a_backup_that_it_cannot_use(applied, t
     with pytest.raises(CommandError, match=text):
         raft("restore", *source, "--replace", "--noinput", "--move-aside", "1")
     assert not list(tmp_path.rglob("*.before-*"))
+
+
+@pytest.mark.parametrize("is_derived", [False, True])
+def test_a_retired_secret_verifies_backups_and_admits_no_member(applied, tmp_path, settings, is_derived):
+    def use(secret, **more):
+        settings.SECRET_KEY = secret
+        settings.RAFTLOG = {"DATA_DIR": tmp_path / "raft", **more} | ({} if is_derived else {"SECRET_KEYS": [secret]})
+        return load_settings().secret_keys
+
+    old, new, path = "o" * 32, "n" * 32, str(tmp_path / "backup")
+    use(old)
+    raft("backup", path)
+    keys = use(new)
+    for arguments in (["backup", "--verify", path], ["restore", path]):
+        with pytest.raises(CommandError, match="RETIRED_SECRET_KEYS"):
+            raft(*arguments)
+    assert use(new, RETIRED_SECRET_KEYS=[old]) == keys
+    raft("backup", "--verify", path)
+    raft("restore", path, "--replace", "--noinput", "--move-aside", "1")
