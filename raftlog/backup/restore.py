@@ -25,10 +25,11 @@ from raftlog.backup.new_cluster import begin_new_cluster, open_directory
 from raftlog.backup.store import BackupError, BackupStore, StoredPiece, StoredSnapshot
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration
-from raftlog.consensus.entries import EntryBatch
+from raftlog.consensus.entries import FEATURE_VERSION, EntryBatch
 from raftlog.snapshots.file import Progress, SnapshotHeader, verify_snapshot
 from raftlog.snapshots.make import check_installable, install_snapshot
 from raftlog.snapshots.unreplicated import look
+from raftlog.state_machine import features
 from raftlog.storage.data_directory import LOCK, METADATA
 from raftlog.storage.filesystem import RealFileSystem
 
@@ -176,8 +177,11 @@ def refuse_unusable(settings: Settings, path: Path, entries: Entries, on_progres
             "set it to the backup's name"
         )
     check_installable(settings.database, path, header)
-    for _ in entries(header):
-        pass
+    for batch in entries(header):
+        for index, payload in enumerate(batch.payloads, batch.first_index):
+            version = features.decode(payload) if payload[0] == FEATURE_VERSION else 0
+            if text := features.refusal(f"archived entry {index}", version):
+                raise BackupError(f"{text}. To stop before that entry, use --to-index {index - 1}")
 
 
 def restore(

@@ -16,6 +16,7 @@ from raftlog.consensus import entries as kinds
 from raftlog.consensus.configuration import decode_configuration
 from raftlog.consensus.entries import CLIENT_KINDS, HEADER_BYTES, WRITE_SET_KINDS, EntryBatch, client_header
 from raftlog.exceptions import InvalidEntry
+from raftlog.state_machine import features
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.metadata.sessions import program_of
 from raftlog.state_machine.transactions.write_set import (
@@ -46,6 +47,7 @@ KIND_NAMES: Final = {
     kinds.RESERVE: "reserve",
     kinds.FRAGMENT: "fragment",
     kinds.TIME_SET_BACK: "time set back",
+    kinds.FEATURE_VERSION: "feature version",
 }
 SHOWN: Final = 60  # characters of a value in a line
 
@@ -92,6 +94,8 @@ def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, *, argumen
             entry |= _write_set(decode_write_set(payload[HEADER_BYTES:]), columns_of, arguments)
         elif kind == kinds.CONFIGURATION:
             entry["members"] = _members(payload)
+        elif kind == kinds.FEATURE_VERSION:
+            entry["feature_version"] = features.decode(payload)
     except (InvalidEntry, msgspec.DecodeError, IndexError, UnicodeDecodeError) as error:
         entry["undecodable"] = f"{type(error).__name__}: {error}"
     return entry
@@ -194,6 +198,8 @@ def line_of(entry: dict[str, Any]) -> str:
         return f"{entry['command']} v{entry['version']} {'…' if given is None else _pairs(given)}".rstrip()
     if "changes" in entry:
         return "; ".join(map(_change_line, entry["changes"])) or "changes nothing"
+    if "feature_version" in entry:
+        return f"raised to {entry['feature_version']}"
     if "members" in entry:
         members = entry["members"]
         parts = [f"{name} {', '.join(members[name])}" for name in ("voters", "outgoing", "learners") if members[name]]

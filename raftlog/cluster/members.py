@@ -234,6 +234,12 @@ class Cluster:
                 "stop it, run `manage.py raft recover --rejoin` there (which reports any data that only that host "
                 "has), and start it again."
             )
+        required, supported = self.status.get("feature_version", 0), status.get("supported_feature_version", 0)
+        if supported and supported < required:
+            raise ConfigurationChangeRefused(
+                f"The cluster has feature version {required}, but raftlog {status['version']} on {node_id} supports "
+                f"only {supported}. Install the release that the other hosts run there, and restart the node."
+            )
         return str(status["incarnation"])
 
 

@@ -46,6 +46,8 @@ _SHOWN = (
     "database",
     "last_backup",
     "certificate_expiry",
+    "feature_version",
+    "supported_feature_version",
 )
 
 Status = dict[str, Any]
@@ -213,6 +215,7 @@ def summarize(answers: dict[str, Answer], here: str, known: Status, first_member
         "write_lock": leader.get("write_lock") if leader else None,
         "configuration": newest.get("configuration"),
         "members": rows,
+        "feature_version": max(filter(None, (row["feature_version"] for row in rows)), default=None),
         **dates_of(rows),
     }
     found = diagnose(report, here)
@@ -333,6 +336,20 @@ def sentence(report: dict[str, Any]) -> str:
     if report["leader_id"] is None:
         return "No leader."
     return f"{report['leader_id']} leads in term {report['term']}."
+
+
+def feature_sentence(report: dict[str, Any]) -> str:
+    """Give the cluster's feature version and the members that keep it from rising, or "" if it is unknown."""
+    if not (version := report.get("feature_version")):
+        return ""
+    supported = {
+        row["node_id"]: row["supported_feature_version"] or 0 for row in report["members"] if row["logged_address"]
+    }
+    highest = max(supported.values(), default=0)
+    lacking = ", ".join(node_id for node_id, each in supported.items() if each < highest)
+    if highest <= version or not lacking:
+        return f"Feature version {version}."
+    return f"Feature version {version}. It rises to {highest} once these run the newer raftlog: {lacking}."
 
 
 def role_word(role: Any) -> str:

@@ -21,6 +21,7 @@ class Migration(migrations.Migration):
                 ("fingerprint", models.BinaryField()),
                 ("fingerprint_since", models.BigIntegerField()),
                 ("diverged", models.TextField()),
+                ("feature_version", models.IntegerField()),
             ],
             {"verbose_name_plural": "applied index", "managed": False, "base_manager_name": "no_rows"},
             managers=[("no_rows", models.Manager()), ("objects", models.Manager())],

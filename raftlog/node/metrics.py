@@ -86,6 +86,10 @@ def _of_node(status: Data) -> Iterator[Metric]:
     yield _counts("raftlog_thread_busy_seconds", "Seconds in which a thread was not waiting.", ["thread"], busy)
     yield GaugeMetricFamily("raftlog_log_bytes", "Size of the node's data directory.", status["disk"]["taken"])
     yield GaugeMetricFamily("raftlog_disk_free_bytes", "Free space on the data disk.", status["disk"]["free"])
+    if version := status.get("feature_version"):
+        yield GaugeMetricFamily("raftlog_feature_version", "The cluster's feature version, as applied here.", version)
+        text = "The highest feature version that this node supports."
+        yield GaugeMetricFamily("raftlog_supported_feature_version", text, status["supported_feature_version"])
     if backup := status.get("last_backup"):
         text = "Unix time of the newest backup in BACKUP_STORAGE, or 0 if none has been found."
         yield GaugeMetricFamily("raftlog_last_backup_timestamp_seconds", text, backup["made_at"])

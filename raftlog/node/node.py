@@ -34,6 +34,7 @@ from raftlog.fingerprints.digest import Digests
 from raftlog.fingerprints.scan import Scanner
 from raftlog.log_fields import log_fields
 from raftlog.node import markers
+from raftlog.node.features import Features
 from raftlog.node.from_settings import first_members, first_peers, known_commands, raft_settings, vendor_of
 from raftlog.node.history import History
 from raftlog.node.lost_writes import LostWrites
@@ -49,6 +50,7 @@ from raftlog.runtime.scrubber import Scrubber
 from raftlog.runtime.server import RaftServer
 from raftlog.runtime.threads import NodeThread
 from raftlog.snapshots.unreplicated import refuse_unreplicated
+from raftlog.state_machine import features
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata.position import check_position
 from raftlog.state_machine.transactions.write_set import tables_used
@@ -118,6 +120,7 @@ class Node:
         self._started_at = clock.monotonic()
         # The commands that each member can apply. None until start(), or if the state machine has no commands.
         self._known_commands: KnownCommands | None = None
+        self._features: Features | None = None  # likewise
         self._count_sessions: Callable[[], int] = lambda: 0  # counts the state machine's sessions; set by start()
         # The event thread's queue: Raft events, and lists of members' commands to save. None ends the thread.
         self._events: queue.SimpleQueue[Event | MemberCommands | None] = queue.SimpleQueue()
@@ -294,6 +297,7 @@ class Node:
             run=name_of_run(),
             commands=known_commands(),
             vendor=vendor_of(settings),
+            feature_version=features.SUPPORTED,
         )
         service = RaftServer(
             raft,
@@ -355,6 +359,8 @@ class Node:
             snapshots.compactor.floors.append(backups.log_must_keep_after)
         yield snapshots
         yield Upkeep(service, machine)
+        self._features = Features(service, machine)
+        yield self._features
 
     def _websockets(self, peer_id: str) -> PeerChannel:
         return self.peer_channel(
@@ -386,6 +392,8 @@ class Node:
     def _has_connected(self, remote: RemoteHello) -> None:
         """This node has connected to a peer."""
         self.peer_addresses.found(remote)
+        if self._features is not None:
+            self._features.hear(remote)
         self._learn_commands(remote)
 
     def was_connected(self, remote: RemoteHello) -> None:

@@ -26,6 +26,7 @@ from raftlog.consensus.log_base import LogBase
 from raftlog.exceptions import SnapshotError
 from raftlog.snapshots.signing import SIGNATURE_BYTES, check_signed, signature
 from raftlog.state_machine.dispatch import REBUILD_ADVICE
+from raftlog.state_machine.features import FIRST
 from raftlog.storage.filesystem import RealFileSystem
 
 BLOCK_BYTES: Final = 256 << 10  # read at once
@@ -59,6 +60,7 @@ class SnapshotHeader(msgspec.Struct, frozen=True, kw_only=True):
     attachments: list[Attachment]
     content_bytes: int  # database and attachments
     digest: bytes  # BLAKE2b, 32 bytes, of the content
+    feature_version: int = FIRST  # of the cluster, as of `base`
 
     @property
     def index(self) -> int:
@@ -81,10 +83,12 @@ class Position(NamedTuple):
     term: int
     tables_version: int
     diverged: str
+    feature_version: int
 
 
 POSITION_SQL: Final = (
-    "SELECT cluster_id, applied_index, applied_term, schema_version, diverged FROM raftlog_appliedindex WHERE id = 1"
+    "SELECT cluster_id, applied_index, applied_term, schema_version, diverged, feature_version "
+    "FROM raftlog_appliedindex WHERE id = 1"
 )
 
 

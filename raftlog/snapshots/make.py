@@ -33,6 +33,7 @@ from raftlog.snapshots.file import (
 from raftlog.snapshots.hooks import check_hooks, load_hooks, pack_all, unpack_all
 from raftlog.snapshots.signing import signing_keys
 from raftlog.snapshots.space import Need, Size
+from raftlog.state_machine import features
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata.applied import SCHEMA_VERSION
 from raftlog.state_machine.transactions.write_set import UpkeepStatement
@@ -84,6 +85,7 @@ def make_snapshot(
                 cluster_id=position.cluster_id,
                 base=base,
                 tables_version=position.tables_version,
+                feature_version=position.feature_version,
                 raftlog=raftlog.__version__,
                 server=server,
                 rows=rows,
@@ -166,6 +168,8 @@ def check_installable(alias: str, path: Path, header: SnapshotHeader) -> None:
             f"{path} has version {header.tables_version} of raftlog's tables, but this raftlog supports only version "
             f"{SCHEMA_VERSION}; install raftlog {header.raftlog} or newer"
         )
+    if text := features.refusal(f"{path}, from raftlog {header.raftlog},", header.feature_version):
+        raise SnapshotError(text)
 
 
 def make_durable(alias: str) -> int:

@@ -127,6 +127,11 @@ class DatabaseStateMachine:
         return self._applied.index
 
     @property
+    def feature_version(self) -> int:
+        """The cluster's feature version as of `last_applied`. Thread-safe."""
+        return self._applied.feature_version
+
+    @property
     def captures(self) -> bool:
         """Whether ENGINE is one of raftlog's. Otherwise there is no running hash. Thread-safe."""
         return port_of(connections[self.alias]).captures

@@ -53,7 +53,7 @@ class Run:
         self.sessions = Sessions(cursor, applied.sessions)
         self.session_count = 0  # how many sessions are open; 0: no entry has opened one, so the number is unchanged
         self.before = applied  # the log position when the transaction began
-        # The log position after the entries so far. Changes: passed(), Dispatcher._adopt_cluster().
+        # The log position after the entries so far. Changes: passed(), the Dispatcher.
         self.applied = applied
         self.outcomes: list[Outcome] = []  # one per client entry, in log order
         # The contexts of the commands that were run.
@@ -104,7 +104,8 @@ class Run:
             has_failed = bool(self.links) and self.links[-1].index == entry.index and self.links[-1].has_failed
             self.links.append(Link(entry.index, EMPTY, b"", has_failed))
         cluster_id, sessions = self.applied.cluster_id, self.sessions.encoded
-        self.applied = Applied(cluster_id, entry.index, entry.term, entry.log_time, self.running_hash, since, sessions)
+        position, version = (entry.index, entry.term, entry.log_time), self.applied.feature_version
+        self.applied = Applied(cluster_id, *position, self.running_hash, since, sessions, version)
 
 
 def entries(batch: EntryBatch) -> Iterator[Entry]:

@@ -17,6 +17,7 @@ from raftlog.consensus.configuration import decode_configuration
 from raftlog.consensus.entries import (
     COMMAND,
     CONFIGURATION,
+    FEATURE_VERSION,
     HEADER_BYTES,
     KEY,
     NO_OP,
@@ -30,6 +31,7 @@ from raftlog.consensus.entries import (
 )
 from raftlog.exceptions import ApplyStopped, InvalidEntry, NeedsSnapshot, UnknownEntry
 from raftlog.runtime.ports import APPLIED, FAILED, Outcome
+from raftlog.state_machine import features
 from raftlog.state_machine.batch import Entry, Run, entries
 from raftlog.state_machine.commands.call import find_command, judge
 from raftlog.state_machine.commands.call import run as run_command
@@ -98,6 +100,8 @@ class Dispatcher:
             self._adopt_cluster(entry)
         elif kind == TIME_SET_BACK:
             run.sessions.set_time_back(entry.log_time, run.applied.log_time - entry.log_time)
+        elif kind == FEATURE_VERSION:
+            self._raise_feature_version(entry)
         elif kind != NO_OP:
             raise UnknownEntry(
                 f"entry {entry.index} is of kind {kind}, which this version of raftlog cannot apply. Install the "
@@ -145,6 +149,15 @@ class Dispatcher:
                 )
             run.feed_begins(entry.index)
         run.applied = msgspec.structs.replace(run.applied, cluster_id=new)
+
+    def _raise_feature_version(self, entry: Entry) -> None:
+        """Commit the entry on its own, so that all later ones find the version in the database, in any batch."""
+        run, version = self._run, features.decode(entry.payload)
+        if run.mode is not Mode.ALONE:
+            raise RetryBatch(Mode.ALONE)
+        if text := features.refusal(f"entry {entry.index}", version):
+            raise UnknownEntry(text)
+        run.applied = msgspec.structs.replace(run.applied, feature_version=max(version, run.applied.feature_version))
 
     def _run_transaction(self, entry: Entry) -> Result:
         cause: Unexplained | None

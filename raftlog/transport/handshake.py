@@ -82,6 +82,8 @@ class Identity:
     # The commands that this node can apply: name -> versions.
     commands: Mapping[str, Sequence[int]] = field(default_factory=dict)
     vendor: str = ""
+    # The highest feature version that this node supports, or 0 for a client.
+    feature_version: int = 0
 
     def __post_init__(self) -> None:
         if not self.secret_keys:
@@ -111,6 +113,7 @@ class RemoteHello:
     vendor: str = ""
     run: str = ""
     found_at: str = ""
+    feature_version: int = 0
 
 
 class Hello(msgspec.Struct, array_like=True, frozen=True, tag="raftlog-hello"):
@@ -156,6 +159,8 @@ class About(msgspec.Struct, array_like=True, frozen=True):
     run: str
     # The address that the client connected to, which the server echoes, or "" if unknown.
     found_at: str
+    # The highest feature version that the sender supports.
+    feature_version: int = 0
 
 
 @dataclass(frozen=True)
@@ -215,7 +220,7 @@ def _check_cluster_id(ours: str, theirs: str) -> None:
 
 def _about_frame(identity: Identity, writer: FrameWriter[Any], found_at: str) -> bytes:
     commands = {name: list(versions) for name, versions in identity.commands.items()}
-    body = _encode(About(commands, identity.vendor, identity.address, identity.run, found_at))
+    body = _encode(About(commands, identity.vendor, identity.address, identity.run, found_at, identity.feature_version))
     if len(body) > MAX_BODY_BYTES:
         raise ValueError(
             f"the names of {len(commands)} commands take more than {MAX_BODY_BYTES} bytes. "

@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 from django.core.files.storage import FileSystemStorage, InMemoryStorage
 
+from raftlog import conf
+from raftlog.backup import restore
 from raftlog.backup.archive import Piece, read_piece, write_piece
 from raftlog.backup.restore import Goal, archived_entries, choose_pieces, choose_snapshot
 from raftlog.backup.store import BackupError, BackupStore, open_storage_named, piece_name, stores_of
@@ -15,6 +17,7 @@ from raftlog.consensus.entries import COMMAND, EntryBatch, Run
 from raftlog.consensus.log_base import LogBase
 from raftlog.snapshots.file import SnapshotHeader
 from raftlog.snapshots.signing import WrongSignature
+from raftlog.state_machine import features
 
 CLUSTER_ID = "c" * 32
 SECOND = 1_000_000
@@ -192,3 +195,16 @@ def test_an_error_of_a_storage_names_the_storage(store):
         store.fetch("missing", Path("/nowhere"))
     with pytest.raises(BackupError, match="STORAGES has no 'none-such'"):
         open_storage_named("none-such")
+
+
+def test_a_restore_refuses_archived_entries_of_a_newer_feature_version_before_it_changes_anything(monkeypatch):
+    monkeypatch.setattr(restore, "verify_snapshot", lambda path, on_progress: snapshot(5))
+    settings = conf.load_settings({"CLUSTER": "shop"})
+
+    def check(version):
+        entries = EntryBatch(6, [Run(2, 1, SECOND)], [bytes([COMMAND]), features.encode(version)])
+        restore.refuse_unusable(settings, Path("backup"), lambda header: iter([entries]), None)
+
+    check(features.SUPPORTED)
+    with pytest.raises(BackupError, match=r"archived entry 7 requires feature version .* --to-index 6"):
+        check(features.SUPPORTED + 1)

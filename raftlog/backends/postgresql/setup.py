@@ -181,7 +181,8 @@ END $$"""
 _GRANTS: Final = (
     "GRANT USAGE ON SCHEMA raftlog TO PUBLIC; GRANT USAGE, SELECT ON ALL SEQUENCES IN SCHEMA raftlog TO PUBLIC; "
     "GRANT SELECT ON raftlog_tables, raftlog_rows, raftlog_counters TO PUBLIC; "
-    "GRANT SELECT (tableoid, cluster_id, versions) ON raftlog_appliedindex TO PUBLIC"  # not the results of commands
+    # Not the results of commands.
+    "GRANT SELECT (tableoid, cluster_id, versions, feature_version) ON raftlog_appliedindex TO PUBLIC"
 )
 
 

@@ -47,7 +47,16 @@ from rich.text import Text
 
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.dates import date_sentences
-from raftlog.cluster.status import collect, health, milliseconds, role_word, sentence, snapshot_of, write_lock_sentence
+from raftlog.cluster.status import (
+    collect,
+    feature_sentence,
+    health,
+    milliseconds,
+    role_word,
+    sentence,
+    snapshot_of,
+    write_lock_sentence,
+)
 from raftlog.conf import load_settings
 from raftlog.management.output import Foldable, Output, render_condition
 from raftlog.runtime import clock
@@ -121,7 +130,8 @@ def rendered(report: dict[str, Any]) -> RenderableType:
     ]
     summary = " ".join(filter(None, [sentence(report), health(report), write_lock_sentence(report)]))
     shown = Foldable(columns, rows, at=columns.index("trip"))
-    facts = [*releases(report), *map(Text, date_sentences(report, clock.wall_microseconds() / 1e6))]
+    sentences = [feature_sentence(report), *date_sentences(report, clock.wall_microseconds() / 1e6)]
+    facts = [*releases(report), *map(Text, filter(None, sentences))]
     return Group(Text(summary, style="bold"), shown, *facts, *map(render_condition, report["conditions"]))
 
 

@@ -12,6 +12,7 @@ from django.db import connections, models, router, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from raftlog.exceptions import ApplyStopped
+from raftlog.state_machine import features
 from raftlog.state_machine.metadata.applied import DIALECTS, ROW, SCHEMA_VERSION
 from raftlog.state_machine.metadata.sessions import SESSION_TABLES
 from raftlog.state_machine.port import port_of
@@ -48,6 +49,8 @@ class AppliedIndex(models.Model):
     fingerprint_since: models.BigIntegerField[int, int] = models.BigIntegerField()
     # How this database differs from that of the cluster's majority; "": no difference is known. Node-local.
     diverged: models.TextField[str, str] = models.TextField()
+    # The cluster's feature version as of that entry (features.py). Replicated.
+    feature_version: models.IntegerField[int, int] = models.IntegerField()
 
     # The first manager is the default, which `dumpdata` uses. `dumpdata --all` uses the base manager.
     no_rows = NoRows()
@@ -93,7 +96,7 @@ class IdempotencyKey(models.Model):
 def ensure_tables(alias: str) -> None:
     """Create any of raftlog's tables that are missing, in a transaction.
 
-    Raises ApplyStopped if another version of raftlog created them, or if the vendor is not supported.
+    Raises ApplyStopped if they require another version of raftlog, or if the vendor is not supported.
     """
     connection = connections[alias]
     if connection.vendor not in DIALECTS:
@@ -110,6 +113,9 @@ def ensure_tables(alias: str) -> None:
                 f"raftlog's tables in DATABASES[{alias!r}] have version {row[0]}, but this release requires "
                 f"{SCHEMA_VERSION}; install the version of raftlog that created them"
             )
+        cursor.execute("SELECT feature_version FROM raftlog_appliedindex")
+        if text := features.refusal(f"DATABASES[{alias!r}]", cursor.fetchone()[0]):
+            raise ApplyStopped(text)
 
 
 def has_tables(connection: BaseDatabaseWrapper) -> bool:

@@ -127,6 +127,10 @@ class BaseVersions(ABC):
     def positions(self) -> Recent:
         return self._open or decode_recent(self._rows("SELECT versions FROM {}raftlog_appliedindex")[0][0])
 
+    def feature_version(self) -> int:
+        """Return the cluster's feature version in the state that this transaction sees (rule: feature version)."""
+        return int(self._rows("SELECT feature_version FROM {}raftlog_appliedindex")[0][0])
+
     def table(self, name: str) -> TableVersions:
         found = self.positions().tables.get(name) or self._due.tables.get(name)
         if found is None:
