@@ -2,6 +2,8 @@
 
 They are frozen values. `sender` and `recipient` are node ids. `incarnation` is the sender's: a vote or an
 acknowledgement counts only if it is the one that the configuration records. Indices are 1-based and inclusive.
+
+Fields are encoded by position, so only append new ones, with a default (rule: stored formats).
 """
 
 from __future__ import annotations

@@ -236,7 +236,7 @@ class DrawnFrom(msgspec.Struct, array_like=True, frozen=True):
     term: int
 
 
-class WriteSet(msgspec.Struct, array_like=True):
+class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
     """One transaction. `base` is the applied index of the state that it saw."""
 
     format: int

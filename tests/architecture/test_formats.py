@@ -1,0 +1,75 @@
+"""Every message and entry type has stored bytes, and is read as it was written (rule: stored formats)."""
+
+import enum
+import json
+
+import msgspec
+import pytest
+
+from raftlog.consensus.entries import KINDS
+from tests.formats import RELEASES, RENEW, UNRELEASED, advice, samples
+
+
+def stored_in(release):
+    return json.loads((release / "formats.json").read_text())
+
+
+def test_every_kind_of_entry_has_a_sample():
+    missing = KINDS - {payload[0] for payload in samples.payloads()}
+    assert not missing, f"add an entry of kind {missing} to payloads() in tests/formats/samples.py, then run `{RENEW}`"
+
+
+def test_every_type_has_a_fixture_that_is_what_this_code_writes():
+    stored = stored_in(UNRELEASED)
+    differing = [
+        name
+        for section, now in samples.fixtures().items()
+        for name in now.keys() | stored[section].keys()
+        if now.get(name) != stored[section].get(name)
+    ]
+    assert not differing, (
+        f"these have no fixture, or have changed: {sorted(differing)}. {advice(UNRELEASED)}. List a struct that is "
+        "never sent or stored in IN_MEMORY in tests/formats/samples.py instead"
+    )
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
+def test_stored_bytes_are_read_as_they_were_written(release):
+    stored, types = stored_in(release), samples.types()
+    found = {
+        name: samples.misreading(types[name], each) if name in types else "the type is gone"
+        for name, each in stored["types"].items()
+    }
+    for name, each in stored["entries"].items():
+        read = samples.described(bytes.fromhex(each["bytes"]))
+        found[name] = "" if samples.contains(read, each["value"]) else f"{each['value']} is read as {read}"
+    found["constants"] = "" if samples.contains(samples.constants(), stored["constants"]) else "they have changed"
+    assert not {name: text for name, text in found.items() if text}, advice(release)
+
+
+def struct(*fields, **options):
+    return msgspec.defstruct("Vote", fields, **{"array_like": True, "tag": "v"} | options)
+
+
+TERM, GRANTED, EARLY = ("term", int), ("granted", bool), ("early", bool)
+CHANGES = {
+    "inserted": struct(TERM, ("new", bool), GRANTED, ("early", bool, False)),
+    "swapped with an equal value": struct(TERM, EARLY, GRANTED),
+    "removed": struct(TERM, GRANTED),
+    "appended without a default": struct(TERM, GRANTED, EARLY, ("new", int)),
+    "of another type": struct(("term", str), GRANTED, EARLY),
+    "under another tag": struct(TERM, GRANTED, EARLY, tag="w"),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_the_check_finds_a_field_that_is(change):
+    assert samples.misreading(CHANGES[change], samples.fixture_of(struct(TERM, GRANTED, EARLY)))
+
+
+def test_the_check_accepts_what_is_appended_and_finds_a_renumbered_enum():
+    stored = samples.fixture_of(struct(TERM, GRANTED))
+    assert samples.misreading(struct(TERM, GRANTED, ("new", int, 0)), stored) == ""
+    stored = samples.fixture_of(enum.IntEnum("Status", "HELD LOST"))
+    assert samples.misreading(enum.IntEnum("Status", "HELD LOST NEW"), stored) == ""
+    assert samples.misreading(enum.IntEnum("Status", "HELD NEW LOST"), stored)

@@ -1,0 +1,101 @@
+"""A one-node cluster whose files are kept as VENDOR.zip: its data directory, backups, and SQLite database."""
+
+import contextlib
+import json
+import sqlite3
+import tempfile
+import uuid
+import zipfile
+from pathlib import Path
+
+from raftlog.testing.processes import ProcessCluster
+from tests import services
+
+VENDORS = ("sqlite", "postgresql")
+BOUND = 120.0  # seconds for anything
+OPTIONS = {
+    "CLUSTER": "formats",
+    "SECRET_KEYS": ["protects nothing: it signs the stored backups"],
+    "SEGMENT_BYTES": 64 << 10,  # so that some segments are sealed
+    "BACKUP_STORAGE": "backups",
+    "ARCHIVE_INTERVAL": 0.1,
+}
+WRITE = """
+from django.contrib.sessions.models import Session
+for key in {keys!r}:
+    Session.objects.create(pk=key, session_data=key * 30_000, expire_date="2030-01-01 00:00Z")
+Session.objects.filter(pk={keys!r}[0]).update(session_data="é")
+Session.objects.filter(pk={keys!r}[1]).delete()
+"""
+
+
+class Host:
+    def __init__(self, cluster, connect):
+        self.cluster, self.node, self._connect = cluster, cluster["a"], connect
+
+    def start(self):
+        self.node.start()
+        self.cluster.wait_for_leader(BOUND)
+        self.cluster.wait_for(
+            lambda found: found["a"] and found["a"]["last_applied"] == found["a"]["last_index"], BOUND, "all is applied"
+        )
+
+    def write(self, keys):
+        self.node.manage("shell", "-v", "0", "-c", WRITE.format(keys=keys), timeout=BOUND)
+
+    def contents(self):
+        """The rows, and the running hash, which covers the result and the changed rows of every entry."""
+        with contextlib.closing(self._connect()) as raw:
+            rows = raw.execute("SELECT session_key, length(session_data) FROM django_session").fetchall()
+            (running_hash,) = raw.execute("SELECT fingerprint FROM raftlog_appliedindex").fetchone()
+        return {"rows": dict(rows), "running hash": bytes(running_hash).hex()}
+
+
+@contextlib.contextmanager
+def host(vendor, directory):
+    """Yield a Host that is not running, and has no files and an empty database."""
+    with contextlib.ExitStack() as stack:
+        database, connect = "", lambda: sqlite3.connect(f"file:{directory}/a/db.sqlite3?mode=ro", uri=True)
+        if vendor == "postgresql":
+            server, name = services.postgresql("public"), f"raftlog_formats_{uuid.uuid4().hex}"
+            import psycopg
+
+            def connect(dbname=name):
+                where = {key.lower(): server[key] for key in ("HOST", "PORT", "USER")}
+                return psycopg.connect(dbname=dbname, autocommit=True, **where)
+
+            admin = stack.enter_context(connect(server["NAME"]))
+            admin.execute(f"CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8'")
+            stack.callback(admin.execute, f"DROP DATABASE {name} WITH (FORCE)")
+            database = json.dumps(server | {"ENGINE": "raftlog.backends.postgresql", "NAME": name, "OPTIONS": {}})
+        environment = {"TEST_POSTGRESQL": database, "TEST_BACKUPS": str(directory / "backups")}
+        cluster = ProcessCluster(
+            1, directory, settings_module="tests.formats.settings", options=OPTIONS, environment=environment
+        )
+        yield Host(stack.enter_context(cluster), connect)
+
+
+def store(vendor, target):
+    """Run a new cluster, and write its files and what its database contained to the archive `target`."""
+    with tempfile.TemporaryDirectory() as name, host(vendor, directory := Path(name)) as made:
+        made.start()
+        made.cluster.migrate()
+        made.write("abc")
+        made.node.manage("raft", "backup", "--storage", "backups")
+        made.write("def")
+        last = made.cluster.wait_all_applied(BOUND)
+        made.cluster.wait_for(lambda found: found["a"]["backup"]["archived_index"] >= last, BOUND, "all is archived")
+        contents = made.contents()
+        made.node.stop(BOUND)
+        made.node.log_file.unlink()
+        with zipfile.ZipFile(target, "w", zipfile.ZIP_DEFLATED) as archive:
+            archive.writestr("contents.json", json.dumps(contents))
+            for path in sorted(filter(Path.is_file, directory.rglob("*"))):
+                archive.write(path, path.relative_to(directory))
+
+
+def unpack(source, directory, prefix):
+    """Extract the files whose names start with `prefix`, and return what the database contained."""
+    with zipfile.ZipFile(source) as archive:
+        archive.extractall(directory, [name for name in archive.namelist() if name.startswith(prefix)])
+        return json.loads(archive.read("contents.json"))

@@ -1,0 +1,15 @@
+"""Settings of the node that wrote the stored data directories and backups, and of those that read them."""
+
+import json
+import os
+
+from raftlog.testing.node_settings import *  # noqa: F403
+
+if os.environ["TEST_POSTGRESQL"]:
+    DATABASES = {"default": json.loads(os.environ["TEST_POSTGRESQL"])}
+STORAGES = {
+    "backups": {
+        "BACKEND": "django.core.files.storage.FileSystemStorage",
+        "OPTIONS": {"location": os.environ["TEST_BACKUPS"]},
+    },
+}

@@ -1,0 +1,37 @@
+"""This code runs on the data directories and backups that tests/formats has kept (rule: stored formats)."""
+
+import pytest
+
+from raftlog.exceptions import RaftlogError
+from tests.formats import RELEASES, advice
+from tests.formats.host import BOUND, host, unpack
+
+pytestmark = pytest.mark.processes
+
+WITH_DATABASE, LOG_ONLY, BACKUP = "a/", "a/raft/", "backups/"
+CASES = {
+    "a host is upgraded in place": ("sqlite", WITH_DATABASE),
+    "a SQLite log is applied again": ("sqlite", LOG_ONLY),
+    "a SQLite backup and its archive are restored": ("sqlite", BACKUP),
+    "a PostgreSQL log is applied again": ("postgresql", LOG_ONLY),
+    "a PostgreSQL backup and its archive are restored": ("postgresql", BACKUP),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
+def test_the_rows_and_the_running_hash_are_the_same_and_writes_continue(release, case, tmp_path):
+    vendor, files = CASES[case]
+    with host(vendor, tmp_path) as made:
+        expected = unpack(release / f"{vendor}.zip", tmp_path, files)
+        assert expected["rows"]
+        made.node.directory.mkdir(exist_ok=True)
+        try:
+            if files == BACKUP:
+                made.node.manage("raft", "restore", "--storage", "backups", "--yes", timeout=BOUND)
+            made.start()
+        except RaftlogError as error:
+            pytest.fail(f"{error}\n{advice(release)}")
+        assert made.contents() == expected, advice(release)
+        made.write("xyz")
+        assert made.contents()["rows"] == expected["rows"] | {"x": 1, "z": 30_000}
