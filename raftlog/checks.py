@@ -378,11 +378,13 @@ def check_media(settings: Settings) -> Iterator[CheckMessage]:
         f"{model._meta.label}.{field.name}"
         for model in apps.get_models()
         for field in model._meta.get_fields()
-        if isinstance(field, models.FileField) and isinstance(field.storage, FileSystemStorage)
+        if isinstance(field, models.FileField)
+        and isinstance(field.storage, FileSystemStorage)
+        and not getattr(field.storage, "is_replicated", False)
     ]
     if fields:
         message = f"Files of {', '.join(fields)} are stored on one host and are not replicated."
-        yield warning("W001", message, "Use storage that all hosts can reach: an object store or a shared directory.")
+        yield warning("W001", message, "Use raftlog.files.ReplicatedStorage, or storage that all hosts can reach.")
 
 
 @check(multi_node=True)

@@ -11,6 +11,7 @@ from django.test import override_settings
 from django.test.utils import isolate_apps
 
 from raftlog import checks
+from raftlog.files import ReplicatedStorage
 
 MEMBERS = {"a": "ws://127.0.0.1:8001", "b": "ws://127.0.0.1:8002"}
 TWO_NODES = {"NODE_ID": "a", "MEMBERS": MEMBERS}
@@ -108,6 +109,7 @@ def test_an_in_process_cache_gives_no_warning_with_one_node():
 def test_uploaded_files_on_one_host_give_a_warning_with_several_nodes(settings, expected, monkeypatch):
     class Photo(models.Model):  # noqa: DJ008 (never shown)
         image = models.FileField(storage=FileSystemStorage())
+        copied = models.FileField(storage=ReplicatedStorage())
 
         class Meta:
             app_label = "surface"
@@ -116,7 +118,7 @@ def test_uploaded_files_on_one_host_give_a_warning_with_several_nodes(settings, 
     with override_settings(RAFTLOG=settings):
         messages = checks.check_media(None)
     assert ids(messages) == expected
-    assert all("Photo.image" in message.msg for message in messages)
+    assert all("Photo.image" in message.msg and "copied" not in message.msg for message in messages)
 
 
 @pytest.mark.parametrize(("alias", "found"), [("default", []), ("", []), ("none-such", ["raftlog.E004"])])

@@ -15,9 +15,11 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
+import stat
 import uuid
 from typing import Any
 
+from django.conf import settings as django_settings
 from django.core.management import call_command
 from django.db import connections
 
@@ -31,8 +33,10 @@ from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.state import HardState
 from raftlog.exceptions import StorageError
 from raftlog.runtime import clock
+from raftlog.snapshots.media import adopt_files, check_root, existing_files
 from raftlog.snapshots.unreplicated import look
 from raftlog.state_machine.apply import DatabaseStateMachine
+from raftlog.state_machine.files.media import Media, is_configured
 from raftlog.state_machine.transactions.table_schema import OWN_TABLES
 from raftlog.storage import Storage, open_for_reading
 from raftlog.storage.data_directory import load_metadata
@@ -63,6 +67,14 @@ def has_begun(settings: Settings) -> bool:
         return False
 
 
+def count_files(settings: Settings) -> int:
+    """Return the number of files that adopt() would replicate. Raises SnapshotError or OSError if it could not."""
+    if not is_configured():
+        return 0
+    check_root(media := Media(settings.data_dir, django_settings.MEDIA_ROOT))
+    return sum(stat.S_ISREG(found.st_mode) for _, found in existing_files(media))
+
+
 def adopt(settings: Settings) -> Configuration:
     """Turn this host, which has a database but no log, into a single-node cluster. Return its configuration.
 
@@ -80,6 +92,8 @@ def adopt(settings: Settings) -> Configuration:
         server = Server(settings.address, metadata.incarnation)
         configuration = Configuration(metadata.cluster_id, {settings.node_id: server}, (settings.node_id,))
         log_time = storage.log.base.log_time or clock.wall_microseconds()
+        if is_configured():
+            adopt_files(Media(settings.data_dir, django_settings.MEDIA_ROOT), 1)
         _apply_first_entry(settings.database, configuration, log_time)
         _begin_log(storage, LogBase(1, 1, log_time, 1, configuration, 1))
         return configuration

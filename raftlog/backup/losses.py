@@ -20,7 +20,7 @@ from raftlog.backup.store import BackupError
 from raftlog.cluster.read_log import DirectorySource, LogSource
 from raftlog.cluster.survivors import SurvivorError, read_directory
 from raftlog.conf import Settings
-from raftlog.consensus.entries import COMMAND, SCHEMA, TRANSACTION
+from raftlog.consensus.entries import COMMAND, FILE, SCHEMA, TRANSACTION
 from raftlog.exceptions import IdentityMismatch, RaftlogError, StorageError
 from raftlog.snapshots.unreplicated import Found, count_rows, describe_rows, look
 from raftlog.state_machine.failures import is_damage
@@ -173,6 +173,6 @@ def count_writes_after(log: LogSource, index: int) -> int:
     count = max(log.first_index - 1 - index, 0)
     index += count
     while index < last_index and (batch := log.read(index + 1, last_index)):
-        count += sum(payload[0] in (COMMAND, TRANSACTION, SCHEMA) for payload in batch.payloads)
+        count += sum(payload[0] in (COMMAND, TRANSACTION, SCHEMA, FILE) for payload in batch.payloads)
         index = batch.last_index
     return count + max(last_index - index, 0)  # a running node may compact its log meanwhile

@@ -19,6 +19,8 @@ from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
 
+from django.conf import settings as django_settings
+
 from raftlog.backup.archive import read_piece
 from raftlog.backup.empty import keep_database, move_directory, now_stamp
 from raftlog.backup.new_cluster import begin_new_cluster, open_directory
@@ -28,8 +30,11 @@ from raftlog.consensus.configuration import Configuration
 from raftlog.consensus.entries import FEATURE_VERSION, EntryBatch
 from raftlog.snapshots.file import Progress, SnapshotHeader, verify_snapshot
 from raftlog.snapshots.make import check_installable, install_snapshot
+from raftlog.snapshots.media import ATTACHMENT, check_root, unpack_files
 from raftlog.snapshots.unreplicated import look
 from raftlog.state_machine import features
+from raftlog.state_machine.files.catalog import has_catalog
+from raftlog.state_machine.files.media import Media
 from raftlog.storage.data_directory import LOCK, METADATA
 from raftlog.storage.filesystem import RealFileSystem
 
@@ -177,6 +182,8 @@ def refuse_unusable(settings: Settings, path: Path, entries: Entries, on_progres
             "set it to the backup's name"
         )
     check_installable(settings.database, path, header)
+    if any(attachment.name == ATTACHMENT for attachment in header.attachments):
+        check_root(Media(settings.data_dir, django_settings.MEDIA_ROOT))
     for batch in entries(header):
         for index, payload in enumerate(batch.payloads, batch.first_index):
             version = features.decode(payload) if payload[0] == FEATURE_VERSION else 0
@@ -199,7 +206,7 @@ def restore(
     caller must have run check_signature() and refuse_unusable(). Raises BackupError, WrongSignature,
     SnapshotError, StorageError, OSError, DirectoryInUse.
     """
-    stamp = now_stamp()
+    stamp, had_files = now_stamp(), has_catalog(settings.data_dir)
 
     def move_aside() -> None:
         for text in keep_database(settings, stamp):
@@ -213,6 +220,8 @@ def restore(
         for text in move_directory(settings, stamp):
             note(text)
     with open_directory(settings, cluster_id=uuid.uuid4().hex, new_incarnation=uuid.uuid4().hex) as storage:
+        # The catalog is new, so every file that the backup lacks or has with other contents is moved aside.
+        unpack_files(Media(settings.data_dir, django_settings.MEDIA_ROOT, note), path, header, had_files=had_files)
         storage.log.reset_to(header.base)
         last_term, last_log_time = header.base.term, header.base.log_time
         for batch in entries(header):

@@ -147,12 +147,15 @@ def _listing(storage: Storage, directory: str) -> tuple[list[str], list[str]]:
 def open_storage_named(alias: str) -> Storage:
     """Return the storage with this alias in STORAGES. Raises BackupError."""
     try:
-        return storages[alias]
+        storage = storages[alias]
     except InvalidStorageError as error:
         raise BackupError(
             f"STORAGES has no {alias!r}, or it cannot be used ({error}). Correct STORAGES in the settings, "
             "or name another storage"
         ) from error
+    if hasattr(storage, "is_replicated"):
+        raise BackupError(f"STORAGES[{alias!r}] is replicated, so backups would contain each other: name another one")
+    return storage
 
 
 def stores_of(storage: Storage, cluster: str) -> list[BackupStore]:

@@ -17,11 +17,16 @@ from typing import Any, Self
 from raftlog.client.exceptions import ReadNotConfirmed
 from raftlog.exceptions import NotProposed, ProposalError, RaftlogError
 
+# The arguments of ReplicatedStorage.save() -> each name that it has returned, and the last attempt that got it.
+SavedFiles = dict[object, dict[str, int]]
+
 
 class Effects:
     """Wraps work that may be retried. The functions below update the fields, which needs no lock."""
 
-    def __init__(self, attempt: int = 1, can_restart: Callable[[], bool] = lambda: True) -> None:
+    def __init__(
+        self, attempt: int = 1, can_restart: Callable[[], bool] = lambda: True, saved: SavedFiles | None = None
+    ) -> None:
         self.outer: Effects | None = None  # the enclosing scope, if any, to which this one also reports
         # Whether the work's input can be read again.
         self._can_restart = can_restart
@@ -34,6 +39,7 @@ class Effects:
         self.has_conflicted = False
         # On SQLite, the model instances that got an automatic key (new_instances.py).
         self.inserted: list[Any] = []
+        self.saved = {} if saved is None else saved  # shared by all attempts
         # The most recent failure of a proposal or a read, if any, even if the exception was caught.
         self.failure: RaftlogError | None = None
 

@@ -15,7 +15,7 @@ from asgiref.sync import iscoroutinefunction
 from django.db import connections
 from django.db.transaction import TransactionManagementError
 
-from raftlog.client.effects import Effects
+from raftlog.client.effects import Effects, SavedFiles
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.new_instances import forget_keys
 from raftlog.runtime import clock
@@ -65,8 +65,9 @@ def retry_on_conflict(function: Callable[Parameters, Result]) -> Callable[Parame
     def wrapper(*args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
         refuse_inside_atomic(function.__qualname__)
         is_contended = conflicted_lately(function)
+        saved: SavedFiles = {}
         for attempt in range(1, ATTEMPTS + 1):
-            with Effects(attempt + is_contended) as effects, other_databases_watched(effects):
+            with Effects(attempt + is_contended, saved=saved) as effects, other_databases_watched(effects):
                 try:
                     return function(*args, **kwargs)
                 except TransactionConflict:

@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 
 from raftlog.client.answer import Answer, Result
-from raftlog.consensus.entries import COMMAND, OPEN_SESSION, client_payload, proposal_key
+from raftlog.consensus.entries import COMMAND, FILE, OPEN_SESSION, client_payload, proposal_key
 from raftlog.exceptions import NoLeader, Overloaded
 from raftlog.runtime import clock, forks
 from raftlog.runtime.ports import APPLIED, UNKNOWN, Outcome, Proposer
@@ -145,7 +145,9 @@ class ClientSession:
         with self._lock:
             sequence = reserved or self._take_sequence()
             pending = self._waiting[sequence] = Pending(self, sequence)
-            below, self.used_at = self._acknowledged_below(), clock.monotonic()
+            below = self._acknowledged_below()
+            if kind != FILE:  # which does not keep the session from expiring
+                self.used_at = clock.monotonic()
         try:
             self.proposer.propose([client_payload(kind, self.session_id, sequence, below, body)], timeout, self._done)
         except BaseException:

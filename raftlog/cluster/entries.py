@@ -18,6 +18,7 @@ from raftlog.consensus.entries import CLIENT_KINDS, HEADER_BYTES, WRITE_SET_KIND
 from raftlog.exceptions import InvalidEntry
 from raftlog.state_machine import features
 from raftlog.state_machine.commands import codec
+from raftlog.state_machine.files.change import decode_change
 from raftlog.state_machine.metadata.sessions import program_of
 from raftlog.state_machine.transactions.write_set import (
     Checksum,
@@ -46,6 +47,7 @@ KIND_NAMES: Final = {
     kinds.SCHEMA: "schema",
     kinds.RESERVE: "reserve",
     kinds.FRAGMENT: "fragment",
+    kinds.FILE: "file",
     kinds.TIME_SET_BACK: "time set back",
     kinds.FEATURE_VERSION: "feature version",
 }
@@ -92,6 +94,10 @@ def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, *, argumen
                 entry |= {"idempotency_scope": body.keyed.scope, "idempotency_key": body.keyed.key}
         elif kind in WRITE_SET_KINDS:
             entry |= _write_set(decode_write_set(payload[HEADER_BYTES:]), columns_of, arguments)
+        elif kind == kinds.FILE:
+            change = decode_change(memoryview(payload)[HEADER_BYTES:])
+            name = change.name.decode(errors="replace") if arguments else None
+            entry["file"] = {"action": change.action, "name": name, "offset": change.offset, "bytes": len(change.data)}
         elif kind == kinds.CONFIGURATION:
             entry["members"] = _members(payload)
         elif kind == kinds.FEATURE_VERSION:
@@ -200,6 +206,9 @@ def line_of(entry: dict[str, Any]) -> str:
         return "; ".join(map(_change_line, entry["changes"])) or "changes nothing"
     if "feature_version" in entry:
         return f"raised to {entry['feature_version']}"
+    if file := entry.get("file"):
+        words = [file["action"], "…" if file["name"] is None else file["name"] and repr(file["name"])]
+        return " ".join(filter(None, [*words, file["bytes"] and f"({file['bytes']} bytes at offset {file['offset']})"]))
     if "members" in entry:
         members = entry["members"]
         parts = [f"{name} {', '.join(members[name])}" for name in ("voters", "outgoing", "learners") if members[name]]

@@ -39,12 +39,14 @@ RESERVE: Final = 6
 TIME_SET_BACK: Final = 7
 # Some bytes of a large transaction, which a later entry commits. It changes no rows.
 FRAGMENT: Final = 8
+# A chunk of an uploaded file, or its deletion. It is applied to MEDIA_ROOT, and changes nothing in the database.
+FILE: Final = 9
 # Raises the cluster's feature version (state_machine/features.py). Only a leader makes it.
 FEATURE_VERSION: Final = 10
 
 # Kinds that go to a database as a write set.
 WRITE_SET_KINDS: Final = frozenset({TRANSACTION, SCHEMA, RESERVE, FRAGMENT})
-CLIENT_KINDS: Final = WRITE_SET_KINDS | {OPEN_SESSION, COMMAND}
+CLIENT_KINDS: Final = WRITE_SET_KINDS | {OPEN_SESSION, COMMAND, FILE}
 KINDS: Final = CLIENT_KINDS | {NO_OP, CONFIGURATION, TIME_SET_BACK, FEATURE_VERSION}
 
 NO_OP_PAYLOAD: Final = bytes([NO_OP])

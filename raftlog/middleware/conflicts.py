@@ -13,7 +13,7 @@ from typing import Any, Final
 from django.conf import settings
 from django.http import HttpRequest, HttpResponse
 
-from raftlog.client.effects import Effects
+from raftlog.client.effects import Effects, SavedFiles
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.new_instances import forget_keys
 from raftlog.client.retry import ATTEMPTS, conflicted_lately, note_conflict, other_databases_watched, pause
@@ -57,9 +57,10 @@ class RetryConflictsMiddleware:
         before = dict(request.__dict__, META=dict(request.META))
         work = (request.method, request.path)
         is_contended = conflicted_lately(work)
+        saved: SavedFiles = {}
         for attempt in range(1, ATTEMPTS + 1):
             with (
-                Effects(attempt + is_contended, lambda: can_rewind(request)) as effects,
+                Effects(attempt + is_contended, lambda: can_rewind(request), saved) as effects,
                 other_databases_watched(effects),
             ):
                 run = request.raftlog_run = _Run(effects, is_last=attempt == ATTEMPTS)  # type: ignore[attr-defined]

@@ -35,6 +35,7 @@ from raftlog.fingerprints.scan import Scanner
 from raftlog.log_fields import log_fields
 from raftlog.node import markers
 from raftlog.node.features import Features
+from raftlog.node.files import Files
 from raftlog.node.from_settings import first_members, first_peers, known_commands, raft_settings, vendor_of
 from raftlog.node.history import History
 from raftlog.node.lost_writes import LostWrites
@@ -331,7 +332,9 @@ class Node:
         if not isinstance(machine, DatabaseStateMachine):
             return
         machine.on_unknown_entry = service.stop_serving
-        service.is_applying = lambda: machine.healthy and not machine.waits_for()
+        files = Files(settings, service, machine.last_applied)
+        yield files
+        service.is_applying = lambda: machine.healthy and not (machine.waits_for() or files.problem)
         service.state.proposals.keeps_committed = True
         service.state.proposals.write_locks.tables_of = tables_used
         self._count_sessions = lambda: machine.session_count
@@ -354,7 +357,7 @@ class Node:
         yield Digests(
             node_id, service.died, comparison.open_reader, lambda: machine.watch.diverged or state.not_serving
         )
-        snapshots = Snapshots(settings, storage, service, machine, self._peers.ask, scanner.find_edits)
+        snapshots = Snapshots(settings, storage, service, machine, self._peers.ask, scanner.find_edits, files)
         if backups is not None:
             snapshots.compactor.floors.append(backups.log_must_keep_after)
         yield snapshots

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 
 from raftlog.conf import Settings
+from raftlog.node.files import Files
 from raftlog.runtime import snapshots
 from raftlog.runtime.component import Component, Request, requests_of
 from raftlog.runtime.server import RaftServer
@@ -42,6 +43,7 @@ class Snapshots(Component):
         machine: DatabaseStateMachine,
         ask: Ask,
         find_edits: Callable[[], str],
+        files: Files,
     ) -> None:
         state = service.state
         raft = state.raft
@@ -53,7 +55,7 @@ class Snapshots(Component):
         self.tally = Tally()
         self.healing = service.maintenance = Healing(
             machine,
-            partial(install_into, machine),
+            partial(install_into, machine, install_files=files.install),
             raft,
             partial(refuse_unreplicated, settings),
             check,
@@ -73,6 +75,7 @@ class Snapshots(Component):
         self.compactor = Compactor(
             state, settings, partial(log_files, storage), partial(make_durable, machine.alias), self.stopping
         )
+        self.compactor.floors.append(files.log_must_keep_after)
         if not (directory / "snapshot").exists():  # otherwise an installation was interrupted, and is resumed now
             refuse_lost(raft, machine.last_applied)
         self.add_thread("snapshots", self.server.main)

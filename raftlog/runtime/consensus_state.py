@@ -14,6 +14,7 @@ Invariants:
 Each condition is notified for a specific reason:
 - `log_sync_work`: there are unsynced entries.
 - `apply_work`: entries are due earlier than the state machine thread expects.
+- `files_work`: a committed entry may be a FILE entry.
 - `election_timer_work`, `step_down_timer_work`: a deadline is earlier than the timer expects.
 - `log_writer_idle`: the log writer has finished.
 - `role_changed`: the role, term or leader has changed.
@@ -36,6 +37,7 @@ from raftlog.log_fields import log_fields
 from raftlog.runtime import clock, ports
 from raftlog.runtime.apply_pace import ApplyPace
 from raftlog.runtime.deferred import DeferredCalls, run
+from raftlog.runtime.files import FileProgress
 from raftlog.runtime.log_writer import LogWriter
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.ports import PeerMessage
@@ -82,13 +84,15 @@ class ConsensusState(LogWriter):
         self.reply_routes: dict[str, Callable[[PeerMessage], None]] = {}
         self.log_sync_work = monitor.condition()
         self.apply_work = monitor.condition()
+        self.files_work = monitor.condition()
         self.election_timer_work = monitor.condition()
         self.step_down_timer_work = monitor.condition()
         self.role_changed = monitor.condition()
         self._wall_clock = wall_clock
         raft.set_wall_clock(wall_clock(), monitor.monotonic())
         self.proposals = Proposals(raft, self._log_time, max_waiting_proposals)
-        self.reads = Reads(raft, self.measures.reads)
+        self.files = FileProgress(raft)
+        self.reads = Reads(raft, self.measures.reads, self.files.has)
         self.apply_pace = ApplyPace()
         self.write_locks = WriteLocks(raft, self.proposals.write_locks)
         self.sequences = Sequences(raft, wall_clock())
@@ -303,6 +307,8 @@ class ConsensusState(LogWriter):
                 own += sender.take(now)
         if raft.log.stable_index < raft.log.last_index and not self.log_writer_busy:
             self.log_sync_work.notify()
+        if self.files.advance():
+            self.files_work.notify()
         if raft.commit_index > raft.last_applied and self.applies_at() < self.apply_work.deadline:
             self.apply_work.notify()
         if ready.deadline < inf:
@@ -317,7 +323,7 @@ class ConsensusState(LogWriter):
     def applies_at(self) -> float:
         """When the state machine thread has something to do. inf: there is nothing to apply. Monitor: held."""
         raft = self.raft
-        count = min(raft.commit_index, raft.log.stable_index) - raft.last_applied
+        count = min(raft.commit_index, raft.log.stable_index, self.files.index) - raft.last_applied
         if count <= 0:
             return inf
         is_awaited = bool(self.proposals.waiters or self.reads.waiting_for_apply or self.write_locks.is_waiting)
@@ -379,6 +385,13 @@ class ConsensusState(LogWriter):
                 deferred += self.settle(now)
         run(deferred)
 
+    def files_applied(self, index: int, outcomes: list[ports.Outcome]) -> None:
+        """Like applied(), for the FILE entries up to `index`. The database may now follow. Monitor: takes it."""
+        with self.monitor:
+            self.files.index = max(self.files.index, index)
+            deferred = self.proposals.resolve(outcomes) + self.settle(self.monitor.monotonic())
+        run(deferred)
+
     # Stopping
 
     def stop_serving(self, reason: str, error: type[NotProposed] = NodeDiverged) -> None:
@@ -421,7 +434,7 @@ class ConsensusState(LogWriter):
             deferred = self._end_callers(NodeUnavailable, text)
             timers = [self.election_timer_work, self.step_down_timer_work]
             conditions = [self.log_sync_work, self.apply_work, *timers, self.log_writer_idle, self.role_changed]
-            for condition in conditions:
+            for condition in (*conditions, self.files_work):
                 condition.notify()
         run(deferred)
 

@@ -20,7 +20,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.consensus.entries import KEY, RESERVE, SCHEMA, TRANSACTION
+from raftlog.consensus.entries import FILE, KEY, RESERVE, SCHEMA, TRANSACTION
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
 from raftlog.exceptions import (
@@ -171,7 +171,7 @@ class Proposals:
             if payloads:
                 first_index = raft.propose(payloads, self._log_time(now), now).index
                 raft.expect_commit(peer, first_index + len(payloads) - 1)
-                self.write_locks.appended(payloads)
+                self._appended(payloads)
         except NotLeader:
             reason = "not_leader"
         except LeaderBusy as error:
@@ -179,6 +179,12 @@ class Proposals:
         except Overloaded:
             reason = "overloaded"
         return self._forward_response(peer, request_id, first_index, reason, text=text)
+
+    def _appended(self, payloads: list[bytes]) -> None:
+        self.write_locks.appended(payloads)
+        if any(payload[0] == FILE for payload in payloads):  # a web server reads files without asking the leader
+            for peer in self._raft.progress:
+                self._raft.expect_commit(peer, self._raft.log.last_index)
 
     def _forward_response(
         self, peer: str, request_id: int, first_index: int, reason: str, keys: Iterable[bytes] = (), text: str = ""
@@ -431,7 +437,7 @@ class Proposals:
                 return False
             self._leader_busy = ""
             self._note_appended([payload[KEY] for payload in passing], first_index, self._raft.current_term)
-            self.write_locks.appended(passing)
+            self._appended(passing)
         for payload in passing:
             self.waiters[payload[KEY]].placements += 1
         if held_back:  # the limit for waiting callers covers these too

@@ -1,7 +1,7 @@
 """Track linearizable reads that are waiting for a safe index (ReadIndex; dissertation §6.4).
 
-A read completes when this host's database has the rows of the index that the leader confirmed, or fails at its
-deadline. Until then, it is retried if the leader was lost or could not confirm its leadership.
+A read completes when this host's database has the rows and files of the index that the leader confirmed, or fails at
+its deadline. Until then, it is retried if the leader was lost or could not confirm its leadership.
 
 Monitor: held, in every method. Methods return the calls to run outside the monitor instead of making them.
 """
@@ -35,7 +35,8 @@ class _Read(NamedTuple):
 class Reads:
     """All linearizable reads that wait on this node. `histogram` counts how long their confirmation takes."""
 
-    def __init__(self, raft: Raft, histogram: Histogram) -> None:
+    def __init__(self, raft: Raft, histogram: Histogram, has_files: Callable[[int], bool] = lambda _: True) -> None:
+        self._has_files = has_files
         self._raft = raft
         self._histogram = histogram
         self._next_id = 1
@@ -85,7 +86,7 @@ class Reads:
     def _has_rows_of(self, index: int) -> bool:
         """A long transaction can keep this host from applying anything, but entries without rows still commit."""
         raft = self._raft
-        if raft.lacks_database or index > raft.commit_index:
+        if raft.lacks_database or index > raft.commit_index or not self._has_files(index):
             return False
         return index <= raft.last_applied or changes_no_rows(raft.log, raft.last_applied, index)
 

@@ -20,6 +20,7 @@ from django.utils.module_loading import import_string
 from raftlog.conf import load_settings
 from raftlog.exceptions import SnapshotError
 from raftlog.snapshots.file import Attachment, SnapshotHeader
+from raftlog.snapshots.media import ATTACHMENT
 from raftlog.storage.filesystem import Buffer
 
 
@@ -70,7 +71,7 @@ def pack_all(hooks: Mapping[str, Hook], file: IO[bytes]) -> list[Attachment]:
 def check_hooks(hooks: Mapping[str, Hook], header: SnapshotHeader, name: object) -> None:
     """Raises SnapshotError if the snapshot `name` has data for a hook that this host lacks."""
     for attachment in header.attachments:
-        if attachment.name not in hooks:
+        if attachment.name not in (*hooks, ATTACHMENT):
             raise SnapshotError(
                 f"{name} contains data for the hook {attachment.name!r}; add it to this node's "
                 "RAFTLOG['SNAPSHOT_HOOKS']"
@@ -81,6 +82,8 @@ def unpack_all(hooks: Mapping[str, Hook], header: SnapshotHeader, file: IO[bytes
     """Pass each hook its section of `file`. If any hook is missing, none is called. Raises SnapshotError, OSError."""
     check_hooks(hooks, header, file.name)
     for attachment in header.attachments:
+        if attachment.name == ATTACHMENT:
+            continue
         stream = io.BufferedReader(cast(io.RawIOBase, PartReader(file, attachment.offset, attachment.size)))
         with _errors_of(attachment.name, "unpack()", SnapshotError, OSError):
             hooks[attachment.name].unpack(cast(BinaryIO, stream))

@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from django.conf import settings
 from django.db import connections
 
 import raftlog
@@ -31,16 +32,20 @@ from raftlog.snapshots.file import (
     verify_snapshot,
 )
 from raftlog.snapshots.hooks import check_hooks, load_hooks, pack_all, unpack_all
+from raftlog.snapshots.media import contents_kept, pack_files, total_bytes
 from raftlog.snapshots.signing import signing_keys
 from raftlog.snapshots.space import Need, Size
 from raftlog.state_machine import features
 from raftlog.state_machine.apply import DatabaseStateMachine
+from raftlog.state_machine.files.media import Media
 from raftlog.state_machine.metadata.applied import SCHEMA_VERSION
 from raftlog.state_machine.transactions.write_set import UpkeepStatement
 
 # Maps the (index, term) of the last applied entry to the base of a log that continues from it. Called once, before
 # anything is copied. If it raises, no snapshot is created.
 Describe = Callable[[int, int], LogBase]
+# Replaces the uploaded files with those of the verified snapshot at a path.
+InstallFiles = Callable[[Path, SnapshotHeader], None]
 
 
 def make_snapshot(
@@ -54,7 +59,7 @@ def make_snapshot(
     vendor, target = _vendor(alias), Path(path)
     part = target.with_name(f"{target.name}.part")
     begun: list[tuple[Position, LogBase]] = []
-    hooks = load_hooks()
+    hooks, data_dir = load_hooks(), load_settings().data_dir
 
     def started(position: Position) -> None:
         if position.diverged:
@@ -73,11 +78,13 @@ def make_snapshot(
     part.unlink(missing_ok=True)
     part.touch(mode=0o600)
     try:
-        rows, server = vendor.make(alias, part, started, lambda done, total: on_progress(done, 2 * total))
-        ((position, base),) = begun
-        with part.open("r+b") as file:
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(contents_kept(data_dir))
+            rows, server = vendor.make(alias, part, started, lambda done, total: on_progress(done, 2 * total))
+            ((position, base),) = begun
+            file = stack.enter_context(part.open("r+b"))
             database_bytes = file.seek(0, 2)
-            attachments = pack_all(hooks, file)
+            attachments = pack_files(Media(data_dir, settings.MEDIA_ROOT), position.index, file) + pack_all(hooks, file)
             size = file.seek(0, 2)
             header = SnapshotHeader(
                 vendor=connections[alias].vendor,
@@ -105,13 +112,17 @@ def make_snapshot(
 
 
 def install_snapshot(
-    alias: str, path: str | Path, on_progress: Progress = ignore_progress, move_aside: Callable[[], None] | None = None
+    alias: str,
+    path: str | Path,
+    on_progress: Progress = ignore_progress,
+    move_aside: Callable[[], None] | None = None,
+    install_files: InstallFiles | None = None,
 ) -> SnapshotHeader:
     """Verify a snapshot and replace the contents of `DATABASES[alias]` with it, in a single transaction.
 
     Nothing may be applied concurrently, so call this from the apply thread or before the node starts, with no
-    transaction open on `alias`. Hooks are unpacked first, because after a crash between the two steps nothing would
-    call them for a database that is already installed.
+    transaction open on `alias`. Files and hooks come first, because after a crash between the two steps nothing would
+    unpack them for a database that is already installed.
 
     `move_aside` preserves the old database on a host whose node is stopped. On SQLite it must move the file away, and
     is called once the new file is complete. On PostgreSQL it must make a copy.
@@ -123,6 +134,8 @@ def install_snapshot(
     check_installable(alias, source, header)
     with source.open("rb") as file:
         unpack_all(load_hooks(), header, file)
+    if install_files is not None:
+        install_files(source, header)
     install = partial(vendor.replace, move_aside=move_aside) if move_aside else vendor.install
     position = install(alias, source, header, lambda done, total: on_progress(total + done, 2 * total))
     if (position.cluster_id, position.index, position.term) != (header.cluster_id, header.index, header.term):
@@ -147,11 +160,14 @@ def dry_run_snapshot(alias: str, path: Path, on_progress: Progress = ignore_prog
 
 
 def install_into(
-    machine: DatabaseStateMachine, path: str | Path, on_progress: Progress = ignore_progress
+    machine: DatabaseStateMachine,
+    path: str | Path,
+    on_progress: Progress = ignore_progress,
+    install_files: InstallFiles | None = None,
 ) -> SnapshotHeader:
     """Install a snapshot under a running state machine, from its thread. See install_snapshot() for errors."""
     machine.disconnect()
-    header = install_snapshot(machine.alias, path, on_progress=on_progress)
+    header = install_snapshot(machine.alias, path, on_progress=on_progress, install_files=install_files)
     machine.database_replaced()
     return header
 
@@ -197,12 +213,15 @@ def run_upkeep(alias: str, statement: UpkeepStatement, meanwhile: Callable[[], N
 def estimated_size(alias: str) -> Size:
     """Estimate the size of a snapshot of `DATABASES[alias]`. Thread-safe. Raises SnapshotError, OSError."""
     size: Size = _vendor(alias).estimated_size(alias)
-    return size
+    files = total_bytes(load_settings().data_dir)
+    return size._replace(bytes=size.bytes + files, files=files)
 
 
 def space_to_install(alias: str, size: Size) -> list[Need]:
     """Return the space that install_snapshot() takes besides the snapshot's own file, as far as it can be known."""
-    return list(_vendor(alias).space_to_install(alias, size))
+    needs = list(_vendor(alias).space_to_install(alias, size._replace(bytes=max(size.bytes - size.files, 0))))
+    growth = size.files - total_bytes(load_settings().data_dir)
+    return [*needs, (Path(settings.MEDIA_ROOT), growth)] if growth > 0 else needs
 
 
 def _vendor(alias: str) -> Any:

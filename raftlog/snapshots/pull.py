@@ -128,7 +128,7 @@ class Puller:
     @request("snapshot_fits")
     def check_space(self, arguments: dict[str, Any]) -> None:
         """Raise SnapshotError if this host lacks the space to pull and install a snapshot of "bytes"."""
-        size = Size(int(arguments["bytes"]), bool(arguments.get("is_staged")))
+        size = Size(int(arguments["bytes"]), bool(arguments.get("is_staged")), int(arguments.get("files", 0)))
         needs = [(self._incoming.snapshot, size.bytes - self._incoming.received), *self._space_to_install(size)]
         require_space("receiving and installing a snapshot", needs)
 

@@ -17,6 +17,7 @@ class Size(NamedTuple):
 
     bytes: int
     is_staged: bool = False  # whether it is installed by way of a further copy, in which indexes are rebuilt
+    files: int = 0  # the part of `bytes` that is uploaded files
 
 
 Need = tuple[Path, int]  # a file or directory, which need not exist yet, and the bytes that will be written to it

@@ -10,6 +10,7 @@ import msgspec
 
 from raftlog.consensus.entries import (
     COMMAND,
+    FILE,
     FRAGMENT,
     NO_OP,
     OPEN_SESSION,
@@ -33,7 +34,7 @@ from raftlog.state_machine.transactions.fingerprint import EMPTY, Unhashed
 logger = logging.getLogger("raftlog.apply")
 
 # Entry kinds that neither run project code nor change the schema.
-SHORT: Final = frozenset({TRANSACTION, RESERVE, FRAGMENT, NO_OP, OPEN_SESSION})
+SHORT: Final = frozenset({TRANSACTION, RESERVE, FRAGMENT, FILE, NO_OP, OPEN_SESSION})
 
 
 class Entry(msgspec.Struct, frozen=True):

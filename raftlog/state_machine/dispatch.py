@@ -18,6 +18,7 @@ from raftlog.consensus.entries import (
     COMMAND,
     CONFIGURATION,
     FEATURE_VERSION,
+    FILE,
     HEADER_BYTES,
     KEY,
     NO_OP,
@@ -102,7 +103,7 @@ class Dispatcher:
             run.sessions.set_time_back(entry.log_time, run.applied.log_time - entry.log_time)
         elif kind == FEATURE_VERSION:
             self._raise_feature_version(entry)
-        elif kind != NO_OP:
+        elif kind not in (NO_OP, FILE):
             raise UnknownEntry(
                 f"entry {entry.index} is of kind {kind}, which this version of raftlog cannot apply. Install the "
                 "version that the other hosts run and restart the node"

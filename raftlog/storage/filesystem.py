@@ -192,6 +192,11 @@ def _leave_locks_to_the_parent() -> None:
 os.register_at_fork(after_in_child=_leave_locks_to_the_parent)
 
 
+def sync_file(descriptor: int) -> None:
+    """Make a file's contents and metadata durable, but not its name."""
+    os.fsync(descriptor)
+
+
 class RealFileSystem:
     """The operating system's file system."""
 

@@ -15,7 +15,7 @@ from tests.architecture.source import PACKAGE, ROOT, imports
 # The layers, from top to bottom. A module imports only from its own layer and from those below.
 LAYERS: list[set[str]] = [
     {"testing on top"},  # simulated applications, and tools that test applications: they use all layers
-    {"management", "admin", "apps", "urls", "middleware", "channels", "routers"},
+    {"management", "admin", "apps", "urls", "middleware", "channels", "routers", "files"},
     {"templatetags", "views"},
     {"testing"},  # measures the contrib apps, too
     {"contrib"},

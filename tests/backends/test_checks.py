@@ -4,7 +4,6 @@ import sqlite3
 from contextlib import closing
 
 import pytest
-from django.conf import settings
 from django.db import connections
 from django.test import override_settings
 
@@ -166,8 +165,6 @@ def test_a_snapshot_hook_that_cannot_be_used_is_an_error(options):
     with override_settings(RAFTLOG={"SNAPSHOT_HOOKS": {"media": "no.such.hook"}}):
         [message] = checks.check_snapshots(None)
     assert message.id == "raftlog.E020"
-    with override_settings(RAFTLOG={"SNAPSHOT_HOOKS": {"media": "raftlog.snapshots.media.MediaFiles"}}):
-        assert ids(checks.check_snapshots(None)) == (["E020"] if not settings.MEDIA_ROOT else [])
 
 
 def test_a_missing_program_for_snapshots_of_postgresql_gives_a_warning(options, monkeypatch):

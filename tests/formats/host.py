@@ -22,8 +22,12 @@ OPTIONS = {
 }
 WRITE = """
 from django.contrib.sessions.models import Session
+from django.core.files.base import ContentFile
+from django.core.files.storage import default_storage
 for key in {keys!r}:
     Session.objects.create(pk=key, session_data=key * 30_000, expire_date="2030-01-01 00:00Z")
+    default_storage.save("uploads/" + key, ContentFile(key))
+default_storage.delete("uploads/" + {keys!r}[1])
 Session.objects.filter(pk={keys!r}[0]).update(session_data="é")
 Session.objects.filter(pk={keys!r}[1]).delete()
 """
@@ -44,11 +48,12 @@ class Host:
         self.node.manage("shell", "-v", "0", "-c", WRITE.format(keys=keys), timeout=BOUND)
 
     def contents(self):
-        """The rows, and the running hash, which covers the result and the changed rows of every entry."""
+        """The rows, the files, and the running hash, which covers the result and the changed rows of every entry."""
         with contextlib.closing(self._connect()) as raw:
             rows = raw.execute("SELECT session_key, length(session_data) FROM django_session").fetchall()
             (running_hash,) = raw.execute("SELECT fingerprint FROM raftlog_appliedindex").fetchone()
-        return {"rows": dict(rows), "running hash": bytes(running_hash).hex()}
+        files = {path.name: path.read_text() for path in self.node.directory.glob("media/uploads/*")}
+        return {"rows": dict(rows), "files": files, "running hash": bytes(running_hash).hex()}
 
 
 @contextlib.contextmanager

@@ -17,6 +17,7 @@ from raftlog.consensus import entries as kinds
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.state_machine import features
 from raftlog.state_machine.commands import codec
+from raftlog.state_machine.files.change import FileChange, encode_change
 from raftlog.state_machine.transactions import write_set
 from raftlog.transport import frames, handshake
 
@@ -77,6 +78,8 @@ def sample(info, name, found):
             return info.cls(**{field.name: sample(field.type, field.name, found) for field in info.fields})
         case inspect.EnumType():
             return list(info.cls)[-1]
+        case inspect.LiteralType():
+            return info.values[0]
         case inspect.UnionType():
             return [sample(each, name, found) for each in info.types if not isinstance(each, inspect.NoneType)][0]  # noqa: RUF015
         case inspect.CollectionType():
@@ -176,6 +179,7 @@ def payloads():
         writes(kinds.RESERVE, write_set.Reserve("shop_item", 10)),
         kinds.TIME_SET_BACK_PAYLOAD,
         writes(kinds.FRAGMENT, write_set.Fragment(b"stream", 1, 2, b"data")),
+        proposed(kinds.FILE, encode_change(FileChange("save", b"a/b.txt", 6, 4, b"data", file_mode=0o644))),
         features.encode(2),
     ]
 

@@ -8,6 +8,7 @@ from raftlog.testing.node_settings import *  # noqa: F403
 if os.environ["TEST_POSTGRESQL"]:
     DATABASES = {"default": json.loads(os.environ["TEST_POSTGRESQL"])}
 STORAGES = {
+    "default": {"BACKEND": "raftlog.files.ReplicatedStorage"},
     "backups": {
         "BACKEND": "django.core.files.storage.FileSystemStorage",
         "OPTIONS": {"location": os.environ["TEST_BACKUPS"]},

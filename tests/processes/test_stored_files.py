@@ -8,7 +8,7 @@ from tests.formats.host import BOUND, host, unpack
 
 pytestmark = pytest.mark.processes
 
-WITH_DATABASE, LOG_ONLY, BACKUP = "a/", "a/raft/", "backups/"
+WITH_DATABASE, LOG_ONLY, BACKUP = "a/", ("a/raft/", "a/media/"), "backups/"
 CASES = {
     "a host is upgraded in place": ("sqlite", WITH_DATABASE),
     "a SQLite log is applied again": ("sqlite", LOG_ONLY),
@@ -34,4 +34,5 @@ def test_the_rows_and_the_running_hash_are_the_same_and_writes_continue(release,
             pytest.fail(f"{error}\n{advice(release)}")
         assert made.contents() == expected, advice(release)
         made.write("xyz")
+        assert made.contents()["files"] == expected["files"] | {"x": "x", "z": "z"}
         assert made.contents()["rows"] == expected["rows"] | {"x": 1, "z": 30_000}

@@ -1,8 +1,6 @@
 """A snapshot is made while the database is in use, checked chunk by chunk, and installed into the open file."""
 
-import io
 import sqlite3
-import tarfile
 import uuid
 from pathlib import Path
 
@@ -17,7 +15,6 @@ from raftlog.snapshots import make as snapshots
 from raftlog.snapshots import sqlite
 from raftlog.snapshots.file import TAIL, read_header, verify_snapshot
 from raftlog.snapshots.hooks import load_hooks
-from raftlog.snapshots.media import MediaFiles
 from raftlog.state_machine.apply import DatabaseStateMachine
 from tests.state_machine.conftest import sqlite_database
 from tests.state_machine.log import CLUSTER, START, apply_all, opened
@@ -204,7 +201,6 @@ class Notes:
 
 
 NOTES = {"SNAPSHOT_HOOKS": {"notes": f"{__name__}.Notes"}}
-MEDIA = {"SNAPSHOT_HOOKS": {"media": "raftlog.snapshots.media.MediaFiles", "notes": f"{__name__}.Notes"}}
 
 
 @one_engine
@@ -251,25 +247,6 @@ def test_a_hook_that_cannot_unpack_is_named_and_the_database_stays(machine, tmp_
     assert names() == ["nut", "screw", "washer"]
 
 
-@one_engine
-def test_uploaded_files_come_with_the_snapshot_and_later_uploads_stay(machine, tmp_path, settings):
-    settings.RAFTLOG = MEDIA
-    settings.MEDIA_ROOT = tmp_path / "media"
-    (tmp_path / "media/deep/er").mkdir(parents=True)
-    (tmp_path / "media/deep/er/a.txt").write_text("a")
-    (tmp_path / "media/empty").write_text("")
-    (tmp_path / "media/large").write_bytes(bytes(range(256)) * 4096)
-    snapshots.make_snapshot(machine.alias, tmp_path / "snapshot", describe)
-    (tmp_path / "media/deep/er/a.txt").write_text("changed")
-    (tmp_path / "media/later").write_text("x")
-    (tmp_path / "media/empty").unlink()
-    snapshots.install_into(machine, tmp_path / "snapshot")
-    found = {
-        str(p.relative_to(tmp_path / "media")): p.read_bytes() for p in (tmp_path / "media").rglob("*") if p.is_file()
-    }
-    assert found == {"deep/er/a.txt": b"a", "empty": b"", "large": bytes(range(256)) * 4096, "later": b"x"}
-
-
 @pytest.mark.parametrize(
     ("path", "words"),
     [("no.such.module", "cannot be imported"), ("os.path.join", "must define both"), ("os.getcwd", "must define both")],
@@ -278,22 +255,6 @@ def test_errors_name_a_wrong_hook(settings, path, words):
     settings.RAFTLOG = {"SNAPSHOT_HOOKS": {"x": path}}
     with pytest.raises(SnapshotError, match=rf"\['x'\].*{words}"):
         load_hooks()
-
-
-@pytest.mark.parametrize("name", ["../outside", "/outside", "linked/outside"])
-def test_a_file_outside_of_media_root_is_refused(tmp_path, settings, name):
-    settings.MEDIA_ROOT = str(tmp_path / "media")
-    (tmp_path / "media").mkdir()
-    (tmp_path / "media" / "linked").symlink_to(tmp_path)
-    stream = io.BytesIO()
-    with tarfile.open(fileobj=stream, mode="w") as archive:
-        member = tarfile.TarInfo(name)
-        member.size = 1
-        archive.addfile(member, io.BytesIO(b"x"))
-    stream.seek(0)
-    with pytest.raises(SnapshotError, match="outside of MEDIA_ROOT"):
-        MediaFiles().unpack(stream)
-    assert not (tmp_path / "outside").exists()
 
 
 @pytest.mark.parametrize("error", ["KeyError", "OSError"])
@@ -305,28 +266,3 @@ def test_an_error_while_a_hook_is_loaded_becomes_a_snapshot_error(settings, tmp_
     settings.RAFTLOG = {"SNAPSHOT_HOOKS": {"x": f"{module}.Hook"}}
     with pytest.raises(SnapshotError, match=rf"\['x'\].*failed: {error}"):
         load_hooks()
-
-
-def test_an_uploaded_file_with_two_names_keeps_both(tmp_path, settings):
-    settings.MEDIA_ROOT = tmp_path
-    (tmp_path / "first").write_text("picture")
-    (tmp_path / "second").hardlink_to(tmp_path / "first")
-    MediaFiles().pack(stream := io.BytesIO())
-    stream.seek(0)
-    MediaFiles().unpack(stream)
-    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"first": "picture", "second": "picture"}
-
-
-def test_unpacked_uploads_get_durable_names_and_half_written_ones_do_not_travel(tmp_path, settings, monkeypatch):
-    (tmp_path / "old/deep").mkdir(parents=True)
-    (tmp_path / "old/deep/whole").write_text("picture")
-    (tmp_path / "old/half.raftlog-part").write_text("pic")
-    settings.MEDIA_ROOT = tmp_path / "old"
-    MediaFiles().pack(stream := io.BytesIO())
-    stream.seek(0)
-    synced = []
-    monkeypatch.setattr("raftlog.storage.filesystem.RealFileSystem.sync_directory", lambda _, path: synced.append(path))
-    settings.MEDIA_ROOT = tmp_path / "new"
-    MediaFiles().unpack(stream)
-    assert sorted(path.name for path in (tmp_path / "new").rglob("*")) == ["deep", "whole"]
-    assert synced == [str(tmp_path / "new"), str(tmp_path / "new/deep")]

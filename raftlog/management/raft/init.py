@@ -2,7 +2,8 @@
 
 You only need this for a database that Django created without raftlog; if the databases are empty, just start the nodes.
 Back up the database, change its ENGINE to raftlog's, stop every process that uses it, and run this command on its host.
-Your rows stay where they are, and raftlog's own tables are created next to them.
+Your rows stay where they are, and raftlog's own tables are created next to them. If STORAGES has a
+ReplicatedStorage, the files in MEDIA_ROOT are adopted too.
 
 MEMBERS lists all hosts and is the same on each of them. The other hosts start with empty data directories and
 databases, and wait until `raft add` adds them. They then receive a snapshot of the database.
@@ -27,7 +28,7 @@ from typing import Any, Final
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import connections
 
-from raftlog.backup.adopt import adopt, earlier_log, has_begun
+from raftlog.backup.adopt import adopt, count_files, earlier_log, has_begun
 from raftlog.backup.elsewhere import count_missing, find_member
 from raftlog.backup.empty import move_directory, now_stamp
 from raftlog.backup.losses import Loss, entries_not_applied
@@ -82,6 +83,8 @@ def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list
         )
     name = connections[alias].settings_dict["NAME"]
     rows = describe_rows(len(found.tables), count_rows(alias, found.tables))
+    if files := count_files(settings):
+        rows += f", and {files:,} file{'s' * (files > 1)} in MEDIA_ROOT"
     earlier = earlier_log(settings, found.applied_index)
     if not earlier and not has_begun(settings):
         refuse_second_cluster(settings, found.tables)

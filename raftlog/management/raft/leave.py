@@ -29,6 +29,7 @@ from raftlog.checks import ENGINES
 from raftlog.conf import load_settings
 from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
 from raftlog.management.output import Output
+from raftlog.state_machine.files.media import is_configured
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -61,4 +62,6 @@ def run(options: dict[str, Any], output: Output) -> None:
         "MIDDLEWARE, DATABASE_ROUTERS and INSTALLED_APPS. Writes on other hosts no longer reach this database.",
         style="green",
     )
+    if is_configured():
+        output.line("In STORAGES, replace ReplicatedStorage with FileSystemStorage. MEDIA_ROOT is unchanged.", "green")
     output.result({"node_id": settings.node_id, "done": done, "engine": engine, "behind": behind})

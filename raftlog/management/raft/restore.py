@@ -7,6 +7,8 @@ data directories and databases, through `raft add`.
 By default, the whole archive is applied. For point-in-time recovery, --to-time and --to-index set the last entry to
 restore. An entry's time is the log time that its leader assigned. A time without an offset is interpreted in TIME_ZONE.
 
+Replicated files in MEDIA_ROOT are restored to the same point. Any others there are moved aside.
+
 The backup and the archive must be signed with one of this cluster's SECRET_KEYS, so that nobody else can add rows.
 
 If the command is interrupted, run it again with the same arguments.

@@ -1,0 +1,98 @@
+"""Proposes FILE entries. This works inside any transaction, because it never waits for the database (rule: files)."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from raftlog.client import effects, propose
+from raftlog.consensus.entries import FILE
+from raftlog.exceptions import NotProposed, OutcomeUnknown, ProposalError
+from raftlog.runtime import forks
+from raftlog.runtime.ports import APPLIED, UNKNOWN, Outcome
+from raftlog.state_machine.failures import proposal_failure, refusal_of
+from raftlog.state_machine.files.change import CHUNK_BYTES, FileChange, encode_change
+
+
+class FileOutcomeUnknown(OutcomeUnknown):
+    """A file may have been saved or deleted, or may still be. raftlog.outcome() does not know about files."""
+
+    def __init__(self, message: str, proposal_id: str = "") -> None:
+        self.proposal_id = proposal_id
+        ProposalError.__init__(self, message)
+
+
+@forks.using_node
+def _propose(change: FileChange) -> Outcome:
+    """Block until this host has applied the change. Raises NotProposed, FileOutcomeUnknown."""
+    try:
+        # The session is not opened, which would wait for the database. The catalog tracks its sequence numbers.
+        session, timeout = propose.current_session(), propose.limits().timeout
+        pending = session.submit(encode_change(change), timeout, FILE)
+        outcome = session.wait(pending, pending.sequence, timeout, is_patient=True) or session.give_up(pending)
+        if outcome.status == APPLIED:
+            return outcome
+        if outcome.status != UNKNOWN:
+            raise proposal_failure(outcome)
+        session.settled(pending.sequence)  # nobody will ask for it, and it must not overtake a later change
+        name, reason = os.fsdecode(change.name), refusal_of(outcome)[1]
+        if change.action == "write":
+            raise NotProposed(f"the file was not saved: {reason}. Try again")
+        raise FileOutcomeUnknown(f"{reason}; the {change.action} of {name!r} may still take effect. Try again")
+    except ProposalError as error:
+        effects.note_failure(error)
+        raise
+
+
+def raise_for(result: str, path: str) -> None:
+    """Raise the OSError for the result of an entry, if it is not ""."""
+    if result:
+        raise OSError(number := getattr(errno, result), os.strerror(number), path)
+
+
+def delete(name: bytes, path: str) -> None:
+    """Raises OSError about `path`, NotProposed, FileOutcomeUnknown."""
+    raise_for(_propose(FileChange("delete", name)).result.decode(), path)
+
+
+class Upload:
+    """A context manager that sends one file, of which one chunk at a time is in memory. Methods raise like delete()."""
+
+    def __init__(self, options: FileChange) -> None:
+        self._next = options  # the entry that would save the file now
+        self._is_saved = False
+
+    def __enter__(self) -> Upload:
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        # If the cluster is unavailable, waiting for it again would only delay the error. The upload then expires.
+        if self._next.upload and not self._is_saved and not isinstance(error, ProposalError):
+            with contextlib.suppress(ProposalError):
+                _propose(FileChange("discard", upload=self._next.upload))
+
+    def write(self, chunks: Iterable[bytes], path: str) -> None:
+        """Send all but the last CHUNK_BYTES, so that a small file needs only one entry."""
+        held = bytearray()
+        for chunk in chunks:
+            for start in range(0, len(chunk), CHUNK_BYTES):
+                held += chunk[start : start + CHUNK_BYTES]
+                if len(held) > CHUNK_BYTES:
+                    self._send(replace(self._next, action="write", data=bytes(held[:CHUNK_BYTES])), path)
+                    self._next.offset += CHUNK_BYTES
+                    del held[:CHUNK_BYTES]
+        self._next.data = bytes(held)
+
+    def save(self, name: bytes, path: str) -> None:
+        """After FileExistsError, call it again with another name."""
+        self._send(replace(self._next, name=name), path)
+        self._is_saved = True
+
+    def _send(self, change: FileChange, path: str) -> None:
+        outcome = _propose(change)
+        self._next.upload = change.upload or outcome.index
+        raise_for(outcome.result.decode(), path)

@@ -1,0 +1,144 @@
+"""The node component that applies FILE entries. It never waits for the database (rule: files)."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import logging
+import sqlite3
+import threading
+from collections.abc import Callable
+from math import inf
+from pathlib import Path
+from typing import Any, Final
+
+from django.conf import settings as django_settings
+
+from raftlog.conf import Settings
+from raftlog.consensus.entries import FILE
+from raftlog.exceptions import InvalidEntry, LogCompacted, StorageError
+from raftlog.log_fields import log_fields
+from raftlog.runtime.apply import MAX_APPLY_BYTES
+from raftlog.runtime.component import Component
+from raftlog.runtime.ports import Outcome
+from raftlog.runtime.server import RaftServer
+from raftlog.snapshots.file import SnapshotHeader
+from raftlog.snapshots.media import check_root, unpack_files
+from raftlog.state_machine.batch import entries
+from raftlog.state_machine.files.catalog import locked
+from raftlog.state_machine.files.machine import FileMachine
+from raftlog.state_machine.files.media import Media, is_configured
+
+logger = logging.getLogger("raftlog.apply")
+
+RETRY_INTERVAL: Final = 0.5  # seconds between attempts at an entry that this host's disk has refused
+PURGE_INTERVAL: Final = 1.0  # seconds after a change until the contents that it has replaced are freed
+
+
+class Files(Component):
+    """Runs the `files` thread. Create it before the RaftServer starts. Raises StorageError."""
+
+    def __init__(self, settings: Settings, service: RaftServer, database_index: int) -> None:
+        super().__init__(settings.node_id, service.died)
+        self._state = state = service.state
+        self.problem = ""  # why the next entry cannot be applied. Only the thread changes it
+        # Guards the fields below, and any change of `state.files.index` other than advance().
+        self._lock = threading.Lock()
+        self._machine = FileMachine(Media(settings.data_dir, django_settings.MEDIA_ROOT, self._note_aside))
+        self._purge_at = inf
+        self._is_configured = is_configured()
+        try:
+            # The database never passes a FILE entry first, and the log is never compacted beyond the database.
+            compacted = min(state.raft.log.base.index, database_index)
+            state.files.index = max(self._machine.applied, compacted) if self._machine.exists else database_index
+            self._own_root().close()  # the thread holds it, but this gives a plain error
+        except (OSError, sqlite3.Error) as error:
+            raise StorageError(f"uploaded files cannot be replicated to this host: {error}") from error
+        finally:
+            self._machine.close()
+        self.add_thread("files", self._main)
+
+    def _own_root(self) -> contextlib.ExitStack:
+        """Lock MEDIA_ROOT, because a second node would apply old entries over this one's files. Raises OSError."""
+        stack, media = contextlib.ExitStack(), self._machine.media
+        if self._is_configured:
+            check_root(media)
+            try:
+                stack.enter_context(locked(media.root, fcntl.LOCK_EX | fcntl.LOCK_NB))
+            except BlockingIOError:
+                raise OSError(f"another node uses {media.root}: give each node a MEDIA_ROOT of its own") from None
+        return stack
+
+    def status(self) -> dict[str, Any]:
+        return {"problems": [f"apply: {problem}"] if (problem := self.problem) else []}
+
+    def log_must_keep_after(self) -> int:
+        return self._state.files.index
+
+    def install(self, path: Path, header: SnapshotHeader) -> None:
+        """Replace the files with those of a snapshot. Called by the apply thread. Raises SnapshotError, OSError."""
+        with self._lock:
+            self._machine.close()
+            unpack_files(self._machine.media, path, header, had_files=self._machine.exists)
+            self.problem = ""
+            with self._state.monitor:
+                self._state.files.index = header.index
+            self._state.files_applied(header.index, [])
+
+    def _main(self, set_status: Callable[[str], None]) -> None:
+        state = self._state
+        with self._own_root(), contextlib.closing(self._machine):
+            while not state.stopping:
+                set_status("applying changes of files")
+                try:
+                    with self._lock:
+                        self._apply_some()
+                        if state.monitor.monotonic() >= self._purge_at:
+                            self._tidy()
+                    self.problem = ""
+                except (OSError, sqlite3.Error, InvalidEntry) as error:
+                    self._note_problem(error)
+                    self.stopping.wait(RETRY_INTERVAL)
+                set_status("waiting for changes of files")
+                with state.monitor:
+                    if not (state.stopping or state.files.advance()):
+                        state.files_work.wait_until(self._purge_at)
+            with self._lock, contextlib.suppress(OSError, sqlite3.Error):  # the next run does it instead
+                if not self.problem:
+                    self._tidy()
+
+    def _apply_some(self) -> None:
+        state = self._state
+        with state.monitor:
+            if not state.files.advance():
+                return
+            first_index, last_index = state.files.index + 1, state.files.due_index
+            batch = state.raft.log.slice(first_index, last_index, MAX_APPLY_BYTES)
+        try:
+            batch = batch or state.log_store.read(first_index, last_index, MAX_APPLY_BYTES)
+        except LogCompacted:
+            return  # a snapshot has replaced the log meanwhile
+        for entry in entries(batch):
+            if entry.payload[0] == FILE and not state.stopping:
+                outcomes: list[Outcome] = [self._machine.apply(entry)]
+                self._purge_at = min(self._purge_at, state.monitor.monotonic() + PURGE_INTERVAL)
+                state.files_applied(entry.index, outcomes)
+        if not state.stopping:
+            state.files_applied(batch.last_index, [])
+
+    def _tidy(self) -> None:
+        state = self._state
+        self._machine.passed(state.files.index)
+        if self._purge_at < inf:
+            self._purge_at = state.monitor.monotonic() + PURGE_INTERVAL
+            if self._machine.purge(state.raft.last_applied):
+                self._purge_at = inf
+
+    def _note_problem(self, error: Exception) -> None:
+        text = f"the files of entry {self._state.files.index + 1}: {error}. The node retries until this is fixed"
+        if text != self.problem:
+            logger.error("cannot apply %s", text, extra=log_fields("apply_failed", reason=text))
+        self.problem = text
+
+    def _note_aside(self, text: str) -> None:
+        logger.warning("%s", text, extra=log_fields("file_moved_aside", node=self._node_id, reason=text))

@@ -1,0 +1,1 @@
+"""Applies FILE entries to MEDIA_ROOT, independently of the database (rule: files)."""

@@ -1,0 +1,234 @@
+"""ReplicatedStorage on real nodes (rule: files)."""
+
+import contextlib
+import json
+import subprocess
+import sys
+
+import pytest
+
+from raftlog.testing.processes import ProcessCluster
+from tests.processes.test_orm_postgresql import cluster_of, node_databases
+from tests.state_machine.files.hosts import tree
+from tests.waiting import wait_until
+
+pytestmark = pytest.mark.processes
+
+SETTINGS = "tests.processes.files_settings"
+SHORT_LOG = {"SEGMENT_BYTES": 1 << 20, "COMPACT_LOG_BYTES": 8 << 20, "KEEP_LOG_BYTES": 7 << 20, "KEEP_LOG_ENTRIES": 1}
+# Runs each line of its input, and answers with the value of `result`.
+SHELL = """
+import json, os, sys
+from django.core.files.base import ContentFile
+from django.core.files.storage import default_storage as storage
+from django.db import connection, transaction
+from raftlog.exceptions import RaftlogError
+from tests.processes.shelf.models import Book
+save = lambda name, data: storage.save(name, ContentFile(data))
+scope = globals() | locals()
+for line in sys.stdin:
+    scope["result"] = None
+    try:
+        exec(json.loads(line), scope)
+        result = scope["result"]
+    except Exception as error:
+        result = f"{type(error).__name__}: {error}"
+    print(json.dumps(result), flush=True)
+"""
+
+
+class Shell:
+    """A process of the site on one host."""
+
+    def __init__(self, node, stack):
+        command = [sys.executable, "-m", "django", "shell", "-v", "0", "-c", SHELL]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        self.process = stack.enter_context(subprocess.Popen(command, env=node.environment, text=True, **pipes))
+        stack.callback(self.process.kill)
+
+    def send(self, code):
+        print(json.dumps(code), file=self.process.stdin, flush=True)
+
+    def receive(self):
+        return json.loads(self.process.stdout.readline())
+
+    def __call__(self, code):
+        self.send(code)
+        return self.receive()
+
+
+def media(node):
+    return tree(node.directory / "media")
+
+
+def same_media(cluster):
+    cluster.wait_all_applied(timeout=120)
+    first, *others = map(media, cluster.running)
+    assert all(other == first for other in others)
+    return first
+
+
+@contextlib.contextmanager
+def running(cluster):
+    with cluster, contextlib.ExitStack() as stack:
+        cluster.start()
+        cluster.shells = {node.node_id: Shell(node, stack) for node in cluster}
+        cluster.wait_for_leader(timeout=120)
+        cluster["a"].manage("migrate", "shelf", "0001", timeout=120)
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("files")
+    with running(ProcessCluster(3, directory, settings_module=SETTINGS, options=SHORT_LOG)) as made:
+        yield made
+
+
+def check_transactions(cluster):
+    a, b, _ = cluster.shells.values()
+    # The transaction holds its locks while this host, and then another, save a file.
+    assert a("block = transaction.atomic(); block.__enter__()") is None
+    assert a("Book.objects.create(title='undone'); result = open(storage.path(save('in/a', 'one'))).read()") == "one"
+    assert b("result = storage.open('in/a', 'r').read(), save('in/b', 'two')") == ["one", "in/b"]
+    assert a("result = storage.size('in/b'), Book.objects.filter(title='undone').count()") == [3, 1]
+    assert a("transaction.set_rollback(True); block.__exit__(None, None, None)") is None
+    assert b("result = len(storage.listdir('in')[1]), Book.objects.filter(title='undone').count()") == [2, 0]
+    retried = """
+import raftlog
+@raftlog.retry_on_conflict
+def optimistic():
+    with transaction.atomic():
+        Book.objects.create(title='first')
+        return Book.objects.create(title=save('in/large', b'x' * 5_000_000)).title
+result = optimistic()
+"""
+    assert a(retried) == "in/large"
+    assert b("connection.close(); result = os.path.getsize(storage.path(Book.objects.latest('pk').title))") == 5_000_000
+    migration = """
+with connection.schema_editor() as editor:
+    editor.execute('ALTER TABLE shelf_book ADD COLUMN cover text')
+    Book.objects.update(hits=1)
+    storage.delete('in/large')
+    result = save('in/migrated', 'three')
+"""
+    assert a(migration) == "in/migrated"
+    found = same_media(cluster)
+    assert {name for name in found if name.startswith("in/")} == {"in/a", "in/b", "in/migrated"}
+
+
+def test_files_are_saved_inside_transactions_and_migrations(cluster):
+    check_transactions(cluster)
+
+
+def test_files_are_saved_inside_transactions_and_migrations_on_postgresql(tmp_path):
+    with node_databases() as server, running(cluster_of(server, tmp_path, SETTINGS)) as made:
+        check_transactions(made)
+
+
+def test_hosts_that_race_for_a_name_while_the_leader_dies_lose_no_file(cluster):
+    leader = cluster[cluster.wait_for_leader(timeout=120)]
+    shells = [shell for name, shell in cluster.shells.items() if name != leader.node_id]
+    race = """
+result = {}
+for number in range(40):
+    text = f'{os.getpid()} {number}'
+    try:
+        result[save(f'race/{number}.txt', text)] = text
+    except RaftlogError:
+        pass  # the election took too long
+"""
+    for shell in shells:
+        shell.send(race)
+    wait_until((leader.directory / "media/race/5.txt").exists)
+    leader.kill()
+    one, other = (shell.receive() for shell in shells)
+    leader.start()
+    assert len(one) > 5 < len(other)
+    assert not one.keys() & other.keys()
+    found = same_media(cluster)
+    assert {name: found[name].decode() for name in one | other} == one | other
+
+
+def test_a_host_that_cannot_write_a_file_shows_neither_it_nor_later_rows_until_it_can(cluster):
+    stuck = cluster["c"]
+    cluster.shells["a"]("save('first', '')")
+    same_media(cluster)
+    contents = stuck.settings.data_dir / "files/contents"
+    contents.rename(hidden := contents.with_name("hidden"))
+    assert cluster.shells["a"]("result = Book.objects.create(title=save('later', 'text')).title") == "later"
+    wait_until(lambda: "the files of entry" in str((stuck.status() or {}).get("problems")))
+    committed = wait_until(cluster["a"].status)["last_applied"]
+    status = wait_until(lambda: (found := stuck.status()) and found["commit_index"] >= committed and found)
+    assert status["last_applied"] < committed
+    cluster.shells["c"].send("result = storage.exists('later')")
+    hidden.rename(contents)
+    assert cluster.shells["c"].receive() is True
+    assert same_media(cluster)["later"] == b"text"
+
+
+def test_a_member_that_gets_a_snapshot_loses_the_files_that_were_deleted_meanwhile(cluster):
+    a, behind = cluster.shells["a"], cluster["c"]
+    assert a("save('lag/gone', 'old'); save('lag/changed', 'old')") is None
+    same_media(cluster)
+    behind.stop()
+    cluster.wait_for_leader(timeout=120, other_than=["c"])
+    assert a("storage.delete('lag/gone'); f = storage.open('lag/changed', 'w'); f.write('new'); f.close()") is None
+    index = cluster.wait_all_applied(timeout=120)
+
+    def is_compacted():
+        a("storage.delete(save('filler', bytes(500_000)))")
+        return all(wait_until(node.status)["first_index"] > index for node in cluster.running)
+
+    wait_until(is_compacted)
+    earlier = behind.output(10_000).count("with a snapshot")
+    behind.start()
+    found = same_media(cluster)
+    assert behind.output(10_000).count("with a snapshot") > earlier
+    assert (found["lag/changed"], "lag/gone" in found) == (b"new", False)
+    assert a("result = save('lag/gone', 'again')") == "lag/gone"
+    assert same_media(cluster)["lag/gone"] == b"again"
+
+
+def test_files_are_adopted_backed_up_and_restored_to_a_point_in_time(tmp_path):
+    options = {"BACKUP_STORAGE": "backups", "ARCHIVE_INTERVAL": 1}
+    with (
+        ProcessCluster(1, tmp_path, settings_module=SETTINGS, options=options) as made,
+        contextlib.ExitStack() as stack,
+    ):
+        node = made["a"]
+        (node.directory / "media/old").mkdir(parents=True)
+        (node.directory / "media/old/photo").write_text("adopted")
+        node.environment["TEST_STOCK"] = "1"
+        node.manage("migrate", "shelf", "0001")
+        del node.environment["TEST_STOCK"]
+        node.manage("raft", "init", "--adopt", "--noinput")
+        shell = Shell(node, stack)
+        # No node runs yet, as in development.
+        code = "with transaction.atomic():\n Book.objects.create(title='x'); result = save('early', 'before')"
+        assert shell(code) == "early"
+        node.start()
+        made.wait_for_leader(timeout=120)
+        node.manage("raft", "backup", "--storage", "backups")
+        assert shell("result = save('archived', 'a' * 3_000_000)") == "archived"
+        goal, expected = made.wait_all_applied(timeout=120), media(node)
+        assert shell("storage.delete('old/photo'); storage.delete('archived'); result = save('late', '!')") == "late"
+        last, latest = made.wait_all_applied(timeout=120), media(node)
+        wait_until(lambda: list(tmp_path.glob(f"backups/*/*/log-*-{last:020}.entries")), "the archive")
+        node.manage("raft", "backup", "--verify", "--storage", "backups")
+        assert media(node) == latest
+        node.stop()
+        arguments = "--storage", "backups", "--to-index", str(goal), "--replace", "--noinput", "--move-aside", "1"
+        assert "late is not one of the cluster's files" in node.manage("raft", "restore", *arguments)
+        node.start()
+        made.wait_all_applied(timeout=120)
+        assert media(node) == expected
+        assert expected["old/photo"] == b"adopted"
+        assert [path.read_text() for path in node.settings.data_dir.glob("files/moved-aside-*/late")] == ["!"]
+
+        second = made.new_node("b")
+        second.environment["TEST_MEDIA_ROOT"] = str(node.directory / "media")
+        second.start()
+        assert second.wait(120)
+        assert "give each node a MEDIA_ROOT of its own" in second.output()
+        second.kill()
