@@ -18,9 +18,9 @@ from raftlog.conf import Settings
 from raftlog.consensus.entries import FILE
 from raftlog.exceptions import InvalidEntry, LogCompacted, StorageError
 from raftlog.log_fields import log_fields
+from raftlog.runtime import clock
 from raftlog.runtime.apply import MAX_APPLY_BYTES
 from raftlog.runtime.component import Component
-from raftlog.runtime.ports import Outcome
 from raftlog.runtime.server import RaftServer
 from raftlog.snapshots.file import SnapshotHeader
 from raftlog.snapshots.media import check_root, unpack_files
@@ -33,6 +33,7 @@ logger = logging.getLogger("raftlog.apply")
 
 RETRY_INTERVAL: Final = 0.5  # seconds between attempts at an entry that this host's disk has refused
 PURGE_INTERVAL: Final = 1.0  # seconds after a change until the contents that it has replaced are freed
+STOP_DELAY: Final = 1.0  # seconds for which a stopping node lets its database catch up with its files
 
 
 class Files(Component):
@@ -46,6 +47,7 @@ class Files(Component):
         self._lock = threading.Lock()
         self._machine = FileMachine(Media(settings.data_dir, django_settings.MEDIA_ROOT, self._note_aside))
         self._purge_at = inf
+        self._last_change = 0  # the index of the last FILE entry that this run has applied
         self._is_configured = is_configured()
         try:
             # The database never passes a FILE entry first, and the log is never compacted beyond the database.
@@ -68,6 +70,13 @@ class Files(Component):
             except BlockingIOError:
                 raise OSError(f"another node uses {media.root}: give each node a MEDIA_ROOT of its own") from None
         return stack
+
+    def ask_to_stop(self) -> None:
+        """A backup of a stopped node is as of its database's index, and should have the files that were just saved."""
+        deadline = clock.monotonic() + STOP_DELAY
+        while self._state.raft.last_applied < self._last_change and clock.monotonic() < deadline:
+            clock.sleep(0.005)
+        super().ask_to_stop()
 
     def status(self) -> dict[str, Any]:
         return {"problems": [f"apply: {problem}"] if (problem := self.problem) else []}
@@ -120,7 +129,7 @@ class Files(Component):
             return  # a snapshot has replaced the log meanwhile
         for entry in entries(batch):
             if entry.payload[0] == FILE and not state.stopping:
-                outcomes: list[Outcome] = [self._machine.apply(entry)]
+                outcomes, self._last_change = [self._machine.apply(entry)], entry.index
                 self._purge_at = min(self._purge_at, state.monitor.monotonic() + PURGE_INTERVAL)
                 state.files_applied(entry.index, outcomes)
         if not state.stopping:

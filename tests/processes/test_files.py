@@ -15,6 +15,7 @@ from tests.waiting import wait_until
 pytestmark = pytest.mark.processes
 
 SETTINGS = "tests.processes.files_settings"
+PATIENT = {"PROPOSAL_TIMEOUT": 60}
 SHORT_LOG = {"SEGMENT_BYTES": 1 << 20, "COMPACT_LOG_BYTES": 8 << 20, "KEEP_LOG_BYTES": 7 << 20, "KEEP_LOG_ENTRIES": 1}
 # Runs each line of its input, and answers with the value of `result`.
 SHELL = """
@@ -81,7 +82,7 @@ def running(cluster):
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     directory = tmp_path_factory.mktemp("files")
-    with running(ProcessCluster(3, directory, settings_module=SETTINGS, options=SHORT_LOG)) as made:
+    with running(ProcessCluster(3, directory, settings_module=SETTINGS, options=PATIENT | SHORT_LOG)) as made:
         yield made
 
 
@@ -122,7 +123,7 @@ def test_files_are_saved_inside_transactions_and_migrations(cluster):
 
 
 def test_files_are_saved_inside_transactions_and_migrations_on_postgresql(tmp_path):
-    with node_databases() as server, running(cluster_of(server, tmp_path, SETTINGS)) as made:
+    with node_databases() as server, running(cluster_of(server, tmp_path, SETTINGS, options=PATIENT)) as made:
         check_transactions(made)
 
 
@@ -191,7 +192,7 @@ def test_a_member_that_gets_a_snapshot_loses_the_files_that_were_deleted_meanwhi
 
 
 def test_files_are_adopted_backed_up_and_restored_to_a_point_in_time(tmp_path):
-    options = {"BACKUP_STORAGE": "backups", "ARCHIVE_INTERVAL": 1}
+    options = PATIENT | {"BACKUP_STORAGE": "backups", "ARCHIVE_INTERVAL": 1}
     with (
         ProcessCluster(1, tmp_path, settings_module=SETTINGS, options=options) as made,
         contextlib.ExitStack() as stack,
@@ -214,21 +215,29 @@ def test_files_are_adopted_backed_up_and_restored_to_a_point_in_time(tmp_path):
         goal, expected = made.wait_all_applied(timeout=120), media(node)
         assert shell("storage.delete('old/photo'); storage.delete('archived'); result = save('late', '!')") == "late"
         last, latest = made.wait_all_applied(timeout=120), media(node)
-        wait_until(lambda: list(tmp_path.glob(f"backups/*/*/log-*-{last:020}.entries")), "the archive")
+        wait_until(lambda: wait_until(node.status)["backup"]["archived_index"] >= last, "the archive")
         node.manage("raft", "backup", "--verify", "--storage", "backups")
         assert media(node) == latest
         node.stop()
         arguments = "--storage", "backups", "--to-index", str(goal), "--replace", "--noinput", "--move-aside", "1"
         assert "late is not one of the cluster's files" in node.manage("raft", "restore", *arguments)
         node.start()
-        made.wait_all_applied(timeout=120)
+        made.wait_all_applied(timeout=120, index=goal)
         assert media(node) == expected
         assert expected["old/photo"] == b"adopted"
         assert [path.read_text() for path in node.settings.data_dir.glob("files/moved-aside-*/late")] == ["!"]
+        check_new_member(made, node, goal)
 
-        second = made.new_node("b")
-        second.environment["TEST_MEDIA_ROOT"] = str(node.directory / "media")
-        second.start()
-        assert second.wait(120)
-        assert "give each node a MEDIA_ROOT of its own" in second.output()
-        second.kill()
+
+def check_new_member(made, node, goal):
+    second = made.new_node("b")
+    second.environment["TEST_MEDIA_ROOT"] = str(node.directory / "media")
+    second.start()
+    assert second.wait(120)
+    assert "give each node a MEDIA_ROOT of its own" in second.output()
+    del second.environment["TEST_MEDIA_ROOT"]
+    second.start()
+    wait_until(second.status)
+    node.manage("raft", "add", "b", second.address, "--noinput", timeout=120)
+    wait_until(lambda: wait_until(second.status)["last_applied"] >= goal, "the new member has caught up")
+    assert media(second) == media(node)

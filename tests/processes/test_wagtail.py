@@ -21,6 +21,18 @@ for number in range(12):
     home.refresh_from_db()
     print(number + 1, flush=True)
 """
+UPLOAD = """
+import io, PIL.Image
+from django.core.files.images import ImageFile
+from wagtail.images.models import Image
+PIL.Image.new("RGB", (40, 30)).save(data := io.BytesIO(), "PNG")
+Image.objects.create(title="Cup", file=ImageFile(data, "cup.png")).get_rendition("width-20")
+"""
+RENDITION = """
+import PIL.Image
+from wagtail.images.models import Rendition
+print(PIL.Image.open(Rendition.objects.get().file.path).size)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -40,6 +52,8 @@ def test_pages_of_one_host_are_found_on_the_others_though_the_leader_is_killed(t
     with Tutorial(tmp_path, "docs/howto/wagtail.md", installed=wagtail) as tutorial:
         tutorial.follow()
         assert "Hot tea" in tutorial.printed[-1]
+        tutorial.manage("a", "shell", "-v", "0", "-c", UPLOAD)
+        assert "(20, 15)" in tutorial.manage("c", "shell", "-v", "0", "-c", RENDITION)
         leader = tutorial.leader()
         editor, reader = (node for node in NODES if node != leader)
         with tutorial.popen(editor, "shell", "-v", "0", "-c", EDIT) as editing:
