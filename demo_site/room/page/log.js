@@ -60,7 +60,7 @@ class Logs {
         lane.progress = html("div", {class: "progress", hidden: ""}, lane.left, html("div", {}, lane.bar));
         lane.badge = html("span", {class: "badge", "aria-hidden": "true"}, name);
         lane.element = html("article", {class: "lane", "aria-label": `Node ${name}`, "data-node": name},
-            lane.badge, html("header", {}, lane.role, lane.about, buttons), lane.track, lane.progress);
+            lane.badge, html("header", {}, lane.role, lane.about), buttons, lane.track, lane.progress);
         return lane;
     }
 
