@@ -1,7 +1,7 @@
 """Live updates for the admin pages, over a WebSocket between a staff member's browser and this site.
 
 The node sends reports over the channel layer. This module renders them with the page's templates and sends the HTML to
-the page's script. If the layer or the node is silent, the page says that live updates are off.
+the page's script. While none arrive, as under a WSGI server, the script polls for the same message instead.
 """
 
 from __future__ import annotations
@@ -19,10 +19,11 @@ from channels.consumer import AsyncConsumer
 from channels.db import database_sync_to_async
 from channels.security.websocket import AllowedHostsOriginValidator
 from django.conf import settings as django_settings
+from django.http import HttpRequest, JsonResponse
 from django.template.loader import render_to_string
 from django.utils.translation import gettext as _
 
-from raftlog.admin.pages import node_not_responding, path_of
+from raftlog.admin.pages import TIMEOUT, node_not_responding, path_of, report_of_cluster
 from raftlog.admin.tabs import LIVE, module_of
 from raftlog.client.reads import catch_up_if_possible
 from raftlog.cluster.ask import ask
@@ -34,7 +35,7 @@ from raftlog.runtime.staleness import local_reads
 
 logger = logging.getLogger("raftlog.live")
 
-SILENCE: Final = 3.0  # seconds without a report, after which the page says that live updates are off
+SILENCE: Final = 3.0  # seconds without a report, after which the page is told why
 WATCH_INTERVAL: Final = 4.0  # seconds between two requests that keep the reports coming
 RETRY: Final = 1.0  # seconds until a channel layer that failed is tried again
 CHECK_INTERVAL: Final = 4.0  # seconds between two checks whether the user may still see the page
@@ -116,7 +117,7 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
                 await self._send_json(off=_("No reports are arriving over the channel layer. Check CHANNEL_LAYERS."))
                 return
             html = await sync_to_async(fragment, thread_sensitive=False)(page, message["report"], self._rights)
-            await self._send_json(html=html, sample=message["sample"])
+            await self._send_json(html=html, samples=[message["sample"]] if message["sample"] else [])
 
     async def _send_json(self, **what: Any) -> None:
         await self._send({"type": "websocket.send", "text": json.dumps(what)})
@@ -156,6 +157,20 @@ def fragment(page: str, report: dict[str, Any], rights: set[str]) -> str:
     context = module_of(page).fragment_context(report)
     context |= {"may_change": "change_members" in rights, "may_transfer": "transfer_leadership" in rights}
     return render_to_string(f"admin/raftlog/cluster/_{page}.html", context)
+
+
+def poll(request: HttpRequest, page: str) -> JsonResponse:
+    """Answer a request for ?since=UNIX_TIME with what the WebSocket would send. The caller checks permissions."""
+    try:
+        since = float(request.GET["since"])
+    except ValueError:
+        since = 0.0
+    message: dict[str, Any] = {"html": fragment(page, report_of_cluster(), rights_of(request.user))}
+    try:
+        message["samples"] = ask(load_settings(), "samples", {"since": since}, timeout=TIMEOUT)
+    except (RaftlogError, OSError) as error:
+        message["off"] = node_not_responding(error)
+    return JsonResponse(message)
 
 
 def live_application() -> Any:

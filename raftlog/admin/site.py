@@ -55,6 +55,10 @@ class ClusterAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         refuse_unless(request, "view_cluster")
         if page.permission:
             refuse_unless(request, page.permission)
+        if page.live and request.method == "GET" and "since" in request.GET:
+            from raftlog.admin.live import poll
+
+            return poll(request, page.name)
         request.current_app = self.admin_site.name
         tabs = [tab for tab in PAGES if not tab.permission or may(request, tab.permission)]
         context = self.admin_site.each_context(request) | {

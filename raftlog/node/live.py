@@ -2,7 +2,7 @@
 
 This runs on the event loop that serves the node. Reports go through the project's channel layer or, without
 CHANNEL_LAYERS, through an in-memory layer that reaches only the pages served by the node itself. If the layer fails,
-the pages show that live updates are off; nothing else depends on it.
+the pages poll instead (admin/live.py); nothing else depends on it.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def group(cluster: str, node_id: str) -> str:
 
 
 class Live:
-    """Sends a node's reports. watched() and wake() are thread-safe; everything else runs on the event loop.
+    """Sends a node's reports. The requests and wake() are thread-safe; everything else runs on the event loop.
 
     Args:
         make_report: builds the report on the whole cluster. It may block, so it is called in a thread.
@@ -77,6 +77,11 @@ class Live:
         """Record that a page is open, and return the samples so far."""
         self._watched_until = clock.monotonic() + WATCHED
         return list(self.samples)
+
+    @request("samples")
+    def samples_since(self, arguments: dict[str, Any]) -> list[dict[str, Any]]:
+        """Return the samples after the Unix time "since", for a page that polls."""
+        return [sample for sample in list(self.samples) if sample["at"] > arguments["since"]]
 
     def wake(self) -> None:
         """Send the next report at once."""
@@ -120,7 +125,7 @@ class Live:
                 self._warn_at = now + LOG_INTERVAL
                 reason = f"{type(error).__name__}: {error}"
                 logger.warning(
-                    "live updates are off: %s. Check CHANNEL_LAYERS; the node will retry automatically",
+                    "live updates are off, so pages poll: %s. Check CHANNEL_LAYERS; the node will retry automatically",
                     reason,
                     extra=log_fields("live_off", reason=reason),
                 )

@@ -63,7 +63,8 @@ class Tab:
         return self.page.goto(f"{self.address}/admin/raftlog/cluster/{path}")
 
     def wait_until_live(self):
-        self.page.wait_for_selector(".rl-live.rl-on")
+        """Wait for a report over the WebSocket. Polling says something else."""
+        self.wait_for_text(".rl-live.rl-on", "Live.")
 
     def text(self, selector):
         return re.sub(r"\s+", " ", self.page.inner_text(selector)).strip()

@@ -2,6 +2,10 @@
 
 import json
 import re
+import signal
+import socket
+import subprocess
+import sys
 import time
 
 import pytest
@@ -204,6 +208,50 @@ def test_only_a_user_who_may_see_the_cluster_opens_the_live_socket_and_only_from
     ):
         with pytest.raises(InvalidStatus, match="403"):
             try_to_connect(user, origin)
+
+
+@pytest.fixture
+def gunicorn(all_up):
+    """The address of a WSGI server on the host of node a."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        bind = f"fd://{listener.fileno()}"
+        command = [
+            sys.executable,
+            "-m",
+            "gunicorn",
+            "--no-control-socket",
+            "-b",
+            bind,
+            "tests.browser.wsgi:application",
+        ]
+        with subprocess.Popen(command, env=all_up["a"].environment, pass_fds=[listener.fileno()]) as process:
+            yield f"http://127.0.0.1:{listener.getsockname()[1]}"
+            process.send_signal(signal.SIGINT)
+
+
+def test_under_gunicorn_the_charts_fill_and_the_pages_follow_the_cluster(browser, all_up, gunicorn, tmp_path):
+    with browser.new_context(viewport={"width": 1200, "height": 900}) as context:
+        tab = Tab(context.new_page(), gunicorn)
+        tab.open("cluster")
+        tab.wait_for_text(".rl-live.rl-on", "Updates every 2 seconds.")
+        # Django's own markup and style, which differ between its versions.
+        colour = "(e) => getComputedStyle(e).backgroundColor"
+        assert tab.page.eval_on_selector(".breadcrumbs", colour) == "rgb(38, 75, 93)"
+        for chart in ("writes", "latency", "lag"):  # the login was a write
+            tab.page.wait_for_selector(f"#rl-chart-{chart} polyline", state="attached")
+        tab.open("members")
+        tab.wait_for_text(".rl-live.rl-on", "Updates every 2 seconds.")
+        all_up["a"].kill()
+        tab.wait_for_text(".rl-live.rl-off", "This host's node is not responding")
+        all_up["a"].start()
+        tab.wait_for_text(".rl-live.rl-on", "Updates every 2 seconds.")
+        all_up["c"].kill()
+        tab.wait_for_text("[data-node=c]", "cannot be reached")
+        context.clear_cookies()
+        tab.wait_for_text(".rl-live.rl-off", "log in again")
+        all_up.wait_for_leader(timeout=60)
+        stranger = Tab(context.new_page(), gunicorn, "stranger")
+        assert stranger.page.goto(f"{gunicorn}/admin/raftlog/cluster/?since=0").status == 403
 
 
 def test_without_javascript_the_pages_show_the_state(browser, all_up):

@@ -1,4 +1,4 @@
-"""Two app processes beside a node, joined by Redis: live; Redis stopped: pages say so, raft goes on; back: live."""
+"""Two app processes beside a node, joined by Redis: live; Redis stopped: pages say so and poll; back: live."""
 
 import shutil
 import socket
@@ -97,14 +97,15 @@ def test_pages_of_two_app_processes_are_live_while_redis_is_there(browser, site,
         tab.wait_until_live()
     redis.stop()
     for tab in tabs:
-        tab.wait_for_text("#rl-live", "Live updates are off")
+        tab.wait_for_text("#rl-live", "Check CHANNEL_LAYERS")
     site.shell(
         site["b"], "from demo_site.bank.models import Account; Account.objects.create(name='x', balance=0, paid_in=0)"
     )
     index = site.wait_all_applied(timeout=60)
     assert all(status["healthy"] for status in site.statuses().values())
+    for tab in tabs:
+        tab.wait_for_text(".rl-table", f"{index:,}")
     redis.start()
     for tab in tabs:
         tab.wait_until_live()
-        tab.wait_for_text(".rl-table", f"{index:,}")
         tab.page.context.close()

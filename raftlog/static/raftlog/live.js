@@ -4,7 +4,7 @@
     const status = document.getElementById("rl-live");
     const fragment = document.getElementById("rl-fragment");
     if (!status || !fragment) return;
-    const KEPT = 300, RETRY = 2000;
+    const KEPT = 300, RETRY = 2000, SILENCE = 3000;
     let samples = [];
 
     const setStatus = (text, on) => {
@@ -60,7 +60,7 @@
     const isAimedAt = () => fragment.querySelector("button:hover, button:active") && performance.now() - movedAt < STILL;
 
     const show = (html) => {
-        if (isAimedAt()) return; // the next update comes within a second
+        if (isAimedAt()) return; // the next update comes soon
         const made = document.createElement("template");
         made.innerHTML = html;
         const token = document.querySelector("input[name=csrfmiddlewaretoken]");
@@ -121,45 +121,71 @@
 
     const lag = () => Math.max(0, ...[...fragment.querySelectorAll("[data-behind]")].map((cell) => parseInt(cell.textContent.replace(/[^0-9]/g, "") || "0", 10)));
 
-    // The standalone dashboard has no session for a WebSocket, so it polls.
+    // A message comes from the WebSocket or from a poll, with any of `html`, `samples` and `off`.
+    const receive = (message) => {
+        if (message.html) show(message.html);
+        // History and live samples may overlap, and arrive in either order.
+        const known = new Set(samples.map((each) => each.at));
+        const added = (message.samples || []).filter((each) => !known.has(each.at));
+        // The node's samples lack the lag, so those that are about as new as the table get it from there.
+        if (message.html) for (const each of added.slice(-3)) each.lag = lag();
+        samples = samples.concat(added).sort((a, b) => a.at - b.at).slice(-KEPT);
+        drawAll();
+    };
+
+    let pushedAt = -Infinity; // when the WebSocket last brought a report
+    let whyNotPushed = "";
+    const isPushed = () => performance.now() - pushedAt < SILENCE;
+
+    const fetchMessage = async () => {
+        const query = status.dataset.path ? `?since=${samples.length ? samples[samples.length - 1].at : 0}` : "";
+        const answer = await fetch(location.pathname + query, {cache: "no-store", signal: AbortSignal.timeout(30000)});
+        if (answer.redirected) throw new Error(status.dataset.login);
+        if (!answer.ok) throw new Error(query ? `HTTP ${answer.status}` : await answer.text());
+        if (query) return answer.json();
+        // The standalone dashboard has no charts, and is fetched as a whole.
+        const page = new DOMParser().parseFromString(await answer.text(), "text/html");
+        return {html: page.getElementById("rl-fragment").innerHTML};
+    };
+
+    // Poll whenever the WebSocket brings nothing: under a WSGI server, behind a proxy, or without a channel layer.
     const poll = async () => {
-        try {
-            const answer = await fetch(location.pathname, {cache: "no-store"});
-            if (!answer.ok) throw new Error(await answer.text());
-            const page = new DOMParser().parseFromString(await answer.text(), "text/html");
-            show(page.getElementById("rl-fragment").innerHTML);
-            setStatus(status.dataset.on, true);
-        } catch (error) {
-            setStatus(`${status.dataset.off} ${status.dataset.retrying} ${error.message}`, false);
+        if (!isPushed() && !document.hidden) {
+            const message = await fetchMessage().catch((error) => ({error}));
+            if (isPushed()) {
+                // The WebSocket has brought something newer.
+            } else if (message.error) {
+                setStatus(`${status.dataset.off} ${status.dataset.retrying} ${message.error.message}`, false);
+            } else {
+                receive(message);
+                setStatus(`${status.dataset.polling} ${message.off || whyNotPushed}`.trim(), !message.off);
+            }
         }
         setTimeout(poll, RETRY);
     };
 
+    let hasOpened = false;
     const connect = () => {
         const address = (location.protocol === "https:" ? "wss://" : "ws://") + location.host + status.dataset.path;
         const socket = new WebSocket(address);
-        socket.onopen = () => socket.send(JSON.stringify({page: status.dataset.page}));
+        socket.onopen = () => {
+            hasOpened = true;
+            socket.send(JSON.stringify({page: status.dataset.page}));
+        };
         socket.onmessage = (event) => {
             const message = JSON.parse(event.data);
-            if (message.off) setStatus(`${status.dataset.off} ${message.off}`, false);
-            // A live sample may have come before the history.
-            const earlier = (message.samples || []).filter((each) => !samples.length || each.at < samples[0].at);
-            samples = earlier.concat(samples).slice(-KEPT);
+            if (message.off) whyNotPushed = message.off;
             if (message.html) {
-                show(message.html);
+                [pushedAt, whyNotPushed] = [performance.now(), ""];
                 setStatus(status.dataset.on, true);
             }
-            if (message.sample && (!samples.length || message.sample.at > samples[samples.length - 1].at)) {
-                message.sample.lag = lag();
-                samples = samples.concat([message.sample]).slice(-KEPT);
-            }
-            drawAll();
+            receive(message);
         };
         socket.onclose = () => {
-            setStatus(`${status.dataset.off} ${status.dataset.retrying}`, false);
-            setTimeout(connect, RETRY);
+            [pushedAt, whyNotPushed] = [-Infinity, ""];
+            if (hasOpened) setTimeout(connect, RETRY); // a server without WebSockets would log each attempt
         };
     };
     if (status.dataset.path) connect();
-    else poll();
+    poll();
 })();
