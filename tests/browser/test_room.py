@@ -128,7 +128,7 @@ def test_a_scene_can_be_left_for_another_one_or_for_none(room):
 # The page
 
 
-def test_what_flies_passes_behind_the_buttons(room):
+def test_what_flies_never_covers_the_buttons(room):
     """`elementFromPoint` finds what is painted last, once the layers of what flies take part."""
     covered = room.page.evaluate("""() => {
         for (const id of ["flights", "votes"]) document.getElementById(id).style.pointerEvents = "auto";
@@ -222,11 +222,6 @@ def only_its_own_page_may_act(address):
     refused.value.close()
 
 
-# How many of the nodes' buttons reach into the area to which moving messages are clipped.
-UNDER_MESSAGES = """[...document.querySelectorAll(".lane .buttons button:not([hidden])")].filter((button) =>
-    button.getBoundingClientRect().left < document.getElementById("flights").getBoundingClientRect().right).length"""
-
-
 def test_the_page_is_for_everybody(room):
     """By keyboard, on a phone, without motion, with a screen reader, in light and dark."""
     from axe_playwright_python.sync_playwright import Axe
@@ -251,7 +246,6 @@ def test_the_page_is_for_everybody(room):
     room.all_up()
     page.set_viewport_size({"width": 390, "height": 800})
     assert page.evaluate(TOO_WIDE) == 0
-    assert page.evaluate(UNDER_MESSAGES) == 0
 
 
 def test_at_the_end_all_databases_are_equal(room, demo):
