@@ -19,11 +19,15 @@ from django.apps import apps
 from django.conf import settings as django_settings
 from django.core import checks
 from django.core.checks import CheckMessage
+from django.core.exceptions import ImproperlyConfigured
 from django.core.files.storage import FileSystemStorage
 from django.core.management import get_commands
 from django.db import connections, models, router
+from django.db.utils import load_backend
 
 from raftlog import conf
+from raftlog.backends import ENGINES, RETRY_CONFLICTS
+from raftlog.backends.base import ReplicatedWrapper
 from raftlog.backends.creation import is_test_database
 from raftlog.backends.sqlite3 import pragmas
 from raftlog.cluster.ask import made_certificates
@@ -44,17 +48,10 @@ TAG: Final = "raftlog"
 # Commands that show raftlog's warnings. On every `migrate` and `shell`, they would bury more important output.
 WARNING_COMMANDS: Final = frozenset({"check", "runserver", "raft run", "raft check"})
 
-# Stock ENGINE -> its raftlog equivalent.
-ENGINES: Final = {
-    "django.db.backends.sqlite3": "raftlog.backends.sqlite3",
-    "django.db.backends.postgresql": "raftlog.backends.postgresql",
-    "django.contrib.gis.db.backends.spatialite": "raftlog.backends.spatialite",
-}
 IN_PROCESS_CACHES: Final = (
     "django.core.cache.backends.locmem.LocMemCache",
     "django.core.cache.backends.filebased.FileBasedCache",
 )
-RETRY_CONFLICTS: Final = "raftlog.middleware.RetryConflictsMiddleware"
 # The backend needs RETURNING, DROP COLUMN, and generated columns in table_xinfo.
 OLDEST_SQLITE: Final = (3, 35, 0)
 PRAGMA_SETTING: Final = re.compile(r"""\bPRAGMA\s+(?:\w+\.)?(\w+)\s*[=(]\s*['"]?([\w-]+)""", re.IGNORECASE)
@@ -122,7 +119,10 @@ def warning(code: str, message: str, hint: str) -> CheckMessage:
 
 
 def _has_raftlog_engine(alias: str) -> bool:
-    return alias in connections.settings and connections.settings[alias]["ENGINE"] in ENGINES.values()
+    try:
+        return issubclass(load_backend(connections.settings[alias]["ENGINE"]).DatabaseWrapper, ReplicatedWrapper)
+    except (KeyError, ImproperlyConfigured):  # other checks report these
+        return False
 
 
 # RAFTLOG

@@ -27,6 +27,7 @@ from django.conf import settings as django_settings
 from django.core.exceptions import ImproperlyConfigured
 
 from raftlog import environment
+from raftlog.locations import default_data_dir, is_installed
 
 KIB = 1 << 10
 MIB = 1 << 20
@@ -248,7 +249,7 @@ class _Reader:
             "address": address,
             "bind": bind,
             "members": members or {node_id: address},
-            "data_dir": self._data_dir(),
+            "data_dir": self._data_dir(str(values["database"])),
             "secret_keys": self._secret_keys(str(values["cluster"])),
             "retired_secret_keys": [*retired, *_derived(retired, str(values["cluster"]))],
             "snapshot_hooks": self._snapshot_hooks(),
@@ -350,9 +351,13 @@ class _Reader:
                 self.problem("E006", "BIND", f"RAFTLOG['BIND'] is {value!r}: {error}.", "Use 'host:port'.")
             return ("127.0.0.1", 8000)
 
-    def _data_dir(self) -> Path:
-        default = Path(getattr(django_settings, "BASE_DIR", None) or Path.cwd()) / "raft"
-        return Path(self._typed("DATA_DIR", _PATH, default, "a path"))
+    def _data_dir(self, alias: str) -> Path:
+        if (given := self._typed("DATA_DIR", _PATH, None, "a path")) is not None:
+            return Path(given)
+        if is_installed(default := default_data_dir(alias)):
+            message = f"DATA_DIR would be {default}, among the installed packages, where an upgrade can delete it."
+            self.problem("E004", "DATA_DIR", message, "Set RAFTLOG_DATA_DIR or RAFTLOG['DATA_DIR'] to another path.")
+        return default
 
     def _secret_keys(self, cluster: str) -> list[bytes]:
         keys = self._typed("SECRET_KEYS", (list, tuple), None, "a list of keys")

@@ -150,3 +150,13 @@ def test_invalid_options_for_reads_are_refused(monkeypatch):
     monkeypatch.setattr("sys.platform", "darwin")
     (problem,) = conf.find_problems({"READ_LEASE": True})
     assert "only Linux" in problem.message
+
+
+def test_the_data_directory_is_beside_the_sqlite_file_and_never_in_site_packages(tmp_path, settings, monkeypatch):
+    settings.BASE_DIR = tmp_path / "lib/site-packages"
+    monkeypatch.setitem(settings.DATABASES, "file", {"ENGINE": "django.db.backends.sqlite3", "NAME": tmp_path / "db"})
+    assert conf.load_settings({"DATABASE": "file"}).data_dir == tmp_path / "raft"
+    settings.DATABASES["file"]["NAME"] = settings.BASE_DIR / "db"
+    for alias in ("file", "default"):
+        assert [problem.key for problem in conf.find_problems({"DATABASE": alias})] == ["DATA_DIR"]
+    assert conf.find_problems({"DATA_DIR": tmp_path}) == []

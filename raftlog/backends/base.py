@@ -8,8 +8,9 @@ from functools import cache
 from typing import Any, Final
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
 
+from raftlog.backends.derived import combined
 from raftlog.backends.transaction import State
 from raftlog.conf import MIB, load_settings
 from raftlog.runtime import forks, staleness
@@ -23,6 +24,14 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
 
     captures = True
     apply_port_class: Any  # the vendor's ApplyPort
+
+    def __init_subclass__(cls) -> None:
+        """Keep raftlog's overrides under those of a backend that derives from this one (derived.py)."""
+        super().__init_subclass__()
+        for name in ("SchemaEditorClass", "creation_class", "features_class", "introspection_class", "ops_class"):
+            for base in cls.__mro__[1:]:
+                if issubclass(base, ReplicatedWrapper) and name in vars(base):
+                    setattr(cls, name, combined(getattr(cls, name), getattr(base, name)))
 
     def get_connection_params(self) -> dict[str, Any]:
         params: dict[str, Any] = super().get_connection_params()
@@ -44,6 +53,13 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
         forks.notice()
         with staleness.local_reads():  # only the application's first statement waits
             super().connect()
+        if self.alias != NO_DB_ALIAS and not hasattr(self.connection, "interceptor"):
+            unguarded, self.connection = self.connection, None
+            unguarded.close()
+            raise ImproperlyConfigured(
+                f"The backend {self.settings_dict['ENGINE']} opens connections itself, so its writes would not be "
+                "replicated. Its get_connection_params() and get_new_connection() must call super()."
+            )
         self._begin_work()
 
     def close_if_unusable_or_obsolete(self) -> None:

@@ -8,7 +8,6 @@ not know.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from pathlib import Path
 from typing import Any, Final
 
 from django.apps import apps
@@ -20,9 +19,14 @@ from django.db.migrations.operations.base import Operation
 from django.db.migrations.state import ModelState
 from django.db.models import Field
 
+from raftlog.locations import is_installed
 from raftlog.snapshots.unreplicated import querying
 
-INSTALLED: Final = {"site-packages", "dist-packages"}  # directories that contain third-party apps
+# You cannot change the migrations of an installed package.
+_STOP_FIRST: Final = (
+    "The migration belongs to an installed package. Stop the application on all hosts while you migrate, and start "
+    "only the new release afterwards. The nodes can keep running."
+)
 
 # Id, message and hint of a system check (raftlog.checks).
 Found = tuple[str, str, str]
@@ -31,11 +35,17 @@ OldModels = dict[tuple[str, str], ModelState]
 
 
 def find_breaking(alias: str) -> list[Found]:
-    """Return a warning for each operation in the project's unapplied migrations that would break older code."""
+    """Return a warning for each operation in the unapplied migrations that would break older code."""
     applied = _applied(alias)
     try:
         loader = MigrationLoader(None, ignore_no_migrations=True)
-        return [message for label in _own_apps(loader) for message in _messages(loader, label, applied)]
+        found: list[Found] = []
+        for label in sorted(loader.migrated_apps - {"raftlog"}):
+            if not is_installed(apps.get_app_config(label).path):
+                found += _messages(loader, label, applied)
+            elif applied is not None:  # otherwise a package's latest migration may be years old
+                found += [(code, text, _STOP_FIRST) for code, text, _ in _messages(loader, label, applied)]
+        return found
     except (BadMigrationError, CircularDependencyError, NodeNotFoundError):
         return []  # `migrate` and `makemigrations` report these errors
 
@@ -48,14 +58,6 @@ def _applied(alias: str) -> Applied | None:
             return set(query("SELECT app, name FROM django_migrations")) if has_answer else None
     except DatabaseError:
         return None
-
-
-def _own_apps(loader: MigrationLoader) -> list[str]:
-    return sorted(
-        label
-        for label in loader.migrated_apps
-        if label != "raftlog" and not INSTALLED & set(Path(apps.get_app_config(label).path).parts)
-    )
 
 
 def _messages(loader: MigrationLoader, label: str, applied: Applied | None) -> Iterator[Found]:

@@ -39,6 +39,7 @@ from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.files.media import Media, is_configured
 from raftlog.state_machine.transactions.table_schema import OWN_TABLES
 from raftlog.storage import Storage, open_for_reading
+from raftlog.storage.access import adopt_database
 from raftlog.storage.data_directory import load_metadata
 from raftlog.storage.filesystem import RealFileSystem
 
@@ -92,6 +93,8 @@ def adopt(settings: Settings) -> Configuration:
         server = Server(settings.address, metadata.incarnation)
         configuration = Configuration(metadata.cluster_id, {settings.node_id: server}, (settings.node_id,))
         log_time = storage.log.base.log_time or clock.wall_microseconds()
+        if connections[settings.database].vendor == "sqlite":
+            adopt_database(str(connections[settings.database].settings_dict["NAME"]))
         if is_configured():
             adopt_files(Media(settings.data_dir, django_settings.MEDIA_ROOT), 1)
         _apply_first_entry(settings.database, configuration, log_time)
@@ -121,7 +124,11 @@ def _migrate_own_app(alias: str) -> None:
     ours = connections[alias]
     stock: Any = next(base for base in type(ours).__mro__ if base.__module__.startswith("django."))
     options = {key: value for key, value in ours.settings_dict["OPTIONS"].items() if key not in ("isolation", "pool")}
-    connections[alias] = stock(ours.settings_dict | {"OPTIONS": options}, alias)
+    connections[alias] = plain = stock(ours.settings_dict | {"OPTIONS": options}, alias)
+    # A backend that derives from raftlog's may add parameters, and consume OPTIONS that the driver would reject.
+    factories = {key: value for key, value in plain.get_connection_params().items() if key == "cursor_factory"}
+    parameters = {key: value for key, value in ours.get_connection_params().items() if key != "factory"} | factories
+    plain.get_connection_params = parameters.copy
     try:
         # Django may commit a migration and its record separately. fake_initial covers a kill between the two.
         call_command("migrate", "raftlog", database=alias, fake_initial=True, verbosity=0, skip_checks=True)

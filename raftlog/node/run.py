@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import signal
 import socket
 import threading
@@ -37,6 +38,7 @@ from raftlog.transport.service import Inbound
 logger = logging.getLogger("raftlog.node")
 
 TAKE_OVER_TIMEOUT = 15.0  # seconds that `raft run` waits for a process that is temporarily acting as the node
+EXIT_TIMEOUT = STOP_TIMEOUT + 5  # seconds from the request to stop until the process exits in any case
 REMOVED = 3  # exit code of a node that was removed from its cluster
 
 
@@ -202,7 +204,22 @@ def _stop_when_asked(node: Node, then: Callable[[], None], stopping: threading.E
     while not stopping.wait(0.5):
         if node.failed.is_set() or node.removed.is_set():
             break
+    deadline = threading.Timer(EXIT_TIMEOUT, _exit_now, [node])
+    deadline.name, deadline.daemon = "raftlog-exit", True
+    deadline.start()
     try:
         node.stop()  # first, because it hands leadership over through Daphne
     finally:
         then()
+
+
+def _exit_now(node: Node) -> None:
+    """End the process, which is as safe as a crash. Python would wait forever for a view whose database is gone."""
+    try:
+        logger.error(
+            "exiting after %g s without waiting for the remaining threads. Check that the database responds",
+            EXIT_TIMEOUT,
+            extra=log_fields("threads_left", about=", ".join(thread.name for thread in threading.enumerate())),
+        )
+    finally:
+        os._exit(2 if node.failed.is_set() else REMOVED if node.removed.is_set() else 0)

@@ -31,7 +31,6 @@ from typing import Any, Final
 
 import psycopg
 from django.db import connections
-from django.db.backends.postgresql import base as stock
 from psycopg.conninfo import make_conninfo
 from psycopg.pq import Conninfo
 from psycopg.rows import tuple_row
@@ -347,7 +346,7 @@ def _from_to(alias: str, target: Path) -> tuple[str, str]:
 
 
 def _parameters(alias: str) -> dict[str, Any]:
-    parameters = stock.DatabaseWrapper.get_connection_params(connections[alias]) | {"cursor_factory": psycopg.Cursor}
+    parameters = connections[alias].get_connection_params() | {"cursor_factory": psycopg.Cursor}
     return {name: value for name, value in parameters.items() if name not in ("isolation", "pool")}
 
 

@@ -52,6 +52,19 @@ def make_database(path: str) -> None:
         os.close(descriptor)
 
 
+def adopt_database(path: str) -> None:
+    """Give an existing SQLite database the mode that its copies get from make_database(). Raises OSError."""
+    model = Path(f"{path}-mode")
+    model.unlink(missing_ok=True)
+    make_database(str(model))
+    mode = stat.S_IMODE(model.stat().st_mode)
+    model.unlink()
+    writers = writers_of(str(model))
+    for file in (Path(path + suffix) for suffix in ("", "-wal", "-shm")):
+        with contextlib.suppress(FileNotFoundError):
+            _set_access(file, writers._replace(uid=file.stat().st_uid), mode & ~stat.S_IWGRP)
+
+
 def open_beside(path: str, database: str) -> int:
     """Open or create a file that all writers of `database` can open. Raises OSError."""
     descriptor = os.open(path, _OPEN | os.O_CREAT, 0o600)

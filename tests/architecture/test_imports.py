@@ -15,7 +15,7 @@ from tests.architecture.source import PACKAGE, ROOT, imports
 # The layers, from top to bottom. A module imports only from its own layer and from those below.
 LAYERS: list[set[str]] = [
     {"testing on top"},  # simulated applications, and tools that test applications: they use all layers
-    {"management", "admin", "apps", "urls", "middleware", "channels", "routers", "files"},
+    {"management", "admin", "apps", "urls", "middleware", "channels", "routers", "files", "settings"},
     {"templatetags", "views"},
     {"testing"},  # measures the contrib apps, too
     {"contrib"},
@@ -31,7 +31,7 @@ LAYERS: list[set[str]] = [
     {"runtime"},
     {"storage"},
     {"consensus"},
-    {"conf", "environment", "program", "signals", "exceptions", "log_fields"},
+    {"conf", "environment", "locations", "program", "signals", "exceptions", "log_fields"},
 ]
 ABOVE = {name: depth for depth, names in enumerate(LAYERS) for name in names}
 SIBLINGS_APART = {("snapshots", "fingerprints"), ("fingerprints", "snapshots")}

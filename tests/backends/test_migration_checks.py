@@ -5,6 +5,7 @@ import textwrap
 from contextlib import closing
 
 import pytest
+from django.apps import apps
 from django.conf import settings
 from django.db import connections
 from django.test import override_settings
@@ -104,6 +105,15 @@ def test_an_operation_is_warned_of_only_if_it_breaks_older_code(write, operation
     found = [f"{message.id.removeprefix('raftlog.')} {message.msg}" for message in check_migrations(None)]
     assert len(found) == len(expected)
     assert all(text.startswith(words) for text, words in zip(found, expected, strict=True))
+
+
+def test_an_installed_package_is_checked_against_the_database_only(write, monkeypatch):
+    write("migrations.RemoveField('order', 'note')")
+    monkeypatch.setattr(apps.get_app_config("bazaar"), "path", "/venv/lib/site-packages/bazaar")
+    [message] = check_migrations(None)
+    assert (message.id, "Stop the application on all hosts" in message.hint) == ("raftlog.W011", True)
+    monkeypatch.setitem(connections[load_settings().database].settings_dict, "NAME", "/no/such/file")
+    assert check_migrations(None) == []
 
 
 def test_only_migrations_that_older_code_may_meet_are_checked(write, monkeypatch):

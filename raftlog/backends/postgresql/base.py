@@ -45,7 +45,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
                 raise ImproperlyConfigured(
                     f"settings.DATABASES[{self.alias!r}]['OPTIONS'][{option!r}] is not supported by raftlog: remove it."
                 )
-        if self._is_replicated:
+        if self._is_replicated and "cursor_factory" not in self.settings_dict["OPTIONS"]:
             params["cursor_factory"] = guarded.ServerBindingCursor if self._binds_on_server else guarded.Cursor
         return params
 

@@ -13,6 +13,7 @@ import psycopg
 from django.db.backends.postgresql import base as stock
 from psycopg.generators import PQGen  # type: ignore[attr-defined]
 
+from raftlog.backends.derived import guarded_cursor
 from raftlog.backends.postgresql.interceptor import StatementInterceptor
 from raftlog.backends.postgresql.statements import TWO_PHASE_REFUSAL
 from raftlog.client.exceptions import NotReplicable
@@ -63,10 +64,25 @@ class NamedServerBindingCursor(GuardedCursor, psycopg.ServerCursor):
     """A named cursor under OPTIONS["server_side_binding"]."""
 
 
+def _guard_for(own: type) -> type:
+    """Return a guarded version of the class of Django or psycopg that `own` derives from."""
+    base = next(each for each in own.__mro__ if each.__module__.partition(".")[0] in ("django", "psycopg"))
+    return type(base.__name__, (GuardedCursor, base), {})
+
+
 class Connection(psycopg.Connection):
     """Always in autocommit mode for psycopg. StatementInterceptor sends BEGIN and decides how a transaction ends."""
 
     interceptor: StatementInterceptor  # set by DatabaseWrapper.get_new_connection(), once
+
+    @property
+    def cursor_factory(self) -> Any:
+        return self._cursor_factory
+
+    @cursor_factory.setter
+    def cursor_factory(self, own: type) -> None:
+        """A backend that derives from raftlog's may choose a cursor class of its own."""
+        self._cursor_factory = own if issubclass(own, GuardedCursor) else guarded_cursor(own, _guard_for)
 
     @property
     def autocommit(self) -> bool:

@@ -12,6 +12,7 @@ from typing import Any, Literal
 
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
+from raftlog.backends.derived import guarded_cursor
 from raftlog.client.exceptions import NotReplicable
 
 
@@ -136,6 +137,9 @@ class Connection(sqlite3.Connection):
         super().__init__(*arguments, **keywords)
 
     def cursor(self, factory: Any = GuardedCursor) -> Any:
+        # The application may have a cursor class of its own. Only raftlog's statements bypass the interceptor.
+        if factory is not sqlite3.Cursor and isinstance(factory, type) and factory.__module__[:8] != "raftlog.":
+            factory = guarded_cursor(factory, lambda own: GuardedCursor)
         cursor = super().cursor(factory)
         cursors = self._given if isinstance(cursor, GuardedCursor) else self._own
         cursors.add(weakref.ref(cursor, cursors.discard))

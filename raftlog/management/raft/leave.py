@@ -16,16 +16,18 @@ examples:
 
 from __future__ import annotations
 
+import os
 from typing import Any
 
+from django.conf import settings as django_settings
 from django.core.management.base import CommandError, CommandParser
 from django.db import connections
 
+from raftlog.backends import ENGINES
 from raftlog.backup.adopt import leave
 from raftlog.backup.behind import reasons_to_be_behind
 from raftlog.backup.empty import now_stamp
 from raftlog.backup.losses import entries_not_applied
-from raftlog.checks import ENGINES
 from raftlog.conf import load_settings
 from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
 from raftlog.management.output import Output
@@ -57,11 +59,14 @@ def run(options: dict[str, Any], output: Output) -> None:
         output.line(line)
     ours = connections[settings.database].settings_dict["ENGINE"]
     engine = next((stock for stock, name in ENGINES.items() if name == ours), ours)
-    output.line(
-        f"Now set the ENGINE of DATABASES[{settings.database!r}] to {engine!r}, and remove raftlog from "
-        "MIDDLEWARE, DATABASE_ROUTERS and INSTALLED_APPS. Writes on other hosts no longer reach this database.",
-        style="green",
-    )
-    if is_configured():
+    step = f"set the ENGINE of DATABASES[{settings.database!r}] to {engine!r}"
+    if engine == ours:
+        step = f"derive the backend {engine!r} from Django's own"
+    step += ", and remove raftlog from MIDDLEWARE, DATABASE_ROUTERS and INSTALLED_APPS"
+    if django_settings.SETTINGS_MODULE == "raftlog.settings":
+        engine, wrapped = django_settings.RAFTLOG_WRAPPED_ENGINE, os.environ["RAFTLOG_WRAPPED_SETTINGS"]
+        step = f"set DJANGO_SETTINGS_MODULE to {wrapped}"
+    output.line(f"Now {step}. Writes on other hosts no longer reach this database.", style="green")
+    if is_configured() and django_settings.SETTINGS_MODULE != "raftlog.settings":
         output.line("In STORAGES, replace ReplicatedStorage with FileSystemStorage. MEDIA_ROOT is unchanged.", "green")
     output.result({"node_id": settings.node_id, "done": done, "engine": engine, "behind": behind})

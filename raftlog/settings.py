@@ -1,0 +1,66 @@
+"""A settings module that adds raftlog to another one, for applications whose settings you cannot edit.
+
+    DJANGO_SETTINGS_MODULE=raftlog.settings
+    RAFTLOG_WRAPPED_SETTINGS=the.application.settings
+
+It makes the changes that the README describes. See docs/howto/packaged-applications.md.
+"""
+
+from __future__ import annotations
+
+import os
+from importlib import import_module
+from typing import Any
+
+from django.conf import global_settings
+from django.core.exceptions import ImproperlyConfigured
+from django.db.utils import load_backend
+
+from raftlog.backends import ENGINES, RETRY_CONFLICTS
+
+_LOCAL_STORAGE = "django.core.files.storage.FileSystemStorage"
+
+
+def _wrap(name: str) -> dict[str, Any]:
+    if name in ("", __name__):
+        raise ImproperlyConfigured(
+            f"DJANGO_SETTINGS_MODULE is {__name__}, so set RAFTLOG_WRAPPED_SETTINGS to the application's own module."
+        )
+    module = import_module(name)
+    found = {key: getattr(module, key) for key in dir(module) if key.isupper()}
+    globals().update(found)  # a backend may read settings while it is imported
+    apps = list(found.get("INSTALLED_APPS", []))
+    if not any(app == "raftlog" or app.startswith("raftlog.apps.") for app in apps):
+        found["INSTALLED_APPS"] = [*apps, "raftlog"]
+    if os.environ.get("RAFTLOG_RETRY_CONFLICTS", "").lower() not in ("false", "no", "off", "0"):
+        found["MIDDLEWARE"] = list(dict.fromkeys([RETRY_CONFLICTS, *found.get("MIDDLEWARE", [])]))
+    alias = os.environ.get("RAFTLOG_DATABASE") or found.get("RAFTLOG", {}).get("DATABASE", "default")
+    databases = found.get("DATABASES", {})
+    if alias not in databases:
+        raise ImproperlyConfigured(f"{name} has no DATABASES[{alias!r}]. Set RAFTLOG_DATABASE to one of its aliases.")
+    found["RAFTLOG_WRAPPED_ENGINE"] = engine = databases[alias].get("ENGINE", "")
+    found["DATABASES"] = {**databases, alias: {**databases[alias], "ENGINE": _replicated(engine)}}
+    storages = found.get("STORAGES", global_settings.STORAGES)
+    if found.get("MEDIA_ROOT") and storages.get("default", {}).get("BACKEND") == _LOCAL_STORAGE:
+        replicated = {**storages["default"], "BACKEND": "raftlog.files.ReplicatedStorage"}
+        found["STORAGES"] = {**storages, "default": replicated}
+    return found
+
+
+def _replicated(engine: str) -> str:
+    """Return the ENGINE that does what `engine` does, and replicates."""
+    if engine in ENGINES or engine in ENGINES.values():
+        return ENGINES.get(engine, engine)
+    wrapper = load_backend(engine).DatabaseWrapper
+    packages = [base.__module__.removesuffix(".base") for base in wrapper.__mro__]
+    if set(packages) & set(ENGINES.values()):
+        return engine
+    stock = next((package for package in packages if package.startswith("django.")), engine)
+    if stock not in ("django.db.backends.sqlite3", "django.db.backends.postgresql"):
+        raise ImproperlyConfigured(
+            f"ENGINE {engine!r} cannot be replicated. Configure the application to use SQLite or PostgreSQL."
+        )
+    return f"{ENGINES[stock]}.wrapped"
+
+
+globals().update(_wrap(os.environ.get("RAFTLOG_WRAPPED_SETTINGS", "")))
