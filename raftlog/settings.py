@@ -63,4 +63,6 @@ def _replicated(engine: str) -> str:
     return f"{ENGINES[stock]}.wrapped"
 
 
-globals().update(_wrap(os.environ.get("RAFTLOG_WRAPPED_SETTINGS", "")))
+_wrapped = os.environ.get("RAFTLOG_WRAPPED_SETTINGS", "")
+if _wrapped or os.environ.get("DJANGO_SETTINGS_MODULE") == __name__:  # tools may import this module to inspect it
+    globals().update(_wrap(_wrapped))
