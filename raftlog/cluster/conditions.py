@@ -55,7 +55,25 @@ _REJOIN: Final = f"{{node}}$ {_RAFT} recover --rejoin"
 
 CONDITIONS: Final[dict[str, Condition]] = {
     # Nodes that do not respond
-    "unreachable": Condition("cannot be reached: {detail}", steps=(_RUN,)),
+    "unreachable": Condition("cannot be reached: {detail}", "Its host responds, but no node does. Start it:", (_RUN,)),
+    "no_route": Condition(
+        "does not respond on the network ({detail}): its host is down, or cut off from this one",
+        "Check that the host is up, and the network and firewalls on both sides. Then see what it reports itself:",
+        (f"{{node}}$ {_RAFT} status",),
+    ),
+    "partitioned": Condition(
+        "is running, but cannot be reached from {detail}",
+        "Do not restart it. Check the network and firewalls between these hosts, and that the node listens on "
+        "{address} (BIND).",
+        is_up=True,
+    ),
+    "wrong_certificate": Condition(
+        "is running, but TLS fails between it and {detail}",
+        "Check that its certificate has not expired, is for its address and is signed by the authority in TLS_CA on "
+        "the other hosts, and that it trusts theirs. Use wss:// on all hosts, and `raft certificates` on all or none. "
+        "Then restart the node:",
+        (_STOP, _RUN),
+    ),
     "hangs": Condition(
         "accepts connections but does not respond: its process or disk is hung, or its host is overloaded",
         "If this persists:",
@@ -194,7 +212,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     # The cluster
     "not_formed": Condition("The first election requires all initial members: start {detail} too."),
     "no_majority": Condition(
-        "No majority: start the nodes of {detail}.",
+        "No majority: bring back {detail}.",
         'If hosts have new addresses, update RAFTLOG["MEMBERS"] on each host and restart the nodes. '
         "Only if {detail} will never come back, continue without them as a new cluster:",
         (f"{{member}}$ {STOP}", f"{{member}}$ {_RAFT} recover --execute", f"{{member}}$ {_RAFT} run"),

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from raftlog.cluster.conditions import CONDITIONS, describe_condition, readable_on_the_wire
+from raftlog.cluster.reach import SILENCE, cause_of, reason_of
 from raftlog.consensus.clocks import describe_clock_error, format_duration
-from raftlog.transport.close_codes import WRONG_CLUSTER, WRONG_SECRET
 
 SILENT: Final = 2.0  # seconds without contact to the leader after which a member is not up, even if it responds to us
 FAR_BEHIND: Final = 1_000  # entries
@@ -20,9 +20,11 @@ Cause = tuple[str, str]  # a key of CONDITIONS, and the {detail} for its texts
 def diagnose(report: dict[str, Any], here: str) -> list[Found]:
     """Return the conditions of each node, then those of the cluster. `here` is the ID of this host's node."""
     rows = report["members"]
-    found = [condition for row in rows for condition in _of_node(row, report)]
-    found = _whose_secret(found, rows, report["leader_id"], here)
-    is_any_alive = any(condition["name"] in ("wrong_secret", "wrong_name", "hangs") for condition in found)
+    found = [condition for row in rows for condition in _of_node(row, report, here)]
+    for name in ("wrong_secret", "wrong_certificate"):
+        found = _whose_fault(name, found, report, here)
+    alive = ("wrong_secret", "wrong_certificate", "wrong_name", "hangs", "partitioned")
+    is_any_alive = any(condition["name"] in alive for condition in found)
     # These nodes are running even though they do not respond, so recovering without them would split the cluster.
     found += [each for each in _of_cluster(report) if not (is_any_alive and each["name"] == "no_majority")]
     # Encryption matters only if there is no other trouble.
@@ -31,17 +33,17 @@ def diagnose(report: dict[str, Any], here: str) -> list[Found]:
     return found
 
 
-def _of_node(row: dict[str, Any], report: dict[str, Any]) -> Iterator[Found]:
+def _of_node(row: dict[str, Any], report: dict[str, Any], here: str) -> Iterator[Found]:
     node_id, leader_id = row["node_id"], report["leader_id"]
     able = [each["node_id"] for each in report["members"] if each["reachable"] and each["kind"] == "voter"]
     others = [each for each in able if each != node_id]
     fields = {"address": row["address"], "member": leader_id or next(iter(others), node_id)}
-    for name, detail in _causes(row, report, fields["member"]):
+    for name, detail in _causes(row, report, fields["member"], here):
         match = re.search(CONDITIONS[name].reported_as, detail, re.DOTALL)
         yield describe_condition(name, node_id, **fields, detail=detail, **(match.groupdict() if match else {}))
 
 
-def _causes(row: dict[str, Any], report: dict[str, Any], member: str) -> Iterator[Cause]:
+def _causes(row: dict[str, Any], report: dict[str, Any], member: str, here: str) -> Iterator[Cause]:
     if row["last_end"]:
         name, reason = row["last_end"]
         yield name if name in CONDITIONS else "ended", reason
@@ -49,10 +51,11 @@ def _causes(row: dict[str, Any], report: dict[str, Any], member: str) -> Iterato
         if row["kind"] == "waiting" and report["cluster_id"]:
             yield "never_added", ""
         elif not report["runs_in_clients"]:
-            yield _of_silence(row["error"], member)
+            yield _of_silence(row, report, member, here)
     elif name := _why_unknown(row, report):
         yield name, str(row["cluster_id"])
     else:
+        yield from _of_failed_links(row, report)
         yield from _seen_by_others(row)
         yield from _reported_by_itself(row, report["leader_id"])
 
@@ -90,16 +93,33 @@ def _reported_by_itself(row: dict[str, Any], leader_id: str | None) -> Iterator[
         yield "disk_nearly_full", ""
 
 
-def _of_silence(error: str, member: str) -> Cause:
-    """Derive the condition of an unresponsive node from the connection error."""
-    reason = error.rpartition("cannot be reached: ")[2]  # the condition's own text says the rest
-    if error.endswith(f"(close code {WRONG_SECRET})"):
-        return "wrong_secret", member
-    if error.endswith(f"(close code {WRONG_CLUSTER})"):
-        return "wrong_name", reason.partition(" (close code")[0]
-    if reason.startswith("another node: "):
-        return "wrong_node", reason.removeprefix("another node: ")
-    return "hangs" if "no answer" in reason else "unreachable", reason
+def _of_silence(row: dict[str, Any], report: dict[str, Any], member: str, here: str) -> Cause:
+    """Derive the condition of an unresponsive node from the connection error, and from what other nodes find."""
+    name, reason = cause_of(row["error"]), reason_of(row["error"])
+    errors = _errors_to(row, report)
+    if name in SILENCE and "" in errors.values():
+        return "partitioned", f"{' and '.join(sorted({here, *filter(errors.get, errors)}))} ({reason})"
+    details = {
+        "wrong_secret": member,
+        "wrong_name": reason.partition(" (close code")[0],
+        "wrong_node": reason.removeprefix("another node: "),
+        "wrong_certificate": f"{here} ({reason})",
+    }
+    return name, details.get(name, reason)
+
+
+def _errors_to(row: dict[str, Any], report: dict[str, Any]) -> dict[str, str]:
+    """Return the result of each other node's attempt to connect to this one (reach.py)."""
+    node_id = row["node_id"]
+    return {each["node_id"]: each["reaches"][node_id] for each in report["members"] if node_id in each["reaches"]}
+
+
+def _of_failed_links(row: dict[str, Any], report: dict[str, Any]) -> Iterator[Cause]:
+    """Conditions of a node that responds to this host, but not to all the others."""
+    errors = {peer: error for peer, error in _errors_to(row, report).items() if error}
+    for name, causes in (("partitioned", SILENCE), ("wrong_certificate", ("wrong_certificate",))):
+        if peers := [peer for peer, error in errors.items() if cause_of(error) in causes]:
+            yield name, f"{' and '.join(peers)} ({errors[peers[0]]})"
 
 
 def _why_unknown(row: dict[str, Any], report: dict[str, Any]) -> str:
@@ -123,13 +143,15 @@ def name_of(problem: str) -> str:
     return next(names, "problem")
 
 
-def _whose_secret(found: list[Found], rows: list[dict[str, Any]], leader_id: str | None, here: str) -> list[Found]:
-    """Blame this host's secret if most other nodes reject it, or if some do and it finds no leader."""
-    refusing = [condition["node_id"] for condition in found if condition["name"] == "wrong_secret"]
-    if not refusing or (leader_id is not None and len(refusing) <= len(rows) // 2):
+def _whose_fault(name: str, found: list[Found], report: dict[str, Any], here: str) -> list[Found]:
+    """Blame this host's secret or certificate if most other nodes reject it, or if some do and it finds no leader."""
+    silent = {row["node_id"]: row for row in report["members"] if not row["reachable"]}
+    refusing = [each["node_id"] for each in found if each["name"] == name and each["node_id"] in silent]
+    if not refusing or (report["leader_id"] is not None and len(refusing) <= len(report["members"]) // 2):
         return found
-    own = describe_condition("wrong_secret", here, detail=" and ".join(refusing))
-    return [own, *(condition for condition in found if condition["name"] != "wrong_secret")]
+    reason = f" ({reason_of(silent[refusing[0]]['error'])})" if name == "wrong_certificate" else ""
+    own = describe_condition(name, here, detail=" and ".join(refusing) + reason)
+    return [own, *(condition for condition in found if condition["name"] != name)]
 
 
 def when_all_diverged(found: list[Found], report: dict[str, Any]) -> list[Found]:

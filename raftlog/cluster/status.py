@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.cluster.dates import dates_of
 from raftlog.cluster.diagnosis import SILENT, diagnose, when_all_diverged
+from raftlog.cluster.reach import SILENCE, Errors, Probe, cause_of
 from raftlog.cluster.survivors import SurvivorError, read_directory
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import configuration_as_data
@@ -63,15 +64,17 @@ class Answer(NamedTuple):
     address: str = ""
     # (condition name, reason) if this host's node exited on its own.
     last_end: tuple[str, str] | None = None
+    reaches: Errors | None = None
 
 
 NOT_ASKED: Final = Answer(None, "was not asked")
 
 
-def collect(settings: Settings, ask: Ask, timeout: float = 2.0) -> dict[str, Any]:
+def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | None = None) -> dict[str, Any]:
     """Query all members in parallel threads and return the report as plain data. Blocks; callable from any thread.
 
     `timeout` is how many seconds `ask` waits for a connection, and again for a response. collect() takes little longer.
+    With `probe`, it then finds out which nodes can reach which (reach.py), which can take as long again.
     """
     here, deadline = settings.node_id, clock.monotonic() + 2 * timeout + PATIENCE
     begin, end = partial(_begin, ask), partial(_end, deadline)
@@ -95,6 +98,9 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0) -> dict[str, Any
         owner = known.get("node_id", here)  # the settings may belong to another host
         silent = answers.get(owner, Answer(None, "", settings.address))
         answers[owner] = silent._replace(last_end=(last_end.condition, last_end.reason))
+    if probe is not None:
+        found = probe({node_id: answer.address or None for node_id, answer in answers.items() if answer.status})
+        answers = {node_id: answer._replace(reaches=found.get(node_id)) for node_id, answer in answers.items()}
     report = summarize(answers, here, _newest(answers, known), settings.members)
     return report | {"here": here, "health": health(report)}
 
@@ -150,8 +156,8 @@ def _end(deadline: float, question: Future[Answer]) -> Answer:
 
 
 def _best(answers: list[Answer]) -> Answer:
-    """Pick the best response from a member's several addresses: a status, or else an error with a close code."""
-    return max(answers, key=lambda answer: (answer.status is not None, "close code" in answer.error))
+    """Pick the best response from a member's several addresses: a status, or else an error that a process caused."""
+    return max(answers, key=lambda answer: (answer.status is not None, cause_of(answer.error) not in SILENCE))
 
 
 def _ask(ask: Ask, node_id: str, address: str | None) -> Answer:
@@ -251,6 +257,8 @@ def _row(
         "reachable": status is not None,
         "error": answer.error,
         "last_end": answer.last_end,
+        # Peer -> why a new connection from this node to it failed, or "" if it succeeded.
+        "reaches": answer.reaches or {},
         "last_contact": seen_by_leader.get("last_contact"),
         "silent": status is not None and (seen_by_leader.get("last_contact") or 0) > SILENT,
         "round_trip": seen_by_leader.get("round_trip"),

@@ -1,7 +1,8 @@
 """The requests that a node answers: status, metrics, its log, its threads, and changes made by a leader.
 
-A client sends a request name, with arguments as plain data. A request may run on any thread, and only "metrics" waits
-for other nodes. A membership change continues after the response, and its progress is shown in the status.
+A client sends a request name, with arguments as plain data. A request may run on any thread, and only "metrics" and
+"reach" wait for other nodes.
+A membership change continues after the response, and its progress is shown in the status.
 Changes raise NotProposed (such as NotLeader or ConfigurationChangeRefused) or InvalidEntry.
 """
 
@@ -22,6 +23,7 @@ from django.db import connections
 
 from raftlog.backends.sqlite3.modules import REQUEST as MODULES
 from raftlog.backup.make import DESCRIBE_ENTRY
+from raftlog.cluster import reach
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.status import collect
 from raftlog.consensus.configuration import configuration_from_data
@@ -63,6 +65,14 @@ class NodeRequests:
             return self.status({}) if target is None else fetch_status(settings, target, timeout=PEER_TIMEOUT)
 
         return collect(settings, ask, PEER_TIMEOUT)
+
+    @request(reach.REQUEST)
+    def _reach(self, arguments: dict[str, Any]) -> reach.Errors:
+        """Try a new connection to each other member, for up to "timeout" seconds."""
+        node = self._node
+        peers = set(self._state.raft.configuration.servers) - {node.settings.node_id}
+        addresses = {peer: node.peer_addresses.of(peer) for peer in sorted(peers)}
+        return reach.try_peers(node.settings, addresses, float(arguments["timeout"]))
 
     @request(MODULES)
     def _modules(self, arguments: dict[str, Any]) -> list[str]:

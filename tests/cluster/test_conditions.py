@@ -45,7 +45,7 @@ def status(node_id, **changes):
     } | changes  # fmt: skip
 
 
-def report_of(config, **answers):
+def report_of(config, reaches=None, **answers):
     """The report of a cluster whose nodes give these answers: a status, or the text of an error."""
 
     def ask(address):
@@ -55,7 +55,7 @@ def report_of(config, **answers):
             raise NodeUnavailable(f"the node at {address} cannot be reached: {answer}")
         return answer
 
-    return collect(config, ask)
+    return collect(config, ask, probe=reaches and (lambda nodes: reaches))
 
 
 def steps_of(condition):
@@ -72,6 +72,9 @@ DIVERGED = "this node's database has diverged since entry 5: "
     [
         ("[Errno 111] Connection refused", "unreachable", RUN),
         ("no answer within the time limit (close code 4408)", "hangs", RESTART),
+        ("timed out", "no_route", ["c$ status"]),
+        ("[Errno 113] No route to host", "no_route", ["c$ status"]),
+        ("[SSL: CERTIFICATE_VERIFY_FAILED] certificate has expired", "wrong_certificate", RESTART),
         (
             "wrong secret: none of the 1 keys offered is among SECRET_KEYS here (close code 4401)",
             "wrong_secret",
@@ -222,6 +225,31 @@ def test_a_lost_majority_is_shown_with_the_commands_that_recover_the_cluster():
     report = report_of(settings(), a=status("a", leader_id="", problems=["no leader is known"]))
     assert [each["name"] for each in report["conditions"]] == ["unreachable", "unreachable", "no_majority"]
     assert steps_of(report["conditions"][-1]) == [f"a$ {STOP}", "a$ recover --execute", "a$ run"]
+
+
+@pytest.mark.parametrize("error", ["timed out", "[Errno 111] Connection refused"])
+def test_a_node_that_another_host_reaches_is_partitioned_and_is_not_to_be_started(error):
+    reaches = {"a": {"b": "", "c": error}, "b": {"a": "", "c": ""}}
+    report = report_of(settings(), reaches, a=status("a"), b=status("b", role="leader"), c=error)
+    assert [(each["name"], each["node_id"], each["steps"]) for each in report["conditions"]] == [
+        ("partitioned", "c", [])
+    ]
+    show(report, Output(text := io.StringIO()))
+    assert re.search(r"from a +– +ok +(no route|refused)\nfrom b +ok +– +ok\n", text.getvalue())
+
+
+def test_a_partition_between_two_other_hosts_is_shown():
+    reaches = {"a": {"b": "", "c": ""}, "b": {"a": "", "c": ""}, "c": {"a": "", "b": "timed out"}}
+    report = report_of(settings(), reaches, a=status("a", role="leader"), b=status("b"), c=status("c"))
+    assert [(each["node_id"], each["text"]) for each in report["conditions"]] == [
+        ("b", "is running, but cannot be reached from c (timed out)")
+    ]
+
+
+def test_a_host_whose_certificate_all_refuse_blames_itself_and_offers_no_recovery():
+    refused = "[SSL: TLSV1_ALERT_UNKNOWN_CA] tlsv1 alert unknown ca"
+    report = report_of(settings(), a=status("a", leader_id=""), b=refused, c=refused)
+    assert [(each["name"], each["node_id"]) for each in report["conditions"]] == [("wrong_certificate", "a")]
 
 
 def test_no_recovery_is_offered_while_a_node_only_hangs():

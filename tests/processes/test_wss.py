@@ -39,6 +39,7 @@ def test_a_running_cluster_is_encrypted_host_by_host_while_a_writer_writes(tmp_p
         metrics = cluster["b"].manage("raft", "metrics")
         for name in ("host", "authority"):
             assert f'raftlog_certificate_expiry_timestamp_seconds{{certificate="{name}"}} 2.53402300799e+11' in metrics
+        assert any(row["reaches"] for row in report["members"])
         rotate_secret(cluster, members)
 
 

@@ -28,6 +28,7 @@ from raftlog.backup.losses import rows_that_no_member_has
 from raftlog.backup.recover import Plan, execute_plan, make_plan
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.conditions import raft_step
+from raftlog.cluster.reach import SILENCE, cause_of
 from raftlog.cluster.survivors import Survivor, SurvivorError, encode_report, read, read_directory
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
@@ -116,7 +117,7 @@ def refuse_if_alive(plan: Plan, settings: Settings, timeout: float) -> None:
         try:
             status = fetch_status(settings, address, timeout=timeout)
         except (RaftlogError, OSError) as error:
-            if "close code" in str(error) or "no answer" in str(error):  # something is accepting connections
+            if "close code" in str(error) or cause_of(str(error)) not in SILENCE:  # something accepts connections
                 raise SurvivorError(
                     f"{node_id} may not be gone: {error}. Stop its process or shut down its host first."
                 ) from error

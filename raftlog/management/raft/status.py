@@ -10,6 +10,8 @@ Cluster page shows the same information, and --json includes it as "conditions".
 With BACKUP_STORAGE or wss://, the newest backup and the first certificate to expire are shown too ("last_backup" and
 "first_expiry" in --json, with Unix times).
 
+Each node also tries to connect to the others. If one fails, a second table shows which can reach which.
+
 columns:
   committed  highest index that the node knows to be stored on a majority
   applied    last index applied to the node's database
@@ -45,6 +47,7 @@ from rich.filesize import decimal
 from rich.live import Live
 from rich.text import Text
 
+from raftlog.cluster import reach
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.dates import date_sentences
 from raftlog.cluster.status import (
@@ -58,7 +61,7 @@ from raftlog.cluster.status import (
     write_lock_sentence,
 )
 from raftlog.conf import load_settings
-from raftlog.management.output import Foldable, Output, render_condition
+from raftlog.management.output import Foldable, Output, render_condition, table
 from raftlog.runtime import clock
 
 
@@ -69,7 +72,8 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> int:
     settings, timeout = load_settings(), options["timeout"]
-    poll = partial(collect, settings, partial(fetch_status, settings, timeout=timeout), timeout)
+    probe = partial(reach.probe, settings, timeout)
+    poll = partial(collect, settings, partial(fetch_status, settings, timeout=timeout), timeout, probe)
     report = poll()
     if not options["watch"]:
         show(report, output)
@@ -131,8 +135,22 @@ def rendered(report: dict[str, Any]) -> RenderableType:
     summary = " ".join(filter(None, [sentence(report), health(report), write_lock_sentence(report)]))
     shown = Foldable(columns, rows, at=columns.index("trip"))
     sentences = [feature_sentence(report), *date_sentences(report, clock.wall_microseconds() / 1e6)]
-    facts = [*releases(report), *map(Text, filter(None, sentences))]
+    facts = [*links(report), *releases(report), *map(Text, filter(None, sentences))]
     return Group(Text(summary, style="bold"), shown, *facts, *map(render_condition, report["conditions"]))
+
+
+def links(report: dict[str, Any]) -> list[RenderableType]:
+    """A table of which node can connect to which, unless all can. A dash means that it is unknown."""
+    rows = report["members"]
+    if not any(error for row in rows for error in row["reaches"].values()):
+        return []
+    names = [row["node_id"] for row in rows]
+    found = [
+        {peer: reach.WORDS[reach.cause_of(error)] if error else "ok" for peer, error in row["reaches"].items()}
+        for row in rows
+    ]
+    cells = [[f"from {name}", *map(words.get, names)] for name, words in zip(names, found, strict=True)]
+    return [table(["connections", *(f"to {name}" for name in names)], cells)]
 
 
 def releases(report: dict[str, Any]) -> list[Text]:
