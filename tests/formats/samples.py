@@ -38,8 +38,8 @@ TUPLES = {
     "state_machine.transactions.certify.ApplyResult",
     "state_machine.transactions.fingerprint.Remainder",
 }
-# Modules whose structs stay in memory, or that need optional libraries.
-SKIPPED = ("consensus.events", "backends.spatialite", "testing")
+# Modules whose structs stay in memory, or that need optional libraries or their own environment.
+SKIPPED = ("consensus.events", "backends.spatialite", "settings", "testing")
 
 
 def name_of(kind):
