@@ -32,6 +32,7 @@ nav:
       - A small shop: tutorial-shop.md
       - Compatibility and limits: compatibility.md
   - How-to guides:
+      - Packaged applications: howto/packaged-applications.md
       - Transactions: howto/transactions.md
       - Large tables: howto/large-tables.md
       - Commands: howto/commands.md

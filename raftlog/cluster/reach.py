@@ -26,6 +26,10 @@ Errors = dict[str, str]  # peer -> why connecting to it failed, or "" if it succ
 # Addresses of the nodes that respond (None: this host's) -> what each of them found.
 Probe = Callable[[Mapping[str, str | None]], dict[str, Errors]]
 
+# A negative errno comes from name resolution. A local route or firewall rule causes the last three.
+_NO_ROUTE: Final = (
+    r"(?i)timed out|no route|is unreachable|host is down|errno -\d|invalid argument|not permitted|permission denied"
+)
 # A condition, the pattern of the errors that indicate it, and its word in the table. The first match wins.
 _CAUSES: Final = (
     ("wrong_secret", rf"\(close code {WRONG_SECRET}\)$", "wrong secret"),
@@ -33,7 +37,7 @@ _CAUSES: Final = (
     ("wrong_node", r"^another node: ", "wrong node"),
     ("wrong_certificate", r"(?i)certificate|\[SSL\b|TLS handshake", "TLS fails"),
     ("hangs", r"no answer", "hangs"),
-    ("no_route", r"(?i)timed out|no route|is unreachable|host is down|name or service|name resolution", "no route"),
+    ("no_route", _NO_ROUTE, "no route"),
     ("unreachable", r"", "refused"),
 )
 SILENCE: Final = ("unreachable", "no_route")  # any other cause shows that a process is listening
