@@ -129,6 +129,7 @@ def member_context(secret_keys: Sequence[bytes]) -> ssl.SSLContext:
     context.check_hostname = False  # raftlog's own handshake proves which member it is
     context.verify_mode = ssl.CERT_NONE  # Session verifies instead
     context.sslobject_class = Session
+    context.sslsocket_class = None  # type: ignore[assignment]  # wrap_socket() must fail, as it would verify nothing
     return context
 
 
