@@ -2,7 +2,7 @@
 
 from django.contrib import admin
 from django.templatetags.static import static
-from django.urls import include, path
+from django.urls import path
 from django.views.generic import RedirectView
 
 from demo_site.bank import views
@@ -11,5 +11,4 @@ urlpatterns = [
     path("", views.front, name="front"),
     path("admin/", admin.site.urls),
     path("favicon.ico", RedirectView.as_view(url=static("bank/icon.svg"))),  # also used by the admin
-    path("raft/", include("raftlog.urls")),
 ]

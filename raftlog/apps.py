@@ -21,7 +21,7 @@ class RaftlogConfig(AppConfig):
         from raftlog import checks, program  # noqa: F401  (the import registers the checks)
         from raftlog.backends.migration_records import record_with_migrations
         from raftlog.backends.offline import let_checks_read_locally
-        from raftlog.client import propose
+        from raftlog.client import in_flight, propose
         from raftlog.runtime import forks
         from raftlog.state_machine.commands import registry
 
@@ -30,6 +30,7 @@ class RaftlogConfig(AppConfig):
         forks.pauses[forks.LOADING] = forks.Pause(_load_node, lambda: None)
         registry.autodiscover()
         let_checks_read_locally()
+        in_flight.track_requests()
         pre_migrate.connect(record_with_migrations, sender=self)
 
 

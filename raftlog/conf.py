@@ -110,7 +110,7 @@ class Settings:
     max_staleness: float = _option(0.0, 0, float("inf"), "seconds")
     # Alias in STORAGES for backups and archived entries; "": none.
     backup_storage: str = _option("")
-    # Bearer token for reading the metrics from other hosts. If empty, only this host and staff can read them.
+    # Bearer token for reading the metrics from other hosts. If empty, only this host can read them.
     metrics_token: str = _option("", is_secret=True)
     # Age of the latest backup at which a new one is taken; 0 disables scheduled backups.
     backup_interval: float = _option(0.0, 0, 366 * 86_400, "seconds")

@@ -34,6 +34,7 @@ _SHOWN = (
     "last_index",
     "first_index",
     "healthy",
+    "drained",
     "problems",
     "warnings",
     "divergence",

@@ -39,6 +39,7 @@ from raftlog.node.files import Files
 from raftlog.node.from_settings import first_members, first_peers, known_commands, raft_settings, vendor_of
 from raftlog.node.history import History
 from raftlog.node.lost_writes import LostWrites
+from raftlog.node.readiness import Readiness
 from raftlog.node.snapshots import Snapshots
 from raftlog.node.status import node_status
 from raftlog.node.upkeep import Upkeep
@@ -94,8 +95,9 @@ class Node:
         keeps_backups: bool = False,
     ) -> None:
         self.settings = settings
-        # These three, and `_storage`, do not exist until start() sets them.
+        # These four, and `_storage`, do not exist until start() sets them.
         self.service: RaftServer
+        self.readiness: Readiness
         self.identity: Identity
         # Maps the index of an applied entry to its LogBase, according to this node's log.
         self.describe: Callable[[int], LogBase]
@@ -314,7 +316,8 @@ class Node:
             on_applied=self._on_applied,
         )
         self.describe = partial(describe_applied, service.state, storage.log)
-        self.components += self._make_components(service, storage, machine)
+        self.readiness = Readiness(settings, service)
+        self.components += [self.readiness, *self._make_components(service, storage, machine)]
         return service
 
     def _make_components(self, service: RaftServer, storage: Storage, machine: StateMachine) -> Iterator[Component]:

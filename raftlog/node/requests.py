@@ -1,7 +1,7 @@
 """The requests that a node answers: status, metrics, its log, its threads, and changes made by a leader.
 
-A client sends a request name, with arguments as plain data. A request may run on any thread, and only "metrics" and
-"reach" wait for other nodes.
+A client sends a request name, with arguments as plain data. A request may run on any thread, and only "metrics",
+"reach" and "readiness" wait for other nodes.
 A membership change continues after the response, and its progress is shown in the status.
 Changes raise NotProposed (such as NotLeader or ConfigurationChangeRefused) or InvalidEntry.
 """
@@ -30,6 +30,7 @@ from raftlog.consensus.configuration import configuration_from_data
 from raftlog.exceptions import ConfigurationChangeRefused, LogCompacted, LogTruncated
 from raftlog.node.metrics import exposition
 from raftlog.node.node import Node
+from raftlog.node.readiness import Obstacle
 from raftlog.runtime.component import request
 
 MAX_READ_BYTES: Final = 4 << 20  # payload bytes per response; a larger entry is sent on its own
@@ -52,8 +53,15 @@ class NodeRequests:
     def status(self, arguments: dict[str, Any]) -> dict[str, Any]:
         return self._node.status() | {"disk": disk_usage(self._node.settings.data_dir)}
 
+    def obstacles(self) -> list[Obstacle]:
+        return self._node.readiness.obstacles(self._node.status())
+
+    @request("readiness")
+    def _readiness(self, arguments: dict[str, Any]) -> list[str]:
+        return [each.text for each in self.obstacles()]
+
     @request("metrics")
-    def _metrics(self, arguments: dict[str, Any]) -> str:
+    def metrics(self, arguments: dict[str, Any]) -> str:
         stages = self._state.measures.as_data()
         return exposition(self.status({}), self.report(), stages, self._node.counts(), self._node.refusals.as_data())
 

@@ -23,6 +23,7 @@ from raftlog.node.allocator import use_few_heaps
 from raftlog.node.from_settings import vendor_of
 from raftlog.node.live import Live
 from raftlog.node.node import STOP_TIMEOUT, Node
+from raftlog.node.probes import Probes
 from raftlog.node.requests import NodeRequests
 from raftlog.runtime import clock
 from raftlog.runtime.component import Request, requests_of
@@ -84,8 +85,15 @@ def run_node(
     )
     local = LocalServer(inbound, str(settings.socket_path))
     project = ProjectLoop(asgi_application)
+    probes = Probes(
+        project,
+        token=settings.metrics_token,
+        status=node.status,
+        obstacles=answers.obstacles,
+        metrics=lambda: answers.metrics({}),
+    )
     daphne = DaphneServer(
-        raft_application(inbound, project),
+        raft_application(inbound, probes),
         host,
         port,
         tls=_load_tls(node),
@@ -164,6 +172,14 @@ def _start_serving(settings: Settings, local: LocalServer, on_ready: Callable[[]
     share_socket(settings.socket_path, "" if name.startswith("file:") else name)
     forget_last_end(settings.data_dir)
     on_ready()
+    notify_systemd()
+
+
+def notify_systemd() -> None:
+    """Tell systemd that the node listens (sd_notify(3)). A leader may come later, after other hosts have started."""
+    if address := os.environ.pop("NOTIFY_SOCKET", ""):  # child processes must not use it
+        with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications:
+            notifications.sendto(b"READY=1", "\0" + address[1:] if address[0] == "@" else address)
 
 
 def keep_last_end(settings: Settings, condition: str, reason: str) -> None:

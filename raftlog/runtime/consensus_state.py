@@ -409,21 +409,21 @@ class ConsensusState(LogWriter):
 
     def note_damage(self, damage: str) -> None:
         """Record that this node's log is corrupt on disk, so that another voter leads. Monitor: takes it."""
-
-        def note(raft: Raft, now: float) -> None:
-            self.damaged = f"its log is damaged: {damage}"
-            if not (self.disk_full or self.disk_stalled):
-                raft.set_ineligible(self.damaged, now, takes_entries=True)
-
-        self.call_locked(note)
+        self._prefer_other_leader("damaged", f"its log is damaged: {damage}")
 
     def note_busy(self, work: str) -> None:
         """Have another voter lead during this work, until a call with "". Monitor: takes it."""
+        self._prefer_other_leader("busy", work)
 
+    def note_drained(self, reason: str) -> None:
+        """Have another voter lead while the host is out of service, until a call with "". Monitor: takes it."""
+        self._prefer_other_leader("drained", reason)
+
+    def _prefer_other_leader(self, field: str, reason: str) -> None:
         def note(raft: Raft, now: float) -> None:
-            self.busy = work
+            setattr(self, field, reason)
             if not (self.disk_full or self.disk_stalled):
-                raft.set_ineligible(self.damaged or work, now, takes_entries=True)
+                raft.set_ineligible(self.damaged or self.busy or self.drained, now, takes_entries=True)
 
         self.call_locked(note)
 

@@ -54,6 +54,8 @@ class LogWriter:
         self.damaged = ""
         # Long work that keeps this node from applying entries, or "" (note_busy()). It has the same effect.
         self.busy = ""
+        # Set while the host is out of service (note_drained()). It has the same effect.
+        self.drained = ""
         self.measures = Measures()
         self._election_timeout = raft.settings.election_timeout
 
@@ -146,7 +148,7 @@ class LogWriter:
         if self.disk_full:
             self.raft.set_ineligible("its disk is full", now)
         else:
-            self.raft.set_ineligible(self.damaged or self.busy, now, takes_entries=True)
+            self.raft.set_ineligible(self.damaged or self.busy or self.drained, now, takes_entries=True)
         if not succeeded:
             self.unwritten = work
         elif work is not None and (last_id := work.last_id) is not None:

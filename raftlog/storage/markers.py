@@ -1,6 +1,6 @@
-"""Empty files that tell this host's processes about the cluster's members, because opening the log is slow.
+"""Empty files through which this host's processes share a few facts, because opening the log is slow.
 
-Only the process that has locked the data directory changes them. A missing marker is always safe.
+Unless noted, only the process that has locked the data directory changes them. A missing marker is always safe.
 """
 
 from __future__ import annotations
@@ -16,6 +16,10 @@ from raftlog.storage.filesystem import FileSystem
 ALONE: Final = "alone"
 # The cluster has other voters, so only `raft run` can be the node.
 SEVERAL_VOTERS: Final = "several_voters"
+# The host is out of service. `raft drain` creates and removes this marker.
+DRAINED: Final = "drained"
+# Each HTTP request on this host holds a shared lock on this file (client/in_flight.py).
+REQUESTS: Final = "requests"
 
 
 def is_marked(directory: Path, marker: str) -> bool:

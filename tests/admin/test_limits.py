@@ -1,11 +1,8 @@
-"""The admin's pages run no visitor's regular expression, and show errors. Only some visitors see rows and metrics."""
+"""The admin's pages run no visitor's regular expression, and show errors. Only some visitors see rows."""
 
 import pytest
 from django.core.management.base import CommandError
 from django.test import RequestFactory
-
-from raftlog import views
-from raftlog.conf import load_settings
 
 CATASTROPHIC = "(a+)+$"
 
@@ -56,22 +53,3 @@ def test_rows_that_differ_are_shown_to_those_who_may_compare(admin_pages, monkey
     monkeypatch.setattr(consistency, "render", lambda request, template, context: context)
     shown = consistency.view(RequestFactory().get("/"), {})
     assert ("Ada" in str(shown["lines"])) is may_run
-
-
-@pytest.mark.parametrize(
-    ("meta", "is_shown"),
-    [
-        ({"REMOTE_ADDR": "127.0.0.1"}, True),
-        ({"REMOTE_ADDR": "::1"}, True),
-        ({"REMOTE_ADDR": "10.0.0.9"}, False),
-        ({"REMOTE_ADDR": ""}, False),  # a Unix socket: a proxy on this host may pass on anybody's requests
-        ({"REMOTE_ADDR": "127.0.0.1", "HTTP_X_FORWARDED_FOR": "10.0.0.9"}, False),
-        ({"REMOTE_ADDR": "127.0.0.1", "HTTP_X_REAL_IP": "10.0.0.9"}, False),
-        ({"REMOTE_ADDR": "127.0.0.1", "HTTP_FORWARDED": "for=10.0.0.9"}, False),
-        ({"REMOTE_ADDR": "127.0.0.1", "HTTP_VIA": "1.1 proxy"}, False),
-    ],
-)
-def test_metrics_without_a_token_are_shown_to_this_host_only(settings, meta, is_shown):
-    settings.RAFTLOG = {}
-    request = RequestFactory().get("/raft/metrics", **meta)
-    assert views._may_see_details(request, load_settings()) is is_shown

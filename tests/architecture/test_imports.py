@@ -15,8 +15,8 @@ from tests.architecture.source import PACKAGE, ROOT, imports
 # The layers, from top to bottom. A module imports only from its own layer and from those below.
 LAYERS: list[set[str]] = [
     {"testing on top"},  # simulated applications, and tools that test applications: they use all layers
-    {"management", "admin", "apps", "urls", "middleware", "channels", "routers", "files", "settings"},
-    {"templatetags", "views"},
+    {"management", "deploy", "admin", "apps", "middleware", "channels", "routers", "files", "settings"},
+    {"templatetags"},
     {"testing"},  # measures the contrib apps, too
     {"contrib"},
     {"models"},

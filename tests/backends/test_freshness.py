@@ -5,7 +5,6 @@ The tests use one real state machine without Raft, which counts the confirmation
 
 import math
 from concurrent.futures import ThreadPoolExecutor
-from types import SimpleNamespace
 
 import pytest
 from django.core.management.base import BaseCommand
@@ -14,10 +13,8 @@ from django.db.migrations.loader import MigrationLoader
 from django.http import HttpResponse
 from django.test import Client, RequestFactory, override_settings
 from django.urls import path
-from django.utils.functional import SimpleLazyObject
 
 import raftlog
-from raftlog import views
 from raftlog.admin.site import despite_outage
 from raftlog.client.effects import Effects
 from raftlog.runtime import clock
@@ -204,12 +201,10 @@ def test_the_checks_before_a_management_command_need_no_node(node):
         MigrationLoader(connection)  # as `migrate` does
 
 
-def test_the_cluster_pages_and_probes_find_their_user_without_a_leader(node):
+def test_the_cluster_pages_find_their_user_without_a_leader(node):
     request = RequestFactory().get("/", REMOTE_ADDR="10.0.0.9")
     page = despite_outage(lambda request: HttpResponse(str(Note.objects.count())))
     assert (page(request).content, node.reads) == (b"0", 1)
     node.confirms = lambda: NO_LEADER
     close_old_connections()
     assert page(request).content == b"0"
-    request.user = SimpleLazyObject(lambda: SimpleNamespace(is_active=Note.objects.exists()))
-    assert views.readyz(request).status_code == 503

@@ -22,7 +22,7 @@ from raftlog.testing.processes import NodeProcess, ProcessCluster
 
 PAGE = Path(__file__).parents[2] / "docs" / "operations.md"
 RECIPE = re.compile(r"<!-- recipe: ([\w-]+) -->\n```console\n(.*?)```", re.DOTALL)
-LINE = re.compile(r"([a-z])\$ (?:manage\.py (.*)|(systemctl (?:stop|restart) shop-node))")
+LINE = re.compile(r"([a-z])\$ (?:manage\.py (.*)|(systemctl (?:stop|start|restart) shop-node))")
 TIMEOUT = 120
 
 
@@ -46,9 +46,9 @@ def follow(
     for host, arguments in steps(name):
         node_id = hosts.get(host, host)
         node = cluster[node_id]
-        if arguments[0] == "systemctl":
+        if arguments[0] == "systemctl" and arguments[1] != "start":
             assert node.stop(TIMEOUT) == 0
-        if arguments == ["raft", "run"] or arguments[:2] == ["systemctl", "restart"]:
+        if arguments == ["raft", "run"] or (arguments[0] == "systemctl" and arguments[1] != "stop"):
             node.start()
             cluster.wait_for(lambda found, node_id=node_id: found[node_id], TIMEOUT, f"{node_id} answers")
             printed.append("")

@@ -128,5 +128,5 @@ def test_probes_tell_a_node_that_works_from_one_without_a_leader(cluster):
             other.kill()
     cluster.wait_for(lambda found: found[node.node_id]["role"] != "leader", 30, "the leader steps down")
     code, text = get(f"{node.http_address}/raft/readyz")
-    assert (code, json.loads(text)["why"]) == (503, "no leader is known")
+    assert (code, json.loads(text)["problems"]) == (503, ["no_leader"])
     assert get(f"{node.http_address}/raft/healthz")[0] == 503

@@ -52,7 +52,10 @@ def test_members_addresses_priorities_restarts_and_secrets(cluster):
     for keys, retired in (([NEW_KEY, old], []), ([NEW_KEY], [old])):
         for node in cluster:
             change_settings(node, SECRET_KEYS=keys, RETIRED_SECRET_KEYS=retired)
-        follow("rotate", cluster, hosts={"c": "e"})
+        for node_id in "abe":  # tests/deployment follows the recipe itself, with SECRET_KEY
+            assert cluster[node_id].stop(TIMEOUT) == 0
+            cluster[node_id].start()
+            cluster.wait_for(lambda found, node_id=node_id: found[node_id], TIMEOUT, f"{node_id} answers")
     seen = len(writer.acknowledged)
     cluster.wait_for(lambda found: len(writer.acknowledged) > seen + 20, TIMEOUT, "writes go on")
     writer.stop()

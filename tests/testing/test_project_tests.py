@@ -52,7 +52,6 @@ def rename(ctx, *, name: str) -> int:
     "shop/urls.py": """
 from django.http import HttpResponse
 from django.urls import path
-from raftlog.views import metrics
 from shop.commands import rename
 from shop.models import Item
 
@@ -60,13 +59,16 @@ def add(request):
     Item.objects.create(name="new")
     return HttpResponse(rename.propose(name="live"))
 
-urlpatterns = [path("add", add), path("metrics", metrics)]
+urlpatterns = [path("add", add)]
 """,
     "shop/tests.py": """
 import urllib.request
 from django.db import transaction
 from django.test import LiveServerTestCase, TestCase, TransactionTestCase
+from raftlog.cluster.ask import fetch_status
+from raftlog.conf import load_settings
 from raftlog.contrib import leader, locks
+from raftlog.exceptions import NodeUnavailable
 from shop.commands import rename
 from shop.models import Item
 
@@ -82,7 +84,8 @@ class RolledBack(TestCase):
         self.assertEqual(names(), ["coffee"])
 
     def test_no_node_answers(self):
-        self.assertEqual(self.client.get("/metrics").status_code, 503)
+        with self.assertRaises(NodeUnavailable):
+            fetch_status(load_settings())
 
 class Committed(TransactionTestCase):
     serialized_rollback = True

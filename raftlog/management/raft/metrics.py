@@ -1,6 +1,6 @@
 """Print the metrics of this host's node in the Prometheus text format.
 
-The "metrics" view in raftlog.urls serves the same text.
+The node serves the same text at /raft/metrics.
 
 examples:
   manage.py raft metrics

@@ -1,0 +1,76 @@
+"""Lets `raft drain` see whether any process on this host is serving a request.
+
+Each request holds a shared lock on a file in the data directory. The lock belongs to the request's thread, under ASGI
+as well as WSGI, so it also ends with that thread or process if Django never reports the end of the request.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import functools
+import os
+import threading
+from pathlib import Path
+from typing import Any
+
+from django.core.exceptions import ImproperlyConfigured
+from django.core.signals import request_finished, request_started
+
+from raftlog.conf import load_settings
+from raftlog.storage.markers import REQUESTS
+
+_this_thread = threading.local()
+
+
+class _Request:
+    """Holds the shared lock if it can be had at once, because a request must never wait or fail for it."""
+
+    __slots__ = ("_descriptor",)
+
+    def __init__(self) -> None:
+        self._descriptor = -1
+        try:
+            self._descriptor = os.open(_path(), os.O_RDONLY)
+            fcntl.flock(self._descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except (OSError, ImproperlyConfigured):
+            pass
+
+    def unlock(self) -> None:
+        """Closing the file is not enough if the view has forked, because the child shares the lock."""
+        if self._descriptor >= 0:
+            fcntl.flock(self._descriptor, fcntl.LOCK_UN)
+
+    def __del__(self, close: Any = os.close) -> None:
+        if self._descriptor >= 0:
+            close(self._descriptor)
+
+
+def track_requests() -> None:
+    request_started.connect(_begin)
+    request_finished.connect(_end)
+
+
+@functools.cache
+def _path() -> Path:
+    return load_settings().data_dir.absolute() / REQUESTS
+
+
+def _begin(**_: Any) -> None:
+    _this_thread.request = _Request()
+
+
+def _end(**_: Any) -> None:
+    if request := vars(_this_thread).pop("request", None):
+        request.unlock()
+
+
+def has_requests(data_dir: Path) -> bool:
+    """Return whether a process is serving a request at this moment. Raises OSError."""
+    try:
+        with (data_dir / REQUESTS).open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except FileNotFoundError:
+        return False
+    except BlockingIOError:
+        return True
+    return False

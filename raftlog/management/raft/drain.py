@@ -1,0 +1,132 @@
+"""Take this host out of service, or bring it back with --undo.
+
+A drained host fails its readiness probe, so that the load balancer sends requests elsewhere, and hands leadership to
+another voter. The command returns once the requests in progress have finished, and you can then stop the web server and
+the node. The node still votes and stores the log. The host stays drained across restarts.
+
+Draining is refused if the other hosts could not continue without this one. With --undo, the command returns once the
+host is ready and the balancer has had time to notice, so that you can go on to the next host.
+
+examples:
+  manage.py raft drain
+  manage.py raft drain --grace 30    for a balancer that takes half a minute to notice
+  manage.py raft drain --undo
+
+exit codes:
+  0  the host is drained and idle, or it is ready again
+  1  refused; nothing was changed
+  2  timed out; the message says what is unfinished, and you can run the command again
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from django.core.management.base import CommandError, CommandParser
+
+from raftlog.client.in_flight import has_requests
+from raftlog.cluster.ask import ask, fetch_status
+from raftlog.cluster.status import collect
+from raftlog.conf import Settings, load_settings
+from raftlog.exceptions import NodeUnavailable, RaftlogError
+from raftlog.management.output import Output
+from raftlog.runtime import clock
+from raftlog.storage.data_directory import METADATA
+from raftlog.storage.filesystem import RealFileSystem
+from raftlog.storage.markers import DRAINED, is_marked, unmark
+
+POLL_INTERVAL: Final = 0.05  # seconds
+ANSWER_TIMEOUT: Final = 5.0  # seconds for one answer of a node
+
+
+def add_arguments(parser: CommandParser) -> None:
+    parser.add_argument("--undo", action="store_true", help="bring the host back into service")
+    parser.add_argument(
+        "--grace", type=float, default=3.0, help="seconds that the balancer needs to notice a change (default: 3)"
+    )
+    parser.add_argument("--timeout", type=float, default=60.0, help="seconds to wait for each step (default: 60)")
+    parser.add_argument("--force", action="store_true", help="drain even if the other hosts need this one")
+
+
+def run(options: dict[str, Any], output: Output) -> None:
+    settings = load_settings()
+    if not (settings.data_dir / METADATA).exists():
+        raise CommandError(f"No node has run in {settings.data_dir}. Run this command with the node's settings.")
+    wait_until = partial(_wait_until, options["timeout"])
+    if options["undo"]:
+        unmark(RealFileSystem(), str(settings.data_dir), DRAINED)
+        output.line(f"waiting until {settings.node_id} is ready")
+        wait_until(partial(_why_not_ready, settings))
+        clock.sleep(options["grace"])
+        output.line(f"{settings.node_id} is in service", style="green")
+    else:
+        if not options["force"] and not is_marked(settings.data_dir, DRAINED):
+            _refuse_if_needed(settings)
+        (settings.data_dir / DRAINED).touch()
+        RealFileSystem().sync_directory(str(settings.data_dir))
+        wait_until(partial(_why_still_leading, settings, may_lead=options["force"]))
+        output.line(f"{settings.node_id} fails its readiness probe; waiting for the balancer and for requests")
+        clock.sleep(options["grace"])
+        wait_until(partial(_why_not_idle, settings))
+        output.line(f"{settings.node_id} is drained. To bring it back: manage.py raft drain --undo", style="green")
+    output.result({"node_id": settings.node_id, "drained": not options["undo"]})
+
+
+def _refuse_if_needed(settings: Settings) -> None:
+    """A drained voter does not count, because it is about to be stopped."""
+    report = collect(settings, partial(fetch_status, settings, timeout=ANSWER_TIMEOUT), ANSWER_TIMEOUT)
+    voters = [row for row in report["members"] if row["kind"] in ("voter", "leaving")]
+    if settings.node_id not in (row["node_id"] for row in voters if row["up"]):
+        return
+    others = [row for row in voters if row["node_id"] != settings.node_id]
+    missing = {
+        row["node_id"]: "drained" if row["drained"] else "not up" for row in others if row["drained"] or not row["up"]
+    }
+    left, needed = len(others) - len(missing), len(voters) // 2 + 1
+    if left < needed:
+        why = "".join(f" {node_id} is {state}." for node_id, state in missing.items())
+        raise CommandError(
+            f"Without {settings.node_id}, {left} of {len(voters)} voters would be in service, and a majority is "
+            f"{needed}.{why} See `manage.py raft status`, or pass --force."
+        )
+
+
+def _wait_until(timeout: float, why_not: Callable[[], str]) -> None:
+    deadline = clock.monotonic() + timeout
+    while reason := why_not():
+        if clock.monotonic() >= deadline:
+            raise CommandError(f"After {timeout:g} s, {reason}", returncode=2)
+        clock.sleep(POLL_INTERVAL)
+
+
+def _why_still_leading(settings: Settings, *, may_lead: bool) -> str:
+    try:
+        ask(settings, "follow_drain_marker", timeout=ANSWER_TIMEOUT)
+        is_leader = fetch_status(settings, timeout=ANSWER_TIMEOUT)["role"] == "leader"
+    except NodeUnavailable:
+        return ""  # it fails its probe already, and reads the marker when it starts
+    if is_leader and not may_lead:
+        return "no other voter has taken over leadership. The host stays drained. See `manage.py raft status`."
+    return ""
+
+
+def _why_not_idle(settings: Settings) -> str:
+    if has_requests(settings.data_dir):
+        return (
+            "requests are still running or arriving. The host stays drained. Check that the load balancer probes "
+            "/raft/readyz on the node's port, or raise --timeout."
+        )
+    return ""
+
+
+def _why_not_ready(settings: Settings) -> str:
+    try:
+        ask(settings, "follow_drain_marker", timeout=ANSWER_TIMEOUT)
+        reasons = ask(settings, "readiness", timeout=ANSWER_TIMEOUT)
+    except (RaftlogError, OSError) as error:
+        reasons = [str(error)]
+    if reasons:
+        return f"the host is no longer drained, but not ready: {'; '.join(reasons)}. See `manage.py raft status`."
+    return ""

@@ -1,0 +1,123 @@
+"""The HTTP endpoints for load balancers and Prometheus, which the node serves on its own port.
+
+They are answered before the project is called, so ALLOWED_HOSTS, redirects to HTTPS, middleware and a busy event loop
+cannot change their result. Metrics and the descriptions of problems are shown only to clients with METRICS_TOKEN or, if
+there is no token, to this host.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import json
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any, Final, Generic, TypeVar
+
+from raftlog.node.metrics import CONTENT_TYPE
+from raftlog.node.readiness import Obstacle, obstacles_in
+from raftlog.transport.consumers import ASGIApplication, Receive, Send
+
+HEALTHZ: Final = "/raft/healthz"
+READYZ: Final = "/raft/readyz"
+METRICS: Final = "/raft/metrics"
+TIMEOUT: Final = 2.5  # seconds for a probe
+METRICS_TIMEOUT: Final = 5.0  # seconds; longer because the node queries its peers first
+LOOPBACK: Final = ("127.0.0.1", "::1")
+# A proxy on this host may pass on anybody's requests.
+FORWARDED: Final = frozenset(
+    {b"forwarded", b"via", b"x-forwarded-for", b"x-forwarded-host", b"x-forwarded-proto", b"x-real-ip"}
+)
+TEXT: Final = "text/plain; charset=utf-8"
+
+Result = TypeVar("Result")
+Scope = dict[str, Any]
+Response = tuple[int, str, str]  # status, content type, body
+
+
+class Probes:
+    """An ASGI application that serves the three paths and passes all others to `fallback`. Runs on one event loop.
+
+    `status`, `obstacles` and `metrics` may block, and are called in other threads.
+    """
+
+    def __init__(
+        self,
+        fallback: ASGIApplication,
+        *,
+        token: str,
+        status: Callable[[], dict[str, Any]],
+        obstacles: Callable[[], list[Obstacle]],
+        metrics: Callable[[], str],
+    ) -> None:
+        self._fallback = fallback
+        self._token = token.encode()
+        self._probes = {HEALTHZ: SharedCall(lambda: obstacles_in(status())), READYZ: SharedCall(obstacles)}
+        self._metrics = SharedCall(metrics)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] != "http" or scope["path"] not in (HEALTHZ, READYZ, METRICS):
+            await self._fallback(scope, receive, send)
+            return
+        headers = [(b"cache-control", b"no-store")]
+        if scope["method"] in ("GET", "HEAD", "OPTIONS"):  # HAProxy's default is OPTIONS
+            status, content_type, text = await (self._scrape if scope["path"] == METRICS else self._probe)(scope)
+        else:
+            status, content_type, text = 405, TEXT, ""
+            headers.append((b"allow", b"GET, HEAD, OPTIONS"))
+        body = text.encode()
+        headers += [(b"content-type", content_type.encode()), (b"content-length", b"%d" % len(body))]
+        await send({"type": "http.response.start", "status": status, "headers": headers})
+        await send({"type": "http.response.body", "body": b"" if scope["method"] == "HEAD" else body})
+
+    async def _probe(self, scope: Scope) -> Response:
+        try:
+            obstacles = await self._probes[scope["path"]].result(TIMEOUT)
+        except TimeoutError:
+            obstacles = [Obstacle("timeout", f"the node or its database did not respond within {TIMEOUT:g} s")]
+        answer = {"ok": not obstacles, "problems": list(dict.fromkeys(each.name for each in obstacles))}
+        if self._may_see_details(scope):
+            answer["details"] = [each.text for each in obstacles]
+        return 503 if obstacles else 200, "application/json", json.dumps(answer)
+
+    async def _scrape(self, scope: Scope) -> Response:
+        if not self._may_see_details(scope):
+            return 403, TEXT, "To read the metrics, send RAFTLOG['METRICS_TOKEN'] as a bearer token.\n"
+        try:
+            return 200, CONTENT_TYPE, await self._metrics.result(METRICS_TIMEOUT)
+        except TimeoutError:
+            return 503, TEXT, f"The node did not respond within {METRICS_TIMEOUT:g} s.\n"
+
+    def _may_see_details(self, scope: Scope) -> bool:
+        headers = dict(scope["headers"])
+        if self._token:
+            return hmac.compare_digest(headers.get(b"authorization", b"").removeprefix(b"Bearer "), self._token)
+        return (scope.get("client") or [""])[0] in LOOPBACK and FORWARDED.isdisjoint(headers)
+
+
+class SharedCall(Generic[Result]):
+    """Runs a blocking function for the tasks of one event loop. Tasks that ask while it runs share its result.
+
+    Neither a flood of probes nor a hung database can therefore pile up threads. The thread is a daemon, unlike those of
+    an executor, so that it cannot keep the process from exiting.
+    """
+
+    def __init__(self, function: Callable[[], Result]) -> None:
+        self._function = function
+        self._running: asyncio.Future[Result] | None = None
+
+    async def result(self, timeout: float) -> Result:
+        """Raises TimeoutError after `timeout` seconds, and whatever the function raises."""
+        if self._running is None or self._running.done():
+            call: Future[Result] = Future()
+            self._running = asyncio.wrap_future(call)
+            threading.Thread(target=self._run, args=(call,), name="raftlog-probe", daemon=True).start()
+        async with asyncio.timeout(timeout):
+            return await asyncio.shield(self._running)
+
+    def _run(self, call: Future[Result]) -> None:
+        try:
+            call.set_result(self._function())
+        except BaseException as error:  # noqa: BLE001  (result() raises it)
+            call.set_exception(error)

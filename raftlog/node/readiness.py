@@ -1,0 +1,99 @@
+"""Decides whether a request would succeed on this host now, and takes the host out of service for `raft drain`."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from concurrent.futures import Future
+from typing import Any, Final, NamedTuple
+
+from django.db import Error as DatabaseError
+from django.db import connections
+
+from raftlog.cluster.diagnosis import name_of
+from raftlog.conf import Settings
+from raftlog.exceptions import RaftlogError
+from raftlog.log_fields import log_fields
+from raftlog.runtime.component import Component, request
+from raftlog.runtime.server import RaftServer
+from raftlog.runtime.staleness import local_reads
+from raftlog.state_machine.port import port_of
+from raftlog.storage.markers import DRAINED, REQUESTS, is_marked, mark
+
+logger = logging.getLogger("raftlog.node")
+
+READ_TIMEOUT: Final = 1.5  # seconds for the leader to confirm a read, and for this host to catch up with it
+IS_DRAINED: Final = "is drained, so it fails its readiness probe. To end that, run `manage.py raft drain --undo` there"
+
+
+class Obstacle(NamedTuple):
+    """A reason why a request would fail. Anyone may see `name`, but `text` can contain paths and addresses."""
+
+    name: str
+    text: str
+
+
+def obstacles_in(status: dict[str, Any]) -> list[Obstacle]:
+    """Return the problems that a node reports in its status."""
+    return [Obstacle("no_leader" if p.startswith("no leader") else name_of(p), p) for p in status["problems"]]
+
+
+class Readiness(Component):
+    """The marker in the data directory decides whether the host is drained, so that it stays so during a restart."""
+
+    def __init__(self, settings: Settings, service: RaftServer) -> None:
+        super().__init__(settings.node_id, service.died)
+        self._settings = settings
+        self._service = service
+
+    def start(self) -> None:
+        mark(self._settings.data_dir, REQUESTS)
+        self.follow_marker({})
+
+    def status(self) -> dict[str, Any]:
+        is_drained = bool(self._service.state.drained)
+        return {"drained": is_drained, "warnings": [IS_DRAINED] * is_drained}
+
+    @request("follow_drain_marker")
+    def follow_marker(self, arguments: dict[str, Any]) -> None:
+        is_drained = is_marked(self._settings.data_dir, DRAINED)
+        if is_drained != bool(self._service.state.drained):
+            self._service.state.note_drained("its host is drained" if is_drained else "")
+            if is_drained:
+                logger.info("%s is drained", self._node_id, extra=log_fields("drained", node=self._node_id))
+            else:
+                logger.info("%s is back in service", self._node_id, extra=log_fields("drain_ended", node=self._node_id))
+
+    def obstacles(self, status: dict[str, Any]) -> list[Obstacle]:
+        """Return why this host should get no requests, or []. Blocks for as long as the database does not respond.
+
+        The node's status alone does not tell, because a node learns only after a while that it has been cut off or has
+        fallen behind. This therefore does what a request does: it waits for a fresh read and queries the database.
+        """
+        if status["drained"]:
+            return [Obstacle("drained", "this host is drained")]
+        if self._node_id not in status["members"]:
+            return [Obstacle("not_a_member", "this node is not a member of a cluster yet")]
+        return obstacles_in(status) or self._try_fresh_read() or self._try_database()
+
+    def _try_fresh_read(self) -> list[Obstacle]:
+        refusal: Future[str] = Future()
+        try:
+            self._service.read_here(READ_TIMEOUT, lambda index, reason: refusal.set_result(reason))
+            reason = refusal.result()
+        except RaftlogError as error:
+            reason = str(error)
+        return [Obstacle("read_not_confirmed", reason)] if reason else []
+
+    def _try_database(self) -> list[Obstacle]:
+        if self._settings.state_machine != "database":
+            return []
+        connection = connections[self._settings.database]
+        if port_of(connection).is_filling():
+            return [Obstacle("database_unavailable", "the database is missing or still being filled")]
+        try:
+            with local_reads(), contextlib.closing(connection), connection.cursor() as cursor:
+                cursor.execute("SELECT 1")
+        except (DatabaseError, RaftlogError, OSError) as error:
+            return [Obstacle("database_unavailable", f"{type(error).__name__}: {error}".strip())]
+        return []
