@@ -45,6 +45,7 @@ nav:
       - Wagtail: howto/wagtail.md
       - Testing: howto/testing.md
       - Monitoring: howto/watching.md
+      - Deployment: howto/deploy.md
       - Load balancers: howto/load-balancer.md
       - Operations: operations.md
   - Contrib apps:

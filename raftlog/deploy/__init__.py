@@ -1,0 +1,1 @@
+"""The files that `raft deploy` writes: systemd units, HAProxy and nginx configurations, and Prometheus alert rules."""

@@ -1,0 +1,65 @@
+"""Renders the deployment files from a plan, with the quoting that each format needs."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from django.core.exceptions import ImproperlyConfigured
+from django.template import Context, Engine, Library
+
+TEMPLATES: Final = Path(__file__).with_name("templates")
+WRITTEN_BY: Final = "Written by `raft deploy`."
+_LINE_OF_A_TAG: Final = re.compile(r"^({%[^%]*%})\n", re.MULTILINE)
+
+register = Library()
+
+
+def render_files(plan: Mapping[str, Any], environment: Mapping[str, str]) -> dict[str, str]:
+    """Return file name -> content. Raises ImproperlyConfigured if a format cannot hold a value."""
+    name = plan["name"]
+    templates = {
+        f"{name}-node.service": "node.service",
+        f"{name}-web.service": "web.service",
+        f"{name}-nginx.conf": "nginx.conf",
+        "haproxy.cfg": "haproxy.cfg",
+        f"{name}-alerts.yml": "alerts.yml",
+    }
+    engine, context = Engine(builtins=[__name__]), {**plan, "written_by": WRITTEN_BY}
+    files = {
+        file_name: engine.from_string(_LINE_OF_A_TAG.sub(r"\1", (TEMPLATES / template).read_text())).render(
+            Context(context, autoescape=False, use_l10n=False)
+        )
+        for file_name, template in templates.items()
+    }
+    # Both systemd and a shell can read this quoting.
+    escaped = {key: re.sub(r'([\\"$`])', r"\\\1", value) for key, value in sorted(environment.items())}
+    return files | {f"{name}.env": "".join([f"# {WRITTEN_BY}\n", *(f'{k}="{v}"\n' for k, v in escaped.items())])}
+
+
+@register.filter
+def quoted(value: str) -> str:
+    """Quote a value for HAProxy or nginx. nginx has no way to escape a dollar sign."""
+    _refuse(value, r'["$%\\\x00-\x1f]')
+    return f'"{value}"' if re.search(r"[\s#;{}']", value) else value
+
+
+@register.filter
+def unit_path(value: str) -> str:
+    """Escape a path for a systemd setting that takes no quotes."""
+    _refuse(value, r"[\\\x00-\x1f]")
+    return value.replace("%", "%%")
+
+
+@register.filter
+def unit_command(arguments: list[str]) -> str:
+    """Quote a command line for systemd (systemd.service(5))."""
+    words = [unit_path(word).replace("$", "$$").replace('"', '\\"') for word in arguments]
+    return " ".join(word if re.fullmatch(r"[\w@+=:,./-]+", word) else f'"{word}"' for word in words)
+
+
+def _refuse(value: str, characters: str) -> None:
+    if found := re.search(characters, value):
+        raise ImproperlyConfigured(f"The deployment files cannot hold the {found[0]!r} in {value!r}. Rename it.")

@@ -1,0 +1,54 @@
+# {{ written_by }}
+groups:
+  - name: {{ name }}-raftlog
+    rules:
+{% verbatim %}
+      - alert: RaftlogNotScraped
+        expr: absent(raftlog_has_leader)
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "No raftlog node can be scraped. All are down, or METRICS_TOKEN is wrong."}
+      - alert: RaftlogNoLeader
+        expr: max by (job) (raftlog_has_leader) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations: {summary: "The cluster has no leader, so queries fail. Run `raft status`."}
+      - alert: RaftlogVoterDown
+        expr: max by (job) (raftlog_voters_up) < max by (job) (raftlog_voters)
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: "Only {{ $value }} voters are up. Run `raft status`."}
+      - alert: RaftlogNodeUnhealthy
+        expr: raftlog_healthy == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} reports a problem. Run `raft status`."}
+      - alert: RaftlogNodeBehind
+        expr: raftlog_apply_backlog > 1000
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has {{ $value }} entries to apply. Run `raft threads` there."}
+      - alert: RaftlogFrequentElections
+        expr: max by (job) (increase(raftlog_leader_changes_total[15m])) > 6
+        labels: {severity: warning}
+        annotations: {summary: "The leader changes often. Check the network, the disks and the load of the hosts."}
+      - alert: RaftlogDiskNearlyFull
+        expr: raftlog_disk_free_bytes < 2e9
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has only {{ $value | humanize }}B of free disk space."}
+      - alert: RaftlogStillDrained
+        expr: raftlog_drained == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has been drained for an hour. Run `raft drain --undo` there."}
+      - alert: RaftlogCertificateExpires
+        expr: raftlog_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations: {summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days."}
+{% endverbatim %}
+      - alert: RaftlogBackupTooOld
+        expr: time() - max by (job) (raftlog_last_backup_timestamp_seconds) > {{ max_backup_age }}
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "A backup is overdue. Run `raft backup --list`, and read the leader's log."}

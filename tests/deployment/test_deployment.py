@@ -1,0 +1,223 @@
+"""A whole site from the files of `raft deploy`, under load: three hosts and a balancer, each in a network namespace.
+
+The commands come from the recipes in the documentation. The tests share the deployment and run in this order.
+"""
+
+import json
+import re
+import shlex
+import shutil
+import tempfile
+import time
+from pathlib import Path
+
+import pytest
+
+from raftlog.transport.certificates import Certificates, make_certificates
+from tests import services
+from tests.architecture.source import ROOT
+from tests.deployment.customers import Customer, status_of
+from tests.deployment.hosts import PATH, USER, Host, Machine
+from tests.torture.network import NamespaceNetwork, NetworkUnavailable
+from tests.waiting import wait_until
+
+pytestmark = [pytest.mark.processes, pytest.mark.timeout(1200)]
+
+OLD_KEY, NEW_KEY = "old-" + "0123456789" * 5, "new-" + "9876543210" * 5
+UNITS = ("shop-node", "shop-web")
+
+
+class Deployment:
+    def __init__(self, directory, network):
+        self.addresses = {node_id: f"10.79.1.{number}" for number, node_id in enumerate("abc", 1)}
+        members = ",".join(f"{node_id}=wss://{address}:8000" for node_id, address in self.addresses.items())
+        # The user cannot write bytecode beside the modules, and would compile them all for each command.
+        (cache := directory / "bytecode").mkdir()
+        shutil.chown(cache, USER)
+        self.hosts = {
+            node_id: Host(
+                directory / node_id,
+                network.command_prefix(node_id),
+                {"RAFTLOG_NODE_ID": node_id, "RAFTLOG_MEMBERS": members, "PYTHONPYCACHEPREFIX": str(cache)},
+            )
+            for node_id in self.addresses
+        }
+        self.balancer = Machine(directory / "balancer", network.command_prefix("balancer"))
+        self.namespace = self.balancer.in_network[-1].removeprefix("--net=")
+        self.customers = [Customer(f"customer{number}", self.namespace) for number in range(3)]
+
+    def build(self):
+        files = Certificates(self.balancer.directory)
+        make_certificates(files, "public", [b"any secret"], ["shop.example"])
+        certificate = self.balancer.directory / "shop.pem"
+        certificate.write_bytes(files.certificate.read_bytes() + files.key.read_bytes())
+        for host in self.hosts.values():
+            host.install("project")
+            host.set_secret_keys(OLD_KEY)
+            host.manage("raft", "certificates")
+            host.manage("raft", "deploy", "--workers=2", f"--certificate={certificate}", "--env=PYTHONPYCACHEPREFIX")
+            host.manage("collectstatic", "--noinput")
+            host.systemctl("start", *UNITS)
+            host.start_nginx()
+        self.hosts["a"].manage("migrate")
+        logging = self.balancer.directory / "logging.cfg"
+        logging.write_text("global\n    log stdout format raw local0\n")
+        self.balancer.spawn("haproxy", ["haproxy", "-db", "-f", logging, "-f", self.hosts["a"].files / "haproxy.cfg"])
+        wait_until(lambda: self.status_of("127.0.0.1", 443, "/") == 200, "the balancer answers")
+        for customer in self.customers:
+            customer.start()
+        self.wait_until_served_by("abc")
+
+    def close(self):
+        for customer in self.customers:
+            customer.stopping.set()
+        for machine in (self.balancer, *self.hosts.values()):
+            machine.kill()
+
+    def status_of(self, address, port, path):
+        return status_of(self.namespace, address, port, path)
+
+    def wait_until_served_by(self, node_ids):
+        """Wait until each customer has got several more pages, and these hosts have served some of them."""
+        before = [len(customer.pages) for customer in self.customers]
+
+        def is_served():
+            new = [customer.pages[count:] for customer, count in zip(self.customers, before, strict=True)]
+            return min(map(len, new)) >= 5 and set(node_ids) <= {page["host"] for pages in new for page in pages}
+
+        wait_until(is_served, f"{node_ids} serve pages")
+
+    def take_failures(self):
+        assert [text for customer in self.customers for text in customer.wrong] == []
+        return [customer.failures.pop(0) for customer in self.customers for _ in list(customer.failures)]
+
+    def follow(self, recipe, host, install):
+        """Carry out a recipe of docs/operations.md on one host. `install` stands for the line that is a comment."""
+        page = (ROOT / "docs" / "operations.md").read_text()
+        (lines,) = re.findall(rf"<!-- on each host: {recipe} -->\n```console\n(.*?)```", page, re.DOTALL)
+        for line in lines.splitlines():
+            match shlex.split(line.removeprefix("$ "), comments=True):
+                case []:
+                    install(host)
+                case ["manage.py", *arguments]:
+                    host.manage(*arguments)
+                case ["sudo", "systemctl", *arguments]:
+                    host.systemctl(*arguments)
+                case _:
+                    raise AssertionError(line)
+
+    def leader(self, asked="a"):
+        return json.loads(self.hosts[asked].manage("raft", "status", "--json"))["leader_id"]
+
+
+@pytest.fixture(scope="module")
+def deployment():
+    for program in ("haproxy", "nginx", "setpriv"):
+        if shutil.which(program, path=PATH) is None:
+            services.missing(f"{program} is not installed")
+    try:
+        network = NamespaceNetwork([*"abc", "balancer"])
+    except NetworkUnavailable as error:
+        services.missing(str(error))
+    with tempfile.TemporaryDirectory() as directory:  # other users cannot enter pytest's directories
+        Path(directory).chmod(0o755)
+        made = Deployment(Path(directory), network)
+        try:
+            made.build()
+            yield made
+        finally:
+            made.close()
+            network.close()
+
+
+@pytest.fixture
+def site(deployment):
+    """pytest shows the programs' output if the test fails."""
+    yield deployment
+    for path in sorted(deployment.balancer.directory.parent.glob("*/*.log")):
+        lines = [line for line in path.read_text().splitlines() if not re.search(r"/\d+ 200 \d+ ", line)]
+        print(f"--- {path.parent.name}/{path.name}", *lines[-60:], sep="\n")
+
+
+def test_the_services_run_as_the_user_and_the_public_sees_only_the_site(site):
+    host = site.hosts["b"]
+    assert {Path(f"/proc/{host.processes[unit].pid}").owner() for unit in UNITS} == {USER}
+    assert site.status_of("127.0.0.1", 80, "/") == 301
+    assert site.status_of("127.0.0.1", 443, "/static/raftlog/live.js") == 200
+    assert site.status_of("127.0.0.1", 443, "/media/orders/none.png") == 404
+    assert site.status_of(site.addresses["b"], 8000, "/raft/readyz") == 200
+    assert site.status_of(site.addresses["b"], 8000, "/raft/metrics") == 403
+    for path in ("/raft/peer/", "/raft/client/", "/raft/page/", "/raft/metrics", "/raft/readyz", "/raft/healthz"):
+        assert site.status_of("127.0.0.1", 443, path) == site.status_of(site.addresses["b"], 8080, path) == 404
+    assert site.status_of("127.0.0.1", 443, "/raft/tours") == 404
+    asked = re.findall("Not Found: (/raft/.*)", "".join(each.log("shop-web") for each in site.hosts.values()))
+    assert asked == ["/raft/tours"]
+    assert site.take_failures() == []
+
+
+def test_a_rolling_deploy_with_a_migration_fails_no_request(site):
+    for host in site.hosts.values():
+        site.follow("upgrade", host, lambda host: host.install("next_release"))
+    site.wait_until_served_by("abc")
+    assert all(page["is_next_release"] for customer in site.customers for page in customer.pages[-3:])
+    assert site.take_failures() == []
+
+
+def test_rotating_the_secret_and_the_certificates_fails_no_request_and_ends_no_session(site):
+    def certificates():
+        return {path.read_text() for host in site.hosts.values() for path in host.site.glob("*-tls/*.pem")}
+
+    before = certificates()
+    for keys in ((OLD_KEY, NEW_KEY), (NEW_KEY, OLD_KEY), (NEW_KEY,)):
+        for host in site.hosts.values():
+            site.follow("rotate", host, lambda host, keys=keys: host.set_secret_keys(*keys))
+        site.wait_until_served_by("abc")
+    assert before
+    assert before.isdisjoint(certificates())
+    assert site.take_failures() == []
+
+
+def test_a_host_whose_web_server_is_down_gets_no_requests(site):
+    host = site.hosts["c"]
+    seen = len(site.balancer.log("haproxy"))
+    host.manage("raft", "drain")
+    host.systemctl("stop", "shop-web")
+    host.manage("raft", "drain", "--undo")
+    assert site.status_of(site.addresses["c"], 8000, "/raft/readyz") == 200
+    assert site.status_of(site.addresses["c"], 8080, "/") == 503
+    site.wait_until_served_by("ab")
+    log = site.balancer.log("haproxy")[seen:]
+    assert "probe_c/c is DOWN" in log
+    assert "probe_c/c is UP" not in log
+    host.systemctl("start", "shop-web")
+    site.wait_until_served_by("abc")
+    assert site.take_failures() == []
+
+
+def test_a_host_that_loses_power_fails_only_the_requests_that_it_was_serving(site):
+    node_id = site.leader()
+    host = site.hosts[node_id]
+    host.set_link("down")
+    cut_at = time.monotonic()
+    host.kill()
+    site.wait_until_served_by(site.hosts.keys() - {node_id})
+    for failure in site.take_failures():
+        (line,) = [line for line in site.balancer.log("haproxy").splitlines() if f"{failure.path} " in line]
+        assert (failure.began_at < cut_at, f"/{node_id} " in line) == (True, True), (failure, line)
+
+    host.set_link("up")
+    host.systemctl("start", *UNITS)
+    host.start_nginx()
+    site.wait_until_served_by("abc")
+    assert site.take_failures() == []
+
+
+def test_every_host_has_every_picture_and_the_same_rows(site):
+    for customer in site.customers:
+        customer.stopping.set()
+        customer.join()
+    site.hosts["a"].manage("raft", "digest")
+    pictures = {url: content for customer in site.customers for url, content in customer.pictures.items()}
+    assert len(pictures) > 30
+    for host in site.hosts.values():
+        assert [url for url, content in pictures.items() if (host.site / url[1:]).read_bytes() != content] == []

@@ -1,0 +1,163 @@
+"""What `raft deploy` writes for various settings, and whether the programs that read those files accept them."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from django.core.exceptions import ImproperlyConfigured
+from django.http import HttpResponse
+from django.urls import path
+
+from raftlog import conf
+from raftlog.deploy.files import render_files
+from raftlog.deploy.plan import Choices, plan
+from tests import services
+from tests.architecture.source import ROOT
+from tests.deployment.hosts import PATH, write_nginx_main
+
+MEMBERS = {"a": "ws://127.0.0.1:18001", "b": "ws://127.0.0.1:18002", "c": "ws://[::1]:18003"}
+urlpatterns = [path("private/<path:name>", lambda request, name: HttpResponse())]
+
+
+@pytest.fixture
+def render(settings, tmp_path):
+    settings.ALLOWED_HOSTS, settings.ROOT_URLCONF = [".shop.example"], __name__
+    settings.STATIC_URL, settings.STATIC_ROOT = "static/", tmp_path / "static files"
+    settings.MEDIA_URL, settings.MEDIA_ROOT = "media/", tmp_path / "media"
+
+    def render(members=MEMBERS, environment=None, **choices):
+        node = conf.load_settings({"NODE_ID": "a", "MEMBERS": members, "DATA_DIR": tmp_path / "raft"})
+        chosen = Choices(name="my-shop", user="daemon", output=tmp_path / "100% shop", workers=2, **choices)
+        return render_files(plan(node, members, chosen), environment or {})
+
+    return render
+
+
+def check(*command, **options):
+    """Run a checker, which must neither fail nor warn. Returns its output."""
+    if (program := shutil.which(command[0], path=f"{os.environ['PATH']}:{PATH}")) is None:
+        services.missing(f"{command[0]} is not installed")
+    done = subprocess.run([program, *command[1:]], capture_output=True, text=True, check=False, **options)
+    output = done.stdout + done.stderr
+    assert (done.returncode, "warn" in output.lower()) == (0, False), output
+    return output
+
+
+@pytest.fixture(params=["three hosts", "one host with TLS"])
+def written(request, render, tmp_path):
+    members = MEMBERS if request.param == "three hosts" else {"a": "wss://localhost:18001"}
+    for name, text in render(members).items():
+        (tmp_path / name).write_text(text)
+    return tmp_path
+
+
+def test_systemd_accepts_the_units(written):
+    output = check("systemd-analyze", "verify", *written.glob("*.service"))
+    assert "my-shop" not in output  # it only prints what it ignores
+
+
+def test_haproxy_accepts_its_configuration(written):
+    check("haproxy", "-c", "-f", written / "haproxy.cfg")
+
+
+def test_nginx_accepts_its_configuration(written):
+    if os.getuid():
+        services.missing("nginx -t needs root, to change the owner of its directories")
+    check("nginx", "-t", "-c", write_nginx_main(written, written / "my-shop-nginx.conf"))
+
+
+def test_the_alerts_use_existing_metrics_and_fire_for_an_old_backup_and_a_lost_host(render, tmp_path):
+    rules = render()["my-shop-alerts.yml"]
+    (tmp_path / "alerts.yml").write_text(rules)
+    check("promtool", "check", "rules", "--lint-fatal", tmp_path / "alerts.yml")
+    reference = (ROOT / "docs/reference/metrics.md").read_text()
+    names = {word for word in rules.replace("(", " ").replace(")", " ").replace("[", " ").split() if "raftlog_" in word}
+    assert [name for name in names if f"`{name}`" not in reference] == []
+
+    values = {"has_leader": "1x200", "voters": "3x200", "voters_up": "3x100 2x100"}
+    values["last_backup_timestamp_seconds"] = "3600x100 -200000x100"
+    fired = 'ALERTS{{alertname="{}",alertstate="firing",job="shop",severity="warning"}}'
+    cases = {"90m": [], "150m": [fired.format("RaftlogVoterDown"), fired.format("RaftlogBackupTooOld")]}
+    test = {
+        "input_series": [{"series": f'raftlog_{name}{{job="shop"}}', "values": each} for name, each in values.items()],
+        "promql_expr_test": [
+            {"expr": "ALERTS", "eval_time": at, "exp_samples": [{"labels": each, "value": 1} for each in alerts]}
+            for at, alerts in cases.items()
+        ],
+    }
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["alerts.yml"], "tests": [{"interval": "1m"} | test]}))
+    check("promtool", "test", "rules", tmp_path / "test.yml")
+
+
+def test_the_balancer_probes_each_node_and_asks_the_web_server_for_an_allowed_host(render):
+    text = render()["haproxy.cfg"]
+    assert "http-check connect port 18003\n" in text
+    assert "server c [::1]:18083 check" in text
+    assert "hdr Host shop.example " in text
+
+
+@pytest.mark.parametrize(
+    ("url", "choice", "is_served"),
+    [
+        ("media/", None, True),
+        ("media/", False, False),
+        ("private/", None, False),
+        ("private/", True, True),
+        ("https://files.example/", True, False),
+        ("", True, False),
+    ],
+)
+def test_nginx_serves_uploads_unless_the_project_or_another_site_does(render, settings, url, choice, is_served):
+    settings.MEDIA_URL = url
+    assert (str(settings.MEDIA_ROOT) in render(serve_media=choice)["my-shop-nginx.conf"]) is is_served
+
+
+def test_a_project_without_wsgi_gets_the_asgi_worker(render, settings):
+    settings.WSGI_APPLICATION, settings.ASGI_APPLICATION = None, "shop.asgi.application"
+    assert " shop.asgi:application --worker-class=asgi " in render()["my-shop-web.service"]
+
+
+def test_what_would_not_work_or_would_publish_the_database_is_refused(render, settings, tmp_path):
+    with pytest.raises(ImproperlyConfigured, match=r"Port 18002 on 127\.0\.0\.1 is needed twice"):
+        render(web_port=18002)
+    settings.MEDIA_ROOT = tmp_path / "$media"
+    with pytest.raises(ImproperlyConfigured, match=r"cannot hold the '\$'"):
+        render()
+    settings.MEDIA_ROOT = tmp_path
+    with pytest.raises(ImproperlyConfigured, match="raft, which nginx would publish"):
+        render()
+    settings.ALLOWED_HOSTS = []
+    with pytest.raises(ImproperlyConfigured, match="ALLOWED_HOSTS is empty"):
+        render(serve_media=False)
+
+
+def test_a_shell_reads_the_environment_file_back(render):
+    value = "a \"b\" 'c' $d `e` \\f #g\nh"
+    script = render(environment={"KEY": value})["my-shop.env"] + 'printf %s "$KEY"'
+    assert check("sh", "-c", script) == value
+
+
+@pytest.mark.processes
+def test_the_command_notices_a_variable_that_the_services_would_lack_and_keeps_edited_files(tmp_path):
+    site = shutil.copytree(Path(__file__).with_name("project"), tmp_path / "shop")
+    (site / "secret-keys").write_text("a key " * 10)
+    with (site / "project" / "settings.py").open("a") as file:
+        file.write("import os\nSECRET_KEY = os.environ.get('SHOP_KEY', 'the default')\n")
+
+    def deploy(*arguments):
+        command = [sys.executable, "manage.py", "raft", "deploy", "--user=nobody", "--json", *arguments]
+        environment = {"PATH": PATH, "SHOP_KEY": "secret"}
+        return subprocess.run(command, cwd=site, env=environment, capture_output=True, text=True, check=False)
+
+    assert "other values for SECRET_KEY than this shell. Pass --env NAME" in deploy().stderr
+    assert not (site / "deploy").exists()
+    assert len(json.loads(deploy("--env=SHOP_KEY").stdout)["files"]) == 6
+    environment_file = site / "deploy" / "shop.env"
+    assert ('SHOP_KEY="secret"' in environment_file.read_text(), environment_file.stat().st_mode & 0o077) == (True, 0)
+    environment_file.write_text("edited")
+    assert "Overwrite shop.env in" in deploy("--env=SHOP_KEY").stderr
+    assert environment_file.read_text() == "edited"
