@@ -98,6 +98,8 @@ class Customer(threading.Thread):
         self.pictures[order["picture"]] = picture
         if self._request("GET", order["picture"]) != picture:
             self.wrong.append(f"{order['picture']} has other content")
+        if len(self._ids) % 2:  # or, with three requests and three hosts, one host would serve every page
+            self._request("GET", "/")
         page = json.loads(self._request("GET", f"/orders/{self.name}"))
         self.pages.append(page)
         possible = range(len(self._ids), len(self._ids) + self._in_doubt + 1)

@@ -35,16 +35,13 @@ def steps(name: str) -> list[tuple[str, list[str]]]:
     return [(match[1], shlex.split(match[2] or match[3])) for match in matches]
 
 
-def follow(
-    name: str, cluster: ProcessCluster, instead: Mapping[str, str] = {}, hosts: Mapping[str, str] = {}
-) -> list[str]:
+def follow(name: str, cluster: ProcessCluster, instead: Mapping[str, str] = {}) -> list[str]:
     """Carry it out, each line on its node; returns what each printed.
 
-    `instead` has what stands for words of the page, `hosts` which node stands for another of the page.
+    `instead` has what stands for words of the page.
     """
     printed = []
-    for host, arguments in steps(name):
-        node_id = hosts.get(host, host)
+    for node_id, arguments in steps(name):
         node = cluster[node_id]
         if arguments[0] == "systemctl" and arguments[1] != "start":
             assert node.stop(TIMEOUT) == 0
