@@ -297,7 +297,7 @@ class Puller:
         before, began = received, monotonic()
         limit = RateLimit(self._bytes_per_second, began)
         while received < about.bytes:
-            size = round(self._speed * CHUNK_TIME) if received > before else 0
+            size = round(min(self._speed, self._bytes_per_second) * CHUNK_TIME) if received > before else 0
             data = self._request(peer, "snapshot_read", snapshot=about.snapshot, offset=received, bytes=size)
             if not data:
                 raise TransportError(f"the snapshot of {peer} ends after {received} of {about.bytes} bytes")

@@ -119,6 +119,17 @@ def test_a_follower_that_was_away_beyond_the_kept_tail_gets_a_snapshot_and_then_
     assert len(cluster.machines[follower].installed) == 1
 
 
+def test_a_chunk_is_never_so_large_that_the_rate_limit_makes_a_long_pause(cluster):
+    """The first chunk arrives at full speed. After 30 seconds without progress, a leader gives up on a new member."""
+    follower, sizes = cluster.followers()[0], []
+    cluster.pullers[follower]._bytes_per_second = 5000
+    cluster.before_request = lambda asker, peer, name, arguments: sizes.append(arguments.get("bytes", 0))
+    lose_database(cluster, follower)
+    cluster.write(5)
+    wait_healed(cluster, follower)
+    assert 0 < max(sizes) <= 5000 * pulling.CHUNK_TIME
+
+
 def test_received_bytes_survive_a_lost_connection(cluster):
     follower = cluster.followers()[0]
     failures = []
