@@ -168,8 +168,10 @@ class ReplicatedStorage(FileSystemStorage):
             upload.save(name, path)
 
     def _upload(self, *, overwrite: bool) -> uploads.Upload:
+        # The encoder does not check types, and an entry that cannot be decoded would stop every host.
         modes = self.file_permissions_mode, self.directory_permissions_mode
-        return uploads.Upload(FileChange("save", overwrite=overwrite, file_mode=modes[0], directory_mode=modes[1]))
+        file, directory = (None if mode is None else mode & 0o7777 for mode in modes)
+        return uploads.Upload(FileChange("save", overwrite=bool(overwrite), file_mode=file, directory_mode=directory))
 
     def _while_there_is_room(self, chunks: Iterable[bytes], path: str) -> Iterator[bytes]:
         """Refuse a file for which this host has no room, because a committed one would stop it until it has."""

@@ -21,6 +21,7 @@ from raftlog.client.session import NO_ANSWER
 from raftlog.client.transaction_log import InlineLog
 from raftlog.exceptions import InsideTransaction, NotProposed, OutcomeUnknown
 from raftlog.files import ReplicatedStorage
+from raftlog.middleware import RetryConflictsMiddleware
 from raftlog.runtime.ports import UNKNOWN, Outcome
 from raftlog.state_machine.commands.context import applying
 from raftlog.state_machine.files.change import CHUNK_BYTES
@@ -134,6 +135,28 @@ def test_a_name_that_another_host_takes_first_is_replaced_without_sending_the_fi
     assert sum(len(entry.payload) for entry in log.entries) < 4 * CHUNK_BYTES
 
 
+@pytest.mark.parametrize("allow_overwrite", [1, 0, None, "yes"])
+def test_allow_overwrite_may_be_any_true_or_false_value(log, allow_overwrite):
+    storage = ReplicatedStorage(allow_overwrite=allow_overwrite)
+    assert (save(storage, "a") == save(storage, "a")) == bool(allow_overwrite)
+
+
+@pytest.mark.parametrize("option", ["file_permissions_mode", "directory_permissions_mode"])
+def test_odd_permissions_never_make_an_entry_that_cannot_be_applied(log, option):
+    with pytest.raises(TypeError):
+        save(ReplicatedStorage(**{option: "0o755"}), "d/a")
+    assert log.entries == []
+    assert save(ReplicatedStorage(**{option: ~0o022}), "d/a") == "d/a"
+
+
+def test_nothing_is_saved_in_the_lost_and_found_of_a_mount_point(log, storage):
+    """It belongs to root, so the entry would stop every host on which MEDIA_ROOT is a mount point."""
+    with pytest.raises(OSError, match="Invalid argument"):
+        save(storage, "lost+found/a")
+    assert log.entries == []
+    assert save(storage, "d/lost+found") == "d/lost+found"
+
+
 def test_a_file_that_was_removed_by_hand_here_is_not_overwritten_elsewhere(log, storage):
     os.remove(storage.path(save(storage, "a.txt", b"first")))
     name = save(storage, "a.txt", b"second")
@@ -227,6 +250,26 @@ def test_a_retry_after_a_conflict_gets_the_files_of_the_first_attempt(log, stora
     first, second = attempts
     assert first[:2] == second[:2]
     assert (len(set(first + second)), storage.size(second[2])) == (4, 1)
+
+
+@pytest.mark.parametrize("has_conflict", [False, True])
+@pytest.mark.parametrize(
+    ("change", "status"),
+    [(lambda s: save(s, "new"), 503), (lambda s: s.delete("a"), 500), (lambda s: write(s, "a", "w", "text"), 500)],
+)
+def test_a_request_that_has_destroyed_a_file_is_not_told_that_nothing_changed(
+    storage, rf, change, status, has_conflict
+):
+    save(storage, "a")
+    errors = [TransactionConflict("conflict")] * has_conflict + [NotProposed("no leader")]
+
+    def view(request):
+        if len(errors) > has_conflict:  # the first attempt
+            change(storage)
+        return middleware.process_exception(request, errors.pop(0))
+
+    middleware = RetryConflictsMiddleware(view)
+    assert middleware(rf.post("/")).status_code == status
 
 
 def test_the_tests_of_a_project_write_local_files(log, tmp_path):

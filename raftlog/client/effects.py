@@ -40,6 +40,8 @@ class Effects:
         # On SQLite, the model instances that got an automatic key (new_instances.py).
         self.inserted: list[Any] = []
         self.saved = {} if saved is None else saved  # shared by all attempts
+        # Whether a stored file may have been deleted or overwritten. This does not prevent a retry after a conflict.
+        self.has_destroyed_file = False
         # The most recent failure of a proposal or a read, if any, even if the exception was caught.
         self.failure: RaftlogError | None = None
 
@@ -76,6 +78,14 @@ def note_final_effect() -> None:
     effects = _effects.get()
     if effects is not None:
         effects.note_final_effect()
+
+
+def note_destroyed_file() -> None:
+    """Record that a stored file may have been deleted or overwritten."""
+    effects = _effects.get()
+    while effects is not None:
+        effects.has_destroyed_file = True
+        effects = effects.outer
 
 
 def note_conflict() -> None:

@@ -34,6 +34,9 @@ def _propose(change: FileChange) -> Outcome:
         session, timeout = propose.current_session(), propose.limits().timeout
         pending = session.submit(encode_change(change), timeout, FILE)
         outcome = session.wait(pending, pending.sequence, timeout, is_patient=True) or session.give_up(pending)
+        destroys = change.action == "delete" or (change.action == "save" and change.overwrite)
+        if destroys and outcome.status in (APPLIED, UNKNOWN):
+            effects.note_destroyed_file()
         if outcome.status == APPLIED:
             return outcome
         if outcome.status != UNKNOWN:

@@ -58,11 +58,13 @@ class RetryConflictsMiddleware:
         work = (request.method, request.path)
         is_contended = conflicted_lately(work)
         saved: SavedFiles = {}
+        has_destroyed_file = False
         for attempt in range(1, ATTEMPTS + 1):
             with (
                 Effects(attempt + is_contended, lambda: can_rewind(request), saved) as effects,
                 other_databases_watched(effects),
             ):
+                effects.has_destroyed_file = has_destroyed_file
                 run = request.raftlog_run = _Run(effects, is_last=attempt == ATTEMPTS)  # type: ignore[attr-defined]
                 response = self.get_response(request)
             if run.conflict is not None and effects.count:
@@ -70,6 +72,7 @@ class RetryConflictsMiddleware:
             if run.conflict is None and (run.is_last or not hides_conflict(request, response, effects)):
                 failure = None if run.has_raised else hidden_failure(request, response, effects)
                 return response if failure is None else unavailable(request, failure, effects)
+            has_destroyed_file = effects.has_destroyed_file
             note_conflict(work)
             start_over(request, before)
             forget_keys(effects.inserted)

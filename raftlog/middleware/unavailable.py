@@ -53,7 +53,7 @@ def is_unavailable(error: BaseException | None) -> bool:
 
 def unavailable(request: HttpRequest, error: BaseException, effects: Effects) -> HttpResponse:
     """Return the response to a request that failed with an error for which is_unavailable() is true."""
-    is_undone = not isinstance(error, OutcomeUnknown) and not effects.count
+    is_undone = not (isinstance(error, OutcomeUnknown) or effects.count or effects.has_destroyed_file)
     if is_undone:
         title, detail = _("Service temporarily unavailable"), _("Nothing was changed. Please try again.")
     elif request.method in REPEATABLE:

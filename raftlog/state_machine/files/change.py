@@ -13,6 +13,7 @@ CHUNK_BYTES: Final = 1 << 20  # the most that one entry carries
 MAX_NAME_BYTES: Final = 1024
 MAX_COMPONENT_BYTES: Final = 255
 TEMPORARY: Final = ".raftlog-"  # the prefix of a file that is about to be renamed
+LOST_AND_FOUND: Final = b"lost+found"  # belongs to root if MEDIA_ROOT is a mount point
 
 
 class FileChange(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
@@ -51,6 +52,8 @@ def name_error(name: bytes) -> str:
     """Return the result for a name that is too long or does not lead to a place under MEDIA_ROOT, or ""."""
     parts = name.split(b"/")
     if b"\0" in name or any(part in (b"", b".", b"..") or part.startswith(TEMPORARY.encode()) for part in parts):
+        return "EINVAL"
+    if parts[0] == LOST_AND_FOUND:
         return "EINVAL"
     return "ENAMETOOLONG" if len(name) > MAX_NAME_BYTES or max(map(len, parts)) > MAX_COMPONENT_BYTES else ""
 

@@ -21,7 +21,7 @@ from django.conf import settings
 from django.core.files.storage import FileSystemStorage, storages
 from django.utils.module_loading import import_string
 
-from raftlog.state_machine.files.change import CHUNK_BYTES, TEMPORARY, parents_of
+from raftlog.state_machine.files.change import CHUNK_BYTES, LOST_AND_FOUND, TEMPORARY, parents_of
 from raftlog.storage.access import own_as_directory
 from raftlog.storage.filesystem import RealFileSystem, sync_file
 
@@ -73,7 +73,7 @@ class Media:
         while pending:
             prefix = pending.pop()
             for each in sorted(os.listdir(os.fsencode(self.path(prefix)))):
-                if each != b"lost+found" or prefix:  # MEDIA_ROOT may be a mount point
+                if each != LOST_AND_FOUND or prefix:
                     yield (name := prefix + each), (found := self.path(name).lstat())
                     if stat.S_ISDIR(found.st_mode):
                         pending.append(name + b"/")
