@@ -21,7 +21,8 @@ from django.urls import is_valid_path
 from raftlog import program
 from raftlog.admin import links
 from raftlog.conf import Settings, parse_address
-from raftlog.node.probes import HEALTHZ, METRICS, READYZ
+from raftlog.node import probes
+from raftlog.state_machine.files import media
 from raftlog.transport.handshake import CLIENT_PATH, PEER_PATH
 
 # Added to a node's port for the default ports of nginx and gunicorn, so that nodes may also share a machine.
@@ -79,7 +80,6 @@ def plan(settings: Settings, members: Mapping[str, str], choices: Choices) -> di
         "user": choices.user,
         "hosts": hosts,
         "here": here,
-        "other_hosts": [host for host in hosts if host is not here],
         "listen_address": _bracketed(settings.bind[0]),
         "directory": str(Path.cwd()),
         "environment_file": str(choices.output / f"{choices.name}.env"),
@@ -91,8 +91,13 @@ def plan(settings: Settings, members: Mapping[str, str], choices: Choices) -> di
         "certificate": choices.certificate,
         "domain": choices.domain or _allowed_host(),
         "check_path": choices.check_path,
-        "readyz": READYZ,
-        "internal_paths": [PEER_PATH, CLIENT_PATH, links.PATH, HEALTHZ, READYZ, METRICS],
+        "readyz": probes.READYZ,
+        "fresh": probes.FRESH,
+        "node_url": _node_url(settings),
+        "node_certificate": str(Path(settings.tls_certificate or "").absolute()),
+        "node_key": str(Path(settings.tls_key or "").absolute()),
+        "replicates_files": media.is_configured(),
+        "internal_paths": [PEER_PATH, CLIENT_PATH, links.PATH, *probes.PATHS],
         "request_timeout": request_timeout,
         "max_body_size": choices.max_body_size,
         "static": _served("STATIC", settings, is_wanted=True),
@@ -105,6 +110,12 @@ def _host(node_id: str, address: str, choices: Choices) -> Host:
     _, host, port = parse_address(address)
     http_port, web_port = choices.http_port or port + HTTP_OFFSET, choices.web_port or port + WEB_OFFSET
     return Host(node_id, _bracketed(host), port, http_port, web_port)
+
+
+def _node_url(settings: Settings) -> str:
+    host, port = settings.bind
+    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
+    return f"{'https' if settings.uses_tls else 'http'}://{_bracketed(host)}:{port}"
 
 
 def _bracketed(host: str) -> str:

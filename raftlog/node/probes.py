@@ -1,4 +1,4 @@
-"""The HTTP endpoints for load balancers and Prometheus, which the node serves on its own port.
+"""The HTTP endpoints for load balancers, nginx and Prometheus, which the node serves on its own port.
 
 They are answered before the project is called, so ALLOWED_HOSTS, redirects to HTTPS, middleware and a busy event loop
 cannot change their result. Metrics and the descriptions of problems are shown only to clients with METRICS_TOKEN or, if
@@ -10,18 +10,24 @@ from __future__ import annotations
 import asyncio
 import hmac
 import json
+import math
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, Final, Generic, TypeVar
 
+from raftlog.client.answer import Answer
+from raftlog.exceptions import NodeUnavailable
 from raftlog.node.metrics import CONTENT_TYPE
 from raftlog.node.readiness import Obstacle, obstacles_in
+from raftlog.runtime.reads import ReadDone
 from raftlog.transport.consumers import ASGIApplication, Receive, Send
 
 HEALTHZ: Final = "/raft/healthz"
 READYZ: Final = "/raft/readyz"
 METRICS: Final = "/raft/metrics"
+FRESH: Final = "/raft/fresh"
+PATHS: Final = (HEALTHZ, READYZ, METRICS, FRESH)
 TIMEOUT: Final = 2.5  # seconds for a probe
 METRICS_TIMEOUT: Final = 5.0  # seconds; longer because the node queries its peers first
 LOOPBACK: Final = ("127.0.0.1", "::1")
@@ -37,9 +43,10 @@ Response = tuple[int, str, str]  # status, content type, body
 
 
 class Probes:
-    """An ASGI application that serves the three paths and passes all others to `fallback`. Runs on one event loop.
+    """An ASGI application that serves PATHS and passes all others to `fallback`. Runs on one event loop.
 
-    `status`, `obstacles` and `metrics` may block, and are called in other threads.
+    `status`, `obstacles` and `metrics` may block, and are called in other threads. `read` starts a fresh read without
+    blocking, and raises NodeUnavailable.
     """
 
     def __init__(
@@ -50,19 +57,22 @@ class Probes:
         status: Callable[[], dict[str, Any]],
         obstacles: Callable[[], list[Obstacle]],
         metrics: Callable[[], str],
+        read: Callable[[ReadDone], None],
     ) -> None:
         self._fallback = fallback
         self._token = token.encode()
         self._probes = {HEALTHZ: SharedCall(lambda: obstacles_in(status())), READYZ: SharedCall(obstacles)}
         self._metrics = SharedCall(metrics)
+        self._read = read
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] != "http" or scope["path"] not in (HEALTHZ, READYZ, METRICS):
+        if scope["type"] != "http" or scope["path"] not in PATHS:
             await self._fallback(scope, receive, send)
             return
         headers = [(b"cache-control", b"no-store")]
         if scope["method"] in ("GET", "HEAD", "OPTIONS"):  # HAProxy's default is OPTIONS
-            status, content_type, text = await (self._scrape if scope["path"] == METRICS else self._probe)(scope)
+            answer = {METRICS: self._scrape, FRESH: self._wait_until_fresh}.get(scope["path"], self._probe)
+            status, content_type, text = await answer(scope)
         else:
             status, content_type, text = 405, TEXT, ""
             headers.append((b"allow", b"GET, HEAD, OPTIONS"))
@@ -88,6 +98,15 @@ class Probes:
             return 200, CONTENT_TYPE, await self._metrics.result(METRICS_TIMEOUT)
         except TimeoutError:
             return 503, TEXT, f"The node did not respond within {METRICS_TIMEOUT:g} s.\n"
+
+    async def _wait_until_fresh(self, scope: Scope) -> Response:
+        """Answer once this host has every row and file that was committed when the request arrived."""
+        refusal: Answer[str] = Answer()
+        try:
+            self._read(lambda index, reason: refusal.set(reason))
+        except NodeUnavailable:
+            return 503, TEXT, ""
+        return 200 if await refusal.wait_async(math.inf) == "" else 503, TEXT, ""
 
     def _may_see_details(self, scope: Scope) -> bool:
         headers = dict(scope["headers"])

@@ -9,6 +9,7 @@ import signal
 import socket
 import threading
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from django.db import connections
@@ -91,6 +92,7 @@ def run_node(
         status=node.status,
         obstacles=answers.obstacles,
         metrics=lambda: answers.metrics({}),
+        read=partial(node.service.read, settings.proposal_timeout),
     )
     daphne = DaphneServer(
         raft_application(inbound, probes),

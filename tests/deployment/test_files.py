@@ -28,6 +28,7 @@ def render(settings, tmp_path):
     settings.ALLOWED_HOSTS, settings.ROOT_URLCONF = [".shop.example"], __name__
     settings.STATIC_URL, settings.STATIC_ROOT = "static/", tmp_path / "static files"
     settings.MEDIA_URL, settings.MEDIA_ROOT = "media/", tmp_path / "media"
+    settings.STORAGES = {**settings.STORAGES, "default": {"BACKEND": "raftlog.files.ReplicatedStorage"}}
 
     def render(members=MEMBERS, environment=None, **choices):
         node = conf.load_settings({"NODE_ID": "a", "MEMBERS": members, "DATA_DIR": tmp_path / "raft"})

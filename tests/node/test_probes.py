@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from raftlog.node import probes
-from raftlog.node.probes import HEALTHZ, METRICS, READYZ, Probes
+from raftlog.node.probes import FRESH, HEALTHZ, METRICS, READYZ, Probes
 from raftlog.node.readiness import Obstacle
 
 DISK_FULL = "the disk is full: no room for /srv/shop/raft/log-0000000001.segment"
@@ -18,10 +18,9 @@ async def project(scope, receive, send):
     await send({"body": b"the project"})
 
 
-def make(token="", problems=(), obstacles=list):
-    return Probes(
-        project, token=token, status=lambda: {"problems": problems}, obstacles=obstacles, metrics=lambda: "metrics"
-    )
+def make(token="", problems=(), obstacles=list, read=None):
+    parts = {"status": lambda: {"problems": problems}, "obstacles": obstacles, "metrics": lambda: "metrics"}
+    return Probes(project, token=token, read=read, **parts)
 
 
 async def request(application, path, client="10.9.8.7", method="GET", **headers):
@@ -98,3 +97,9 @@ def test_probes_share_one_check_that_hangs_and_recover_when_it_ends(monkeypatch)
 
     asyncio.run(main())
     assert len(calls) <= 2
+
+
+@pytest.mark.parametrize(("refusal", "status"), [("", 200), ("no leader confirmed its leadership in time", 503)])
+def test_a_web_server_can_wait_for_a_fresh_read(refusal, status):
+    application = make(read=lambda done: threading.Timer(0.01, done, (7, refusal)).start())
+    assert get(application, FRESH)[0] == status

@@ -61,7 +61,7 @@ def test_a_drained_host_gives_up_leadership_waits_for_requests_and_stays_drained
     other = next(each for each in cluster if each is not node)
     wait_until_ready(other)
     with pytest.raises(RaftlogError, match=f"a majority is 2. .*{node.node_id} is drained"):
-        other.manage(*DRAIN)
+        other.manage(*DRAIN, "--timeout=0")
     assert "raft drain --undo" in other.manage("raft", "status")
 
     assert node.stop(60) == 0

@@ -37,7 +37,8 @@ from raftlog.storage.data_directory import METADATA
 from raftlog.storage.filesystem import RealFileSystem
 from raftlog.storage.markers import DRAINED, is_marked, unmark
 
-POLL_INTERVAL: Final = 0.05  # seconds
+POLL_INTERVAL: Final = 0.1  # seconds
+PATIENCE: Final = 15.0  # seconds to wait for other hosts that are not up, because one may just be restarting
 ANSWER_TIMEOUT: Final = 5.0  # seconds for one answer of a node
 
 
@@ -63,7 +64,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         output.line(f"{settings.node_id} is in service", style="green")
     else:
         if not options["force"] and not is_marked(settings.data_dir, DRAINED):
-            _refuse_if_needed(settings)
+            _wait_until(min(options["timeout"], PATIENCE), partial(_why_needed, settings), returncode=1)
         (settings.data_dir / DRAINED).touch()
         RealFileSystem().sync_directory(str(settings.data_dir))
         wait_until(partial(_why_still_leading, settings, may_lead=options["force"]))
@@ -74,30 +75,31 @@ def run(options: dict[str, Any], output: Output) -> None:
     output.result({"node_id": settings.node_id, "drained": not options["undo"]})
 
 
-def _refuse_if_needed(settings: Settings) -> None:
+def _why_needed(settings: Settings) -> str:
     """A drained voter does not count, because it is about to be stopped."""
     report = collect(settings, partial(fetch_status, settings, timeout=ANSWER_TIMEOUT), ANSWER_TIMEOUT)
     voters = [row for row in report["members"] if row["kind"] in ("voter", "leaving")]
     if settings.node_id not in (row["node_id"] for row in voters if row["up"]):
-        return
+        return ""
     others = [row for row in voters if row["node_id"] != settings.node_id]
     missing = {
         row["node_id"]: "drained" if row["drained"] else "not up" for row in others if row["drained"] or not row["up"]
     }
     left, needed = len(others) - len(missing), len(voters) // 2 + 1
-    if left < needed:
-        why = "".join(f" {node_id} is {state}." for node_id, state in missing.items())
-        raise CommandError(
-            f"Without {settings.node_id}, {left} of {len(voters)} voters would be in service, and a majority is "
-            f"{needed}.{why} See `manage.py raft status`, or pass --force."
-        )
+    if left >= needed:
+        return ""
+    why = "".join(f" {node_id} is {state}." for node_id, state in missing.items())
+    return (
+        f"the cluster still needs {settings.node_id}: without it, {left} of {len(voters)} voters would be in service, "
+        f"and a majority is {needed}.{why} See `manage.py raft status`, or pass --force."
+    )
 
 
-def _wait_until(timeout: float, why_not: Callable[[], str]) -> None:
+def _wait_until(timeout: float, why_not: Callable[[], str], returncode: int = 2) -> None:
     deadline = clock.monotonic() + timeout
     while reason := why_not():
         if clock.monotonic() >= deadline:
-            raise CommandError(f"After {timeout:g} s, {reason}", returncode=2)
+            raise CommandError(f"After {timeout:g} s, {reason}", returncode=returncode)
         clock.sleep(POLL_INTERVAL)
 
 
