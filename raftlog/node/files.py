@@ -16,14 +16,14 @@ from django.conf import settings as django_settings
 
 from raftlog.conf import Settings
 from raftlog.consensus.entries import FILE
-from raftlog.exceptions import InvalidEntry, LogCompacted, StorageError
+from raftlog.exceptions import InvalidEntry, LogCompacted, SnapshotError, StorageError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.runtime.apply import MAX_APPLY_BYTES
 from raftlog.runtime.component import Component
 from raftlog.runtime.server import RaftServer
 from raftlog.snapshots.file import SnapshotHeader
-from raftlog.snapshots.media import check_root, unpack_files
+from raftlog.snapshots.media import check_root, describe_loss, unpack_files
 from raftlog.state_machine.batch import entries
 from raftlog.state_machine.files.catalog import locked
 from raftlog.state_machine.files.machine import FileMachine
@@ -54,7 +54,8 @@ class Files(Component):
             compacted = min(state.raft.log.base.index, database_index)
             state.files.index = max(self._machine.applied, compacted) if self._machine.exists else database_index
             self._own_root().close()  # the thread holds it, but this gives a plain error
-        except (OSError, sqlite3.Error) as error:
+            self._loss = describe_loss(self._machine.media)
+        except (OSError, sqlite3.Error, SnapshotError) as error:
             raise StorageError(f"uploaded files cannot be replicated to this host: {error}") from error
         finally:
             self._machine.close()
@@ -79,7 +80,7 @@ class Files(Component):
         super().ask_to_stop()
 
     def status(self) -> dict[str, Any]:
-        return {"problems": [f"apply: {problem}"] if (problem := self.problem) else []}
+        return {"problems": list(filter(None, [(problem := self.problem) and f"apply: {problem}", self._loss]))}
 
     def log_must_keep_after(self) -> int:
         return self._state.files.index
@@ -89,7 +90,7 @@ class Files(Component):
         with self._lock:
             self._machine.close()
             unpack_files(self._machine.media, path, header, had_files=self._machine.exists)
-            self.problem = ""
+            self.problem = self._loss = ""
             with self._state.monitor:
                 self._state.files.index = header.index
             self._state.files_applied(header.index, [])
@@ -105,14 +106,14 @@ class Files(Component):
                         if state.monitor.monotonic() >= self._purge_at:
                             self._tidy()
                     self.problem = ""
-                except (OSError, sqlite3.Error, InvalidEntry) as error:
+                except (OSError, sqlite3.Error, InvalidEntry, SnapshotError) as error:
                     self._note_problem(error)
                     self.stopping.wait(RETRY_INTERVAL)
                 set_status("waiting for changes of files")
                 with state.monitor:
                     if not (state.stopping or state.files.advance()):
                         state.files_work.wait_until(self._purge_at)
-            with self._lock, contextlib.suppress(OSError, sqlite3.Error):  # the next run does it instead
+            with self._lock, contextlib.suppress(OSError, sqlite3.Error, SnapshotError):  # the next run does it
                 if not self.problem:
                     self._tidy()
 
@@ -138,6 +139,7 @@ class Files(Component):
     def _tidy(self) -> None:
         state = self._state
         self._machine.passed(state.files.index)
+        self._loss = self._loss and describe_loss(self._machine.media)
         if self._purge_at < inf:
             self._purge_at = state.monitor.monotonic() + PURGE_INTERVAL
             if self._machine.purge(state.raft.last_applied):

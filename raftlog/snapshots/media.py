@@ -34,6 +34,7 @@ from raftlog.state_machine.files.media import Media, is_configured, local_storag
 logger = logging.getLogger("raftlog.snapshots")
 
 ATTACHMENT: Final = "raftlog.files"
+MIN_LOST_FILES: Final = 3
 # The last column is the name under which an unfinished upload has been saved since.
 _FILES_AT: Final = (
     "SELECT content, iif(placed <= ?1, name, NULL), size, began_at, iif(placed <= ?1, placed, NULL), name FROM files "
@@ -65,6 +66,27 @@ def total_bytes(data_dir: Path) -> int:
         return int(catalog.execute("SELECT total(size) FROM files WHERE removed IS NULL").fetchone()[0])
 
 
+def describe_loss(media: Media) -> str:
+    """Return a sentence if this host has lost its MEDIA_ROOT, or else "". Raises SnapshotError, OSError.
+
+    A few missing files do not count, because applications remove some by their paths.
+    """
+    if not has_catalog(media.directory.parent):
+        return ""
+    with _catalog_of(media) as catalog:
+        oldest = (
+            "SELECT name FROM files WHERE content AND name IS NOT NULL AND removed IS NULL ORDER BY content LIMIT 100"
+        )
+        names = [name for (name,) in catalog.execute(oldest)]
+    if len(names) < MIN_LOST_FILES or any(map(media.mode_of, names)):
+        return ""
+    return (
+        f"{media.root} lacks all of the cluster's {len(names)} oldest files, such as {os.fsdecode(names[0])!r}. Stop "
+        "the node, and put that directory back or run `manage.py raft repair --database --from-peers`. If they were "
+        "removed on purpose, delete them through the storage"
+    )
+
+
 # Packing
 
 
@@ -72,6 +94,8 @@ def pack_files(media: Media, index: int, file: IO[bytes]) -> list[Attachment]:
     """Append the files as of `index` to `file`, unless there have never been any. Raises SnapshotError, OSError."""
     if not has_catalog(media.directory.parent):
         return []
+    if loss := describe_loss(media):
+        raise SnapshotError(loss)
     offset, encode = file.seek(0, io.SEEK_END), msgspec.msgpack.encode
     with _catalog_of(media) as catalog:
         [(horizon,)] = catalog.execute("SELECT horizon FROM position")

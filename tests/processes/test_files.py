@@ -2,11 +2,13 @@
 
 import contextlib
 import json
+import shutil
 import subprocess
 import sys
 
 import pytest
 
+from raftlog.exceptions import RaftlogError
 from raftlog.testing.processes import ProcessCluster
 from tests.processes.test_orm_postgresql import cluster_of, node_databases
 from tests.state_machine.files.hosts import tree
@@ -241,3 +243,18 @@ def check_new_member(made, node, goal):
     node.manage("raft", "add", "b", second.address, "--noinput", timeout=120)
     wait_until(lambda: wait_until(second.status)["last_applied"] >= goal, "the new member has caught up")
     assert media(second) == media(node)
+
+
+def test_a_host_that_has_lost_its_media_root_says_so_makes_no_backup_and_is_repaired(cluster, tmp_path):
+    assert cluster.shells["a"]("for number in range(3): save(f'kept/{number}', 'x')") is None
+    before, node = same_media(cluster), cluster["c"]
+    assert node.stop(60) == 0
+    shutil.rmtree(node.directory / "media")
+    node.start()
+    assert "lacks all of the cluster's" in " ".join(wait_until(node.status)["problems"])
+    with pytest.raises(RaftlogError, match="lacks all of the cluster's"):
+        node.manage("raft", "backup", str(tmp_path / "backup"))
+    assert node.stop(60) == 0
+    node.manage("raft", "repair", "--database", "--from-peers", "--noinput", timeout=120)
+    node.start()
+    wait_until(lambda: (node.status() or {}).get("healthy") and media(node) == before, "c has the files again")
