@@ -190,39 +190,38 @@ class open_database:
 
 
 def compare_logs(folders: Mapping[str, Path], last_index: int) -> tuple[list[str], int]:
-    """Compare all entries up to `last_index`, after the nodes' end. Returns (differences, number of entries)."""
+    """Compare the entries up to `last_index`, after the nodes' end. Returns (differences, number of entries).
+
+    A log may begin later than the others, because a clock that is years ahead makes its entries due for compaction.
+    """
     found: list[str] = []
-    hashes: dict[str, list[bytes]] = {}
+    hashes: dict[str, dict[int, bytes]] = {}
     for name, folder in folders.items():
         try:
-            hashes[name] = _entry_hashes(name, folder, last_index)
+            hashes[name], ends_at = _entry_hashes(name, folder, last_index)
         except StorageError as error:
             found.append(f"the log of {name} cannot be read: {type(error).__name__}: {error}")
-    for name, entries in hashes.items():
-        if len(entries) < last_index:
-            found.append(f"the log of {name} ends at entry {len(entries)}, though it has applied {last_index}")
-    names = list(hashes)
-    for name in names[1:]:
-        first, other = hashes[names[0]], hashes[name]
-        for position, (one, another) in enumerate(zip(first, other, strict=False)):
-            if one != another:
-                found.append(f"entry {position + 1} of the log differs between {names[0]} and {name}")
-                break
+            continue
+        if ends_at < last_index:
+            found.append(f"the log of {name} ends at entry {ends_at}, though it has applied {last_index}")
+    for (one, first), (another, other) in itertools.combinations(hashes.items(), 2):
+        if differing := [index for index in first if other.get(index, first[index]) != first[index]]:
+            found.append(f"entry {differing[0]} of the log differs between {one} and {another}")
     return found, min(map(len, hashes.values()), default=0)
 
 
-def _entry_hashes(name: str, folder: Path, last_index: int) -> list[bytes]:
+def _entry_hashes(name: str, folder: Path, last_index: int) -> tuple[dict[int, bytes], int]:
+    """Return index -> hash, and the log's last index."""
     storage = open_storage(folder, node_id=name)
     try:
-        log, entries, index = storage.log, [], storage.log.first_index
-        last_index = min(last_index, log.last_index)
-        while index <= last_index:
-            batch = log.read(index, last_index, 4 << 20)
+        log, entries, index = storage.log, {}, storage.log.first_index
+        while index <= min(last_index, log.last_index):
+            batch = log.read(index, min(last_index, log.last_index), 4 << 20)
             terms = itertools.chain.from_iterable(itertools.repeat(run.term, run.count) for run in batch.runs)
             for term, payload in zip(terms, batch.payloads, strict=True):
-                entries.append(hashlib.blake2b(payload, digest_size=8, salt=term.to_bytes(8, "big")).digest())
-            index = batch.last_index + 1
-        return entries
+                entries[index] = hashlib.blake2b(payload, digest_size=8, salt=term.to_bytes(8, "big")).digest()
+                index += 1
+        return entries, log.last_index
     finally:
         storage.close()
 
