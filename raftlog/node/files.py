@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import logging
+import os
 import sqlite3
 import threading
 from collections.abc import Callable
@@ -20,7 +21,7 @@ from raftlog.exceptions import InvalidEntry, LogCompacted, SnapshotError, Storag
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.runtime.apply import MAX_APPLY_BYTES
-from raftlog.runtime.component import Component
+from raftlog.runtime.component import Component, request
 from raftlog.runtime.server import RaftServer
 from raftlog.snapshots.file import SnapshotHeader
 from raftlog.snapshots.media import check_root, describe_loss, unpack_files
@@ -33,6 +34,7 @@ logger = logging.getLogger("raftlog.apply")
 
 RETRY_INTERVAL: Final = 0.5  # seconds between attempts at an entry that this host's disk has refused
 PURGE_INTERVAL: Final = 1.0  # seconds after a change until the contents that it has replaced are freed
+MAX_SHOWN: Final = 20  # changed files in one answer
 STOP_DELAY: Final = 1.0  # seconds for which a stopping node lets its database catch up with its files
 
 
@@ -84,6 +86,22 @@ class Files(Component):
 
     def log_must_keep_after(self) -> int:
         return self._state.files.index
+
+    @request("changed_files")
+    def _changed_files(self, arguments: dict[str, Any]) -> dict[str, Any]:
+        """Return the "count" of files that were changed by their paths, and the "first" few as (name, how)."""
+        media, changed = self._machine.media, []
+        with contextlib.closing(FileMachine(media)) as machine:  # a connection for this thread
+            if machine.exists:
+                with self._lock:
+                    names = machine.names()
+                for parent, _, files in os.walk(media.root):
+                    names.update(os.fsencode(os.path.relpath(f"{parent}/{name}", media.root)) for name in files)
+                for name in sorted(names):
+                    with self._lock:  # for one file at a time, so that uploads continue
+                        if how := machine.local_change(name):
+                            changed.append((name.decode(errors="backslashreplace"), how))
+        return {"count": len(changed), "first": changed[:MAX_SHOWN]}
 
     def install(self, path: Path, header: SnapshotHeader) -> None:
         """Replace the files with those of a snapshot. Called by the apply thread. Raises SnapshotError, OSError."""

@@ -245,6 +245,21 @@ def check_new_member(made, node, goal):
     assert media(second) == media(node)
 
 
+def test_the_digest_names_files_that_were_changed_by_their_paths(cluster):
+    a = cluster.shells["a"]
+    assert a("save('path/removed', 'x'), save('path/grown', 'x')") is None
+    cluster["b"].manage("raft", "digest", timeout=120)
+    directory = cluster["a"].directory / "media" / "path"
+    (directory / "removed").rename(directory / "added")
+    (directory / "grown").write_text("xx")
+    with pytest.raises(RaftlogError, match="Files on a that were changed without the storage: 3") as raised:
+        cluster["b"].manage("raft", "digest", timeout=120)
+    for line in ("added was not saved through the storage", "grown has 2 bytes instead of 1", "removed is missing"):
+        assert f"path/{line}" in str(raised.value)
+    assert a("for name in ('added', 'grown', 'removed'): storage.delete(f'path/{name}')") is None
+    cluster["b"].manage("raft", "digest", timeout=120)
+
+
 def test_a_host_that_has_lost_its_media_root_says_so_makes_no_backup_and_is_repaired(cluster, tmp_path):
     assert cluster.shells["a"]("for number in range(3): save(f'kept/{number}', 'x')") is None
     before, node = same_media(cluster), cluster["c"]

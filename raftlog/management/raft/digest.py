@@ -4,6 +4,9 @@ Each node takes a snapshot of its database and hashes every row of it, without b
 report shows the table, the keys, both values and the entry at which they diverged. Values that each host computes
 locally are compared too: generated columns, index expressions and materialized views.
 
+Without --tables, each node also lists the replicated files that were removed, added or resized in its MEDIA_ROOT
+without the storage. Their contents are not compared.
+
 examples:
   manage.py raft digest
   manage.py raft digest --tables shop_item shop_order
@@ -11,20 +14,32 @@ examples:
 
 exit codes:
   0  all nodes are identical
-  1  rows differ, or nothing could be compared; fix a node with `manage.py raft repair --database` on its host
+  1  rows or files differ, or nothing could be compared; fix rows with `manage.py raft repair --database` on its host
   2  the nodes that could be compared are identical; others did not respond or have stopped applying entries
 """
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from django.core.management.base import CommandParser
 
-from raftlog.cluster.digest import ClusterDigest, MemberDigest, difference_lines, find_members, report, sentence
+from raftlog.cluster.ask import ask
+from raftlog.cluster.digest import (
+    DIFFERENT,
+    ClusterDigest,
+    MemberDigest,
+    difference_lines,
+    find_members,
+    report,
+    sentence,
+)
 from raftlog.cluster.entries import plain
-from raftlog.conf import load_settings
+from raftlog.conf import Settings, load_settings
 from raftlog.management.output import ITEMS, Output, table
+from raftlog.state_machine.files.media import is_configured
+
+FILES_TIMEOUT: Final = 600.0  # seconds for a node to look at each of its files
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -34,14 +49,37 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> int:
     settings = load_settings()
-    with ClusterDigest(settings, find_members(settings), options["tables"], options["timeout"]) as digest:
+    status = find_members(settings)
+    with ClusterDigest(settings, status, options["tables"], options["timeout"]) as digest:
         digest.begin()
         with output.progress("", counts=ITEMS) as on_progress:
             digest.follow(lambda members: on_progress(*progress_of(members)))
         found = report(digest)
-    output.result(plain(found))
+    compared = [node_id for node_id, node in found["nodes"].items() if not node["error"]]
+    checks_files = is_configured() and not options["tables"]
+    files = {each: changed_files(settings, status["members"][each]) for each in compared if checks_files}
+    files = {node_id: changed for node_id, changed in files.items() if changed["count"]}
+    exit_code = DIFFERENT if files else found["exit_code"]
+    output.result(plain(found | {"files": files, "exit_code": exit_code}))
     show(found, output)
-    return int(found["exit_code"])
+    show_files(files, output)
+    return int(exit_code)
+
+
+def changed_files(settings: Settings, member: dict[str, Any]) -> Any:
+    return ask(settings, "changed_files", target=member.get("found_at") or member["address"], timeout=FILES_TIMEOUT)
+
+
+def show_files(files: dict[str, Any], output: Output) -> None:
+    for node_id, changed in files.items():
+        output.line(f"Files on {node_id} that were changed without the storage: {changed['count']:,}", style="bold red")
+        for name, how in changed["first"]:
+            output.line(f"  {name} {how}")
+    if files:
+        output.line(
+            "To keep a change, repeat it through the storage. To undo all of a host's, stop its node and run "
+            "`manage.py raft repair --database --from-peers`."
+        )
 
 
 def progress_of(members: list[MemberDigest]) -> tuple[int, None, str]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import fcntl
 import sqlite3
+import stat
 from typing import Any, Final
 
 from raftlog.consensus.entries import HEADER_BYTES, KEY, client_header
@@ -126,6 +127,19 @@ class FileMachine:
     def _find(self, name: bytes) -> Any:
         """Return (content,), or None if there is no such file or directory."""
         return self._one("SELECT content FROM files WHERE name = ? AND removed IS NULL", name)
+
+    def local_change(self, name: bytes) -> str:
+        """Say how the file `name` in MEDIA_ROOT differs from the catalog, or return "". Contents are not compared."""
+        known = self._one("SELECT size FROM files WHERE name = ? AND removed IS NULL AND content IS NOT NULL", name)
+        if not stat.S_ISREG(self.media.mode_of(name)):
+            return "is missing" if known else ""
+        if not known:
+            return "was not saved through the storage"
+        size = self.media.path(name).stat().st_size
+        return "" if size == known[0] else f"has {size:,} bytes instead of {known[0]:,}"
+
+    def names(self) -> set[bytes]:
+        return {name for (name,) in self.catalog.execute("SELECT name FROM files WHERE removed IS NULL") if name}
 
     def _one(self, sql: str, *parameters: object) -> Any:
         cursor = self.catalog.execute(sql, parameters)
