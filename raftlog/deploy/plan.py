@@ -29,6 +29,7 @@ from raftlog.transport.handshake import CLIENT_PATH, PEER_PATH
 HTTP_OFFSET: Final = 80
 WEB_OFFSET: Final = 90
 REQUEST_TIMEOUT: Final = 60  # seconds, at least
+ASGI_STOP_TIMEOUT: Final = 10  # seconds. gunicorn would wait for WebSockets, which never finish
 DAY: Final = 86_400
 
 
@@ -144,7 +145,7 @@ def _web_command(here: Host, workers: int, request_timeout: int) -> list[str]:
         *(sys.executable, "-m", "gunicorn", ":".join(path.rsplit(".", 1))),
         *(["--worker-class=asgi"] if is_asgi else []),
         *(f"--bind=127.0.0.1:{here.web_port}", f"--workers={workers}", "--preload", "--no-control-socket"),
-        *(f"--timeout={request_timeout}", f"--graceful-timeout={request_timeout}"),
+        *(f"--timeout={request_timeout}", f"--graceful-timeout={ASGI_STOP_TIMEOUT if is_asgi else request_timeout}"),
     ]
 
 

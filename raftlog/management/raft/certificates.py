@@ -43,5 +43,5 @@ def run(options: dict[str, Any], output: Output) -> None:
             "one host at a time."
         )
     else:
-        output.line("Restart the node to use this certificate.")
+        output.line("Start or restart the node to use this certificate.")
     output.result({"node_id": settings.node_id, "directory": files.directory, "names": names})

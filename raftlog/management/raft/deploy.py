@@ -137,8 +137,9 @@ def _notes(settings: Settings, planned: Mapping[str, Any]) -> Iterator[str]:
         yield "The web server needs gunicorn {0}.{1} or newer: pip install 'gunicorn>={0}.{1}'".format(*GUNICORN)
     if django_settings.DEBUG:
         yield "DEBUG is on. Turn it off before the site is public."
-    if django_settings.SECURE_SSL_REDIRECT and not planned["certificate"]:
-        yield "SECURE_SSL_REDIRECT is on, but HAProxy will not serve HTTPS. Pass --certificate."
+    if not planned["certificate"]:
+        redirects = ", although SECURE_SSL_REDIRECT is on" if django_settings.SECURE_SSL_REDIRECT else ""
+        yield f"HAProxy will serve only plain HTTP{redirects}. For HTTPS, pass --certificate."
     if media := planned["media"]:
         yield f"nginx serves {media.directory} at {media.url} to anyone. If uploads are private, pass --no-serve-media."
     elif django_settings.MEDIA_ROOT:
@@ -149,9 +150,9 @@ def _notes(settings: Settings, planned: Mapping[str, Any]) -> Iterator[str]:
             f"{planned['client_certificate']} on the balancer."
         )
     if not settings.metrics_token:
-        yield "Prometheus cannot scrape other hosts until you set RAFTLOG['METRICS_TOKEN']."
+        yield "Prometheus cannot scrape other hosts until you set RAFTLOG['METRICS_TOKEN'] or RAFTLOG_METRICS_TOKEN."
     if not settings.backup_storage:
-        yield "No backups are configured. Set RAFTLOG['BACKUP_STORAGE'] and RAFTLOG['BACKUP_INTERVAL']."
+        yield "No backups are configured. Set raftlog's BACKUP_STORAGE and BACKUP_INTERVAL."
 
 
 def _has_gunicorn() -> bool:
