@@ -332,7 +332,8 @@ def test_the_log_is_decoded_and_filtered(browser, all_up, tmp_path):
     tab.wait_for_text(".rl-what", "insert bank_account")
     assert "applied" in tab.text(".rl-log")
     tab.page.fill("#id_text", "name='Ada'")
-    tab.page.click("input[value=Show]")
+    with tab.page.expect_navigation():  # until the new page has loaded
+        tab.page.click("input[value=Show]")
     assert len(tab.page.query_selector_all(".rl-log tbody tr")) == 1
     tab.page.click(".rl-what summary")
     assert '"balance": 7' in tab.page.inner_text(".rl-what pre")
