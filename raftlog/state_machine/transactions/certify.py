@@ -114,8 +114,10 @@ def check_tables_unchanged(versions: BaseVersions, write_set: WriteSet) -> None:
 
 
 def check_keys_in_order(versions: BaseVersions, drawn: DrawnFrom, counter: Callable[[str], int]) -> None:
-    """Raise Refused if the table has a higher key that the leader's sequence did not know of (rule: keys in order)."""
+    """Raise Refused if the keys may be duplicates, or lower than one that the table has (rule: keys in order)."""
     found = versions.table(drawn.table)
+    if found.schema_changed > drawn.base:  # that restarts the sequence, which may give the same keys to others
+        raise Refused(ApplyStatus.CONFLICT, f"table {drawn.table} was altered after key {drawn.lowest} was drawn")
     is_only_source = drawn.term and found.key_term == drawn.term and found.other_keys <= drawn.base
     if not is_only_source and drawn.lowest <= counter(drawn.table):
         raise Refused(ApplyStatus.CONFLICT, f"table {drawn.table} has passed key {drawn.lowest} in the meantime")

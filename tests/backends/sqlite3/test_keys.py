@@ -3,7 +3,7 @@
 The hosts of these tests are never granted a lock, and catch up only when they commit. Rule: keys in order.
 """
 
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 
 import pytest
 from django.db import transaction
@@ -11,6 +11,7 @@ from django.db import transaction
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.retry import retry_on_conflict
+from raftlog.runtime.ports import DrawnKeys
 from tests.backends.sqlite3.test_fast_insert import Leaf, Sort
 from tests.backends.test_transaction import Thing, cluster, things
 
@@ -125,6 +126,27 @@ def test_a_counter_that_is_set_back_restarts_the_leaders_sequence(cluster):
     host.script("DELETE FROM thing; DELETE FROM sqlite_sequence WHERE name = 'thing'")
     drawn(host, "c")
     assert epochs == [(1, 0), (1, 1), (len(cluster.entries) - 1, 0)]
+
+
+def test_a_key_from_before_a_migration_does_not_take_the_place_of_one_from_the_restarted_sequence(cluster):
+    one, two, _ = cluster.hosts
+    drawn(one, "first")
+    two.catch_up()
+    two.run("ALTER TABLE thing ADD COLUMN colour text")
+
+    def answer_from_before_the_migration(draw):
+        one.catch_up()
+        return DrawnKeys(2, cluster.term)
+
+    def answer_while_the_other_commits(draw):
+        with suppress(TransactionConflict):
+            drawn(one, "before the migration")
+        two.catch_up()
+        return DrawnKeys(2, cluster.term)
+
+    one.draw_keys, two.draw_keys = answer_from_before_the_migration, answer_while_the_other_commits
+    assert drawn(two, "after the migration") == 2
+    assert rows(cluster) == {1: "first", 2: "after the migration"}
 
 
 def test_a_retry_does_not_save_an_instance_over_the_row_that_took_its_key(cluster):
