@@ -2,8 +2,8 @@
 
 It waits for entries that are both committed and durable in this node's log (rule: log position), and whose
 files are in place (rule: files). Outside the monitor, it reads them from memory or disk and applies them in batches, at
-times chosen by apply_pace.py. It then enters the monitor to advance last_applied and notify the waiting callers. Four
-times a second, it checks whether another process has written to the database.
+times chosen by apply_pace.py. It then enters the monitor to advance last_applied and notify the waiting callers. Once
+a second, it checks whether another process has written to the database.
 """
 
 from __future__ import annotations
