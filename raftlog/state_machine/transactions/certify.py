@@ -92,15 +92,17 @@ def check_unchanged_since(
     written: Iterable[str],
 ) -> None:
     """Raise Refused if a table that was read, the schema of one that was written, or a row changed after `base`."""
-    for name in read_tables:
+    read_tables, by_table = list(read_tables), _by_table(rows)
+    changed = versions.may_have_changed({*read_tables, *by_table}, base)
+    for name in filter(changed.__contains__, read_tables):
         found = versions.table(name)
         if max(found.changed, found.schema_changed) > base:
             raise Refused(ApplyStatus.CONFLICT, f"table {name}, which it read, changed after entry {base}")
     for name in written if versions.positions().last_schema > base else ():
         if versions.table(name).schema_changed > base:
             raise Refused(ApplyStatus.CONFLICT, f"the schema of table {name} changed after entry {base}")
-    for name, keys in _by_table(rows).items():
-        if (newest := versions.newest_row(name, keys, base)) > base:
+    for name, keys in by_table.items():
+        if name in changed and (newest := versions.newest_row(name, keys, base)) > base:
             what = "many rows of" if versions.table(name).all_rows == newest else "a row that it read or wrote in"
             raise Refused(ApplyStatus.CONFLICT, f"{what} table {name} changed after entry {base}")
 

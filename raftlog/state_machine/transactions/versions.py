@@ -144,6 +144,17 @@ class BaseVersions(ABC):
             name: TableVersions._make(versions) for name, *versions in self._rows("SELECT * FROM {}raftlog_tables")
         } | newer
 
+    def may_have_changed(self, names: set[str], base: int) -> set[str]:
+        """Return those of the tables that may have a version above `base`. A request reads many that have none."""
+        recent = self.positions()
+        changed = {*recent.tables, *recent.rows, *self._due.tables}
+        if not names <= changed:
+            columns = ("changed", "schema_changed", "all_rows", "stored")
+            is_newer = " OR ".join(f"{column} > {self.placeholder}" for column in columns)
+            rows = self._rows(f"SELECT name FROM {{}}raftlog_tables WHERE {is_newer}", *[base] * len(columns))
+            changed.update(name for (name,) in rows)
+        return names & changed
+
     def newest_row(self, name: str, keys: list[Key], base: int = 0) -> int:
         """Return the last entry after `base` that may have written any of these rows, or `base` if there is none."""
         newer = [rows for rows in (self.positions().rows.get(name), self._due.rows.get(name)) if rows]
