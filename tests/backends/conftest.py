@@ -127,7 +127,8 @@ class Database:
 @pytest.fixture(autouse=True)
 def no_pause_by_chance(monkeypatch):
     """On a busy machine, any transaction can be slow enough to be paused. test_pause.py sets its own limit."""
-    monkeypatch.setattr("raftlog.backends.sqlite3.pause.HOLD_LIMIT", 600.0)
+    monkeypatch.setattr("raftlog.backends.sqlite3.hold_limit.HOLD_LIMIT", 600.0)
+    monkeypatch.setattr("raftlog.backends.sqlite3.hold_limit.IDLE_LIMIT", 600.0)
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Tells a transaction when it has held its host's write lock for too long (pause.py; rule: one lock)."""
+"""Tells a transaction when to give its host's write lock back (pause.py; rule: one lock)."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from typing import Final
 from raftlog.backends.sqlite3.connection_lock import ConnectionLock
 from raftlog.runtime import clock
 
-HOLD_LIMIT: Final = 0.25  # seconds after which the transaction gives way between two statements
+IDLE_LIMIT: Final = 0.005  # seconds without a statement after which the transaction gives way
+HOLD_LIMIT: Final = 0.25  # seconds after which it gives way between two statements, even if it is busy
 INTERRUPT_AFTER: Final = 1.0  # further seconds after which a running statement is interrupted
+REPEAT_INTERVAL: Final = 0.02  # seconds between checks after HOLD_LIMIT
 
 
 class HoldLimit:
@@ -32,12 +34,15 @@ class HoldLimit:
         self._interrupt = interrupt
         self._is_exempt = is_exempt
         self._give_way = give_way
+        self._idle_limit = IDLE_LIMIT
+        self._used_at = clock.monotonic()  # when the last statement began
+        self._ends_at = self._used_at + HOLD_LIMIT
         # `_is_on` changes only with both locks held, so either is enough to read it. The guard is held during an
         # interrupt, so that none can arrive after end().
         self._guard = threading.Lock()
         self._is_on = True
-        self._passed_at = 0.0  # when the transaction was first asked to give way, or 0
-        # Whether passed() has interrupted a statement. It stays true after the transaction ends.
+        self.passed_at = 0.0  # when check() first found HOLD_LIMIT exceeded, or 0
+        # Whether check() has interrupted a statement. It stays true after the transaction ends.
         self.has_interrupted = False
 
     def end(self) -> None:
@@ -45,24 +50,40 @@ class HoldLimit:
         with self._guard:
             self._is_on = False
 
-    def give_way_if_passed(self) -> None:
-        """Call this before each statement, holding the connection's lock, because the watchdog may never get that."""
-        if self._is_on and self._passed_at:
+    def before_statement(self) -> None:
+        """The caller holds the connection's lock, which the watchdog may never get from a busy transaction."""
+        self._used_at = clock.monotonic()
+        if self._is_on and self.passed_at:
             self._give_way()
 
-    def passed(self) -> bool:
-        """Called by the watchdog thread after HOLD_LIMIT, and repeatedly for as long as it returns True."""
-        if not self._is_on or self._is_exempt():
-            return self._is_on
-        self._passed_at = self._passed_at or clock.monotonic()
+    def allow_idling(self, seconds: float) -> None:
+        """Raise the idle limit, starting now. The caller holds the connection's lock."""
+        self._idle_limit, self._used_at = max(seconds, IDLE_LIMIT), clock.monotonic()
+
+    def first_check(self) -> float:
+        """Return the seconds after which the watchdog first calls check()."""
+        return HOLD_LIMIT if self._is_exempt() else min(self._idle_limit, HOLD_LIMIT)
+
+    def check(self) -> float | None:
+        """Called by the watchdog thread. Returns the seconds until the next call, or None if none is needed."""
+        if not self._is_on:
+            return None
+        if self._is_exempt():
+            return REPEAT_INTERVAL
+        now = clock.monotonic()
+        if (remaining := min(self._used_at + self._idle_limit, self._ends_at) - now) > 0:
+            return remaining
+        if now >= self._ends_at:
+            self.passed_at = self.passed_at or now
         if self._lock.acquire(blocking=False):
             try:
-                self.give_way_if_passed()
+                if self._is_on:
+                    self._give_way()
             finally:
                 self._lock.release()
-            return False
+            return None
         with self._guard:
-            if self._is_on and clock.monotonic() >= self._passed_at + INTERRUPT_AFTER:
+            if self._is_on and self.passed_at and now >= self.passed_at + INTERRUPT_AFTER:
                 self.has_interrupted = True
                 self._interrupt()
-            return self._is_on
+        return min(self._idle_limit, REPEAT_INTERVAL)

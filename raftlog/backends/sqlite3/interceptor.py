@@ -48,7 +48,7 @@ class StatementInterceptor:
             # A schema editor runs a PRAGMA after its commit. A lock that is lost by then has undone nothing.
             needs_no_lock = kind is Kind.OTHER and transaction.state is State.IDLE
             if kind is not Kind.COMMIT and kind is not Kind.ROLLBACK and not needs_no_lock:
-                transaction.before_statement()
+                transaction.before_statement(sql)
             if kind is Kind.WRITE and (keys := self.fast_insert.add(sql, parameters)):
                 cursor.inserted(keys)
                 return
@@ -92,7 +92,7 @@ class StatementInterceptor:
         info = self._statements.get(sql) or self._describe(sql)
         cursor.clear()
         with transaction.lock:
-            transaction.before_statement()
+            transaction.before_statement(sql)
             if info.kind is Kind.WRITE:
                 self._writer.write(cursor, sql, rows, info, is_many=True)
             else:
@@ -134,6 +134,8 @@ class StatementInterceptor:
             self._writer.fail(failure, info)
         if transaction.state is not State.IDLE and info.kind is Kind.READ:
             transaction.read_set.add(info, parameters)
+        elif transaction.state is not State.IDLE:
+            transaction.after_pragma()
 
     def _failure_of(self, cursor: GuardedCursor, sql: str, parameters: Any) -> sqlite3.Error | None:
         self.transaction.authorizer.refusal = ""

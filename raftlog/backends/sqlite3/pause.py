@@ -1,29 +1,35 @@
-"""Pauses a slow transaction that does not have the cluster's write lock (rule: host's write lock).
+"""Pauses an idle or slow transaction that does not have the cluster's write lock (rule: host's write lock).
 
 Other hosts go on committing while such a transaction holds its host's write lock, and this host can neither apply their
 entries nor serve fresh reads. The transaction is therefore rolled back, and its changes are redone on the newer state
-before its next statement. If it cannot be paused, because a statement is running or it has lost its lock, it is
-aborted.
+before its next statement. An idle one goes on optimistically, and a slow one takes the cluster's write lock. If it
+cannot be paused, because a statement is running or it has lost its lock, it is aborted.
 """
 
 from __future__ import annotations
 
+import re
 import weakref
 from typing import Any, Final, NamedTuple
 
 from raftlog.backends.sqlite3.capture import changed_rows
 from raftlog.backends.sqlite3.changes import Changes
-from raftlog.backends.sqlite3.hold_limit import HOLD_LIMIT, HoldLimit
+from raftlog.backends.sqlite3.hold_limit import HoldLimit
 from raftlog.backends.sqlite3.redo import redo
 from raftlog.backends.sqlite3.write_lock import watchdog
 from raftlog.backends.transaction import State
 from raftlog.client import effects
 from raftlog.client.exceptions import TransactionConflict, retry_error
 from raftlog.client.write_lock import lost
+from raftlog.runtime import clock
 from raftlog.state_machine.sqlite.schema import Table
 from raftlog.state_machine.transactions.certify import Refused
 
 FEW_CHANGES: Final = 8
+# A transaction must be idle for this many times as long as its last redo took, so that redoing never dominates it.
+PATIENCE: Final = 4
+# These functions report on the connection's last statement, which after a pause is one of the redo.
+_ABOUT_LAST_STATEMENT: Final = re.compile(r"\b(?:last_insert_rowid|changes)\s*\(", re.IGNORECASE)
 
 
 class Paused(NamedTuple):
@@ -42,16 +48,24 @@ class Pausing:
         # The limit of the last writing transaction, or None if it has none or its interrupt has been raised.
         self._limit: HoldLimit | None = None
         self.paused: Paused | None = None  # set while the state is PAUSED
+        self.has_resumed = False  # whether the transaction has been redone
+
+    def reset(self) -> None:
+        self.paused, self.has_resumed = None, False
 
     # The limit
 
     def watch(self) -> None:
         """Called when the transaction has taken the host's write lock."""
         transaction, self._limit = self._transaction, None
-        if not transaction.applies and not transaction.log.holds_write_lock:
-            self._limit = HoldLimit(transaction.lock, transaction.connection.interrupt, self._is_exempt, self._give_way)
-            limit = weakref.ref(self._limit)  # a connection that is dropped while it is open must still be collected
-            watchdog.watch(transaction.write_lock, HOLD_LIMIT, lambda: (each := limit()) is not None and each.passed())
+        if transaction.applies or transaction.log.holds_write_lock:
+            return
+        interrupt = transaction.connection.interrupt
+        self._limit = HoldLimit(transaction.lock, interrupt, self._is_exempt, self._give_way)
+        limit = weakref.ref(self._limit)  # a connection that is dropped while it is open must still be collected
+        watchdog.watch(
+            transaction.write_lock, self._limit.first_check(), lambda: each.check() if (each := limit()) else None
+        )
 
     def end_watch(self) -> None:
         """Called before the transaction is rolled back."""
@@ -61,9 +75,15 @@ class Pausing:
             for cursor in self._transaction.connection.given_cursors() if self._limit.has_interrupted else ():
                 cursor.lose(self._interruption())
 
-    def give_way_if_passed(self) -> None:
+    def before_statement(self) -> None:
+        """Pause the transaction if it has held the lock for too long."""
         if self._limit is not None:
-            self._limit.give_way_if_passed()
+            self._limit.before_statement()
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether the transaction was paused although it was busy, so that it would only be paused again."""
+        return self._limit is not None and bool(self._limit.passed_at)
 
     def _is_exempt(self) -> bool:
         cluster = self._transaction.cluster
@@ -116,6 +136,13 @@ class Pausing:
         transaction.give_up_hosts_write_lock()
         transaction.state = State.PAUSED
 
+    def check_unnoticed(self, sql: str) -> None:
+        """Raise TransactionConflict if the statement would have another result than without the pause."""
+        if _ABOUT_LAST_STATEMENT.search(sql):
+            effects.note_conflict()
+            self._transaction.die(retry_error("it called changes() or last_insert_rowid() after it had been paused"))
+            self._transaction.raise_if_dead()
+
     def resume(self) -> None:
         """Raises like Transaction.start_writing(), also if anything that was written has changed in the meantime."""
         transaction = self._transaction
@@ -123,7 +150,7 @@ class Pausing:
         sink, schema, base = transaction.capture.sink, transaction.capture.schema, transaction.base
         changes, table_schemas, version = self.paused
         transaction.start_writing()
-        self.paused = None
+        self.paused, began_at = None, clock.monotonic()
         try:
             with transaction.internal(), sink.muting():
                 if transaction.base != base:
@@ -139,4 +166,6 @@ class Pausing:
                 transaction.raise_if_dead()
             raise
         sink.table_schemas.update(table_schemas)
-        sink.changes, sink.enabled = changes, True
+        sink.changes, sink.enabled, self.has_resumed = changes, True, True
+        if self._limit is not None:
+            self._limit.allow_idling(PATIENCE * (clock.monotonic() - began_at))

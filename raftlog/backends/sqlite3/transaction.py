@@ -82,6 +82,8 @@ class Transaction(BaseTransaction):
         self.unchecked: set[str] | None = None
         # Whether the transaction began with BEGIN IMMEDIATE or EXCLUSIVE.
         self._locked_at_once = False
+        # Whether the transaction has set PRAGMA defer_foreign_keys, which SQLite resets at each ROLLBACK.
+        self._defers_foreign_keys = False
         # Whether an entry has been proposed since _run_alone() began.
         self._has_proposed = False
         # Whether this is the node's own connection. DatabaseWrapper sets it.
@@ -135,9 +137,9 @@ class Transaction(BaseTransaction):
         self.state = State.OPEN
         self.savepoints.recreate()
 
-    def before_statement(self, *, is_commit: bool = False) -> None:
+    def before_statement(self, sql: str = "", *, is_commit: bool = False) -> None:
         """Raise WriteLockLost if the lock has been lost, and resume the transaction if it is paused."""
-        self.pausing.give_way_if_passed()
+        self.pausing.before_statement()
         if self.cluster.held is not None:
             try:
                 self.lock.outside(self.cluster.check)
@@ -146,9 +148,15 @@ class Transaction(BaseTransaction):
                     self.die(loss)
                 raise
         if self.state is State.PAUSED:
-            if not is_commit:  # it is slow, so it would only be paused again
+            if self.pausing.is_slow and not is_commit:
                 self._wait(self.cluster.take)
             self.pausing.resume()
+        if self.pausing.has_resumed:
+            self.pausing.check_unnoticed(sql)
+
+    def after_pragma(self) -> None:
+        with self.internal():
+            [(self._defers_foreign_keys,)] = self.cursor.execute("PRAGMA defer_foreign_keys").fetchall()
 
     def automatic_keys(self, table: str, count: int) -> list[int] | None:
         """Work that runs optimistically draws its keys, also in a retry, which would otherwise take those of others."""
@@ -248,6 +256,8 @@ class Transaction(BaseTransaction):
                 self.applier.make_tables()
             self.capture.renew()
             self.cursor.execute("BEGIN IMMEDIATE")
+            if self._defers_foreign_keys:
+                self.cursor.execute("PRAGMA defer_foreign_keys = ON")
             self.applier.versions.forget()
             if self.state is not State.PAUSED:
                 self.savepoints.recreate()
@@ -427,7 +437,8 @@ class Transaction(BaseTransaction):
         self.capture.sink.clear()
         self.altering.clear()
         self.keys.tables.clear()
-        self.pausing.paused, self._locked_at_once = None, False
+        self.pausing.reset()
+        self._locked_at_once = self._defers_foreign_keys = False
         self.read_set = ReadSet(self.capture.schema)
         self.cluster.release()
 

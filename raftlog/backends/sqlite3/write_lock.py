@@ -24,10 +24,11 @@ from raftlog.storage.access import open_beside
 
 logger = logging.getLogger("raftlog.apply")
 
-REPEAT_INTERVAL: Final = 0.02  # seconds
 FIRST_POLL: Final = 0.0001  # seconds between attempts to take a lock, doubled up to LAST_POLL
 LAST_POLL: Final = 0.004
 LONG_WAIT: Final = 2.0  # seconds; the node reports a problem if the state machine waits longer
+
+OnExpired = Callable[[], float | None]
 
 # Name of an in-memory database -> its lock. It is changed by a single setdefault(), which is atomic.
 _memory_locks: dict[str, threading.Lock] = {}
@@ -144,12 +145,11 @@ class WriteLock:
             f"({advice})"
         )
 
-    def _log_long_wait(self) -> bool:
+    def _log_long_wait(self) -> None:
         if reason := self.waits_for():
             logger.error(
                 "%s", reason, extra=log_fields("apply_held_up", about=f"process {self.holder_pid()}", reason=reason)
             )
-        return False
 
     def close(self) -> None:
         self.release()
@@ -230,7 +230,7 @@ def is_stopped(pid: int) -> bool:
 class Watchdog:
     """Runs a callback for each write lock that is held past its limit, using one thread per process.
 
-    A callback must not block. If it returns True, it is called again after REPEAT_INTERVAL seconds.
+    A callback must not block. If it returns a number, it is called again after that many seconds.
     """
 
     def __init__(self) -> None:
@@ -241,12 +241,12 @@ class Watchdog:
         # Protects the fields below. Callbacks run without it.
         self._condition = threading.Condition()
         # Write lock -> its deadline, and the callback.
-        self._watched: dict[WriteLock, tuple[float, Callable[[], bool]]] = {}
+        self._watched: dict[WriteLock, tuple[float, OnExpired]] = {}
         self._thread: threading.Thread | None = None  # started by the first watch(), and never stopped
         # When the thread will next wake up, or infinity if it is idle. A later deadline does not need to wake it.
         self._wakes_at = float("inf")
 
-    def watch(self, write_lock: WriteLock, limit: float, on_expired: Callable[[], bool]) -> None:
+    def watch(self, write_lock: WriteLock, limit: float, on_expired: OnExpired) -> None:
         if forks.is_uwsgi_master():  # a thread that wakes during its fork would leave the child without the GIL
             return
         deadline = clock.monotonic() + limit
@@ -270,11 +270,11 @@ class Watchdog:
         with self._condition:
             expired = self._wait()
         for write_lock, on_expired in expired:
-            if on_expired():
+            if (delay := on_expired()) is not None:
                 with self._condition:
-                    self._watched.setdefault(write_lock, (clock.monotonic() + REPEAT_INTERVAL, on_expired))
+                    self._watched.setdefault(write_lock, (clock.monotonic() + delay, on_expired))
 
-    def _wait(self) -> list[tuple[WriteLock, Callable[[], bool]]]:
+    def _wait(self) -> list[tuple[WriteLock, OnExpired]]:
         now = clock.monotonic()
         expired = [write_lock for write_lock, (deadline, _) in self._watched.items() if deadline <= now]
         if not expired:

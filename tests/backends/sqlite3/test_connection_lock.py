@@ -62,7 +62,7 @@ def test_a_deadline_ends_with_the_write_lock_that_it_was_set_for(make_database):
     database = make_database()
     write_lock = database.local_transaction.write_lock
     write_lock.take()
-    watchdog.watch(write_lock, 600, lambda: False)
+    watchdog.watch(write_lock, 600, lambda: None)
     write_lock.release()
     assert write_lock not in watchdog._watched
 

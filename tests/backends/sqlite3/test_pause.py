@@ -1,15 +1,19 @@
-"""A slow optimistic transaction gives its host's write lock back. One with the cluster's write lock keeps it.
+"""An idle or slow optimistic transaction gives its host's write lock back. One with the cluster's write lock keeps it.
 
 Rule: host's write lock.
 """
 
-import pytest
-from django.db import transaction
+from math import inf
 
+import pytest
+from django.db import IntegrityError, transaction
+
+from raftlog.backends.sqlite3.hold_limit import IDLE_LIMIT
 from raftlog.backends.sqlite3.write_lock import watchdog
 from raftlog.backends.transaction import State
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict
+from raftlog.client.retry import retry_on_conflict
 from raftlog.runtime import clock
 from raftlog.state_machine.sqlite.config import can_switch_triggers_off
 from tests.backends.test_transaction import cluster, things
@@ -22,13 +26,15 @@ COUNT = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i 
 
 @pytest.fixture
 def short_limit(monkeypatch):
-    monkeypatch.setattr("raftlog.backends.sqlite3.pause.HOLD_LIMIT", 0.01)
+    monkeypatch.setattr("raftlog.backends.sqlite3.hold_limit.HOLD_LIMIT", 0.01)
 
 
-def be_paused(host):
-    """Let the limit pass now, and wait for the watchdog."""
+def be_paused(host, *, is_slow=False):
+    """Let one of the limits pass now, and wait for the watchdog."""
     local = host.connection.local_transaction
-    watchdog.watch(local.write_lock, 0.0, local.pausing._limit.passed)
+    limit = local.pausing._limit
+    setattr(limit, "_ends_at" if is_slow else "_used_at", -inf)
+    watchdog.watch(local.write_lock, 0.0, limit.check)
     wait_until(lambda: local.state is State.PAUSED)
 
 
@@ -38,19 +44,64 @@ def elsewhere(host, sql):
         host.run(sql)
 
 
-@pytest.mark.parametrize("goes_on", [False, True])
-def test_a_paused_transaction_lets_its_host_apply_and_keeps_its_changes_and_savepoints(cluster, goes_on):
+def test_an_idle_transaction_lets_others_on_its_host_commit_and_goes_on_without_a_lock(cluster, monkeypatch):
+    monkeypatch.setattr("raftlog.backends.sqlite3.hold_limit.IDLE_LIMIT", IDLE_LIMIT)
+    one, two, _ = cluster.hosts
+    local = one.connection.local_transaction
+    with Effects(), transaction.atomic(one.name):
+        for number in range(3):
+            one.run("INSERT INTO worded VALUES (%s, 0)", f"mine {number}")
+            wait_until(lambda: local.state is State.PAUSED and not one.holds_locks)
+            elsewhere(two, f"INSERT INTO worded VALUES ('other {number}', 0)")
+            one.catch_up()
+        assert not local.cluster.is_settled
+    assert one.run("SELECT count(*) FROM worded") == [(6,)]
+    cluster.assert_equal()
+
+
+def test_foreign_keys_stay_deferred_although_sqlite_ends_that_at_each_rollback(cluster):
+    host = cluster.hosts[0]
+    host.run("CREATE TABLE node (id integer PRIMARY KEY, parent integer REFERENCES node (id))")
+    with Effects(), transaction.atomic(host.name):
+        host.run("PRAGMA defer_foreign_keys = ON")
+        host.run("INSERT INTO node VALUES (1, 2)")
+        be_paused(host)
+        host.run("INSERT INTO node VALUES (2, NULL)")
+    with pytest.raises(IntegrityError), transaction.atomic(host.name):  # noqa: PT012
+        host.run("INSERT INTO node VALUES (3, 4)")
+        pytest.fail("the setting has outlived its transaction")
+    cluster.assert_equal()
+
+
+@pytest.mark.parametrize("function", ["changes()", "LAST_INSERT_ROWID ()"])
+def test_a_function_that_would_report_on_the_redo_makes_the_transaction_run_again(cluster, function):
+    host, results = cluster.hosts[0], []
+
+    @retry_on_conflict
+    def work():
+        with transaction.atomic(host.name):
+            host.run("INSERT INTO worded VALUES ('a', 1), ('b', 2)")
+            if not host.connection.local_transaction.cluster.is_settled:
+                be_paused(host)
+            results.append(host.run(f"SELECT {function}"))
+
+    work()
+    assert results == [[(2,)]]
+
+
+@pytest.mark.parametrize(("goes_on", "is_slow"), [(False, True), (True, True), (True, False)])
+def test_a_paused_transaction_lets_its_host_apply_and_keeps_its_changes_and_savepoints(cluster, goes_on, is_slow):
     one, two, _ = cluster.hosts
     with Effects(), transaction.atomic(one.name):
         things(one).create(name="kept")
         savepoint = one.connection.savepoint()
         things(one).create(name="undone" if goes_on else "also kept")
-        be_paused(one)
+        be_paused(one, is_slow=is_slow)
         elsewhere(two, "INSERT INTO plain VALUES (1, 1)")
         one.catch_up()
         if goes_on:
             assert things(one).count() == 2
-            assert one.connection.local_transaction.cluster.is_settled  # it is not paused again
+            assert one.connection.local_transaction.cluster.is_settled is is_slow  # or it would be paused again
             one.connection.savepoint_rollback(savepoint)
     cluster.assert_equal()
     assert things(two).count() == 2 - goes_on

@@ -8,6 +8,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
+from raftlog.backends.sqlite3 import hold_limit
 from raftlog.runtime import clock
 from tests.simulation.sql.process import current
 
@@ -110,11 +111,12 @@ class Claim:
 class Watchdog:
     """Replaces the watchdog of backends.sqlite3.write_lock. It stops and ends with the holder's process."""
 
-    def watch(self, claim: Claim, limit: float, on_expired: Callable[[], bool]) -> None:
+    def watch(self, claim: Claim, limit: float, on_expired: Callable[[], float | None]) -> None:
         process, times_released = current(), claim.times_released
 
         def look() -> None:
-            if claim.times_released == times_released and on_expired():
-                process.simulation.after(WATCHED_EVERY, partial(process.call, look))
+            if claim.times_released == times_released and (delay := on_expired()) is not None:
+                looks_again = delay if delay <= hold_limit.IDLE_LIMIT else WATCHED_EVERY
+                process.simulation.after(looks_again, partial(process.call, look))
 
         process.simulation.after(limit, partial(process.call, look))
