@@ -21,6 +21,7 @@ from raftlog.state_machine.commands import codec
 from raftlog.state_machine.files.change import decode_change
 from raftlog.state_machine.metadata.sessions import program_of
 from raftlog.state_machine.transactions.write_set import (
+    Addition,
     Checksum,
     Deletes,
     Fragment,
@@ -146,6 +147,11 @@ def _other_changes(step: Step, arguments: bool) -> Iterator[dict[str, Any]]:
     elif isinstance(step, Replay):
         sql = step.sql if arguments else "…"  # on PostgreSQL it contains the parameters
         yield {"operation": "statement", "table": step.table, "sql": sql, "count": step.count}
+    elif isinstance(step, Addition):
+        where = {step.where.replace(f'"{step.table}".', "").replace('"', ""): step.parameters} if step.where else {}
+        values = {f"{column}+": amount for column, amount in step.added.items()} | step.assigned
+        change = {"operation": "add", "table": step.table, "count": step.count}
+        yield change | {"key": where if arguments else None, "values": values if arguments else None}
     elif isinstance(step, Fragment):
         yield {"operation": "fragment", "stream": step.stream.hex(), "bytes": len(step.data)}
     elif isinstance(step, SequenceSet):
@@ -227,6 +233,9 @@ def _change_line(change: dict[str, Any]) -> str:
         return f"counter of {change['table']} = {change['value']}"
     if operation == "reserve":
         return f"{change['count']} keys of {change['table']}"
+    if operation == "add" and change["values"]:
+        where = "".join(f" where {text} {shorten(values)}" for text, values in change["key"].items())
+        return f"add {change['table']} {_pairs(change['values'])}{where}"
     values = ": ".join(_pairs(change[part]) for part in ("key", "values") if change.get(part) is not None)
     return f"{operation} {change['table']} {values}".rstrip()
 

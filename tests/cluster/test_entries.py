@@ -23,6 +23,7 @@ from raftlog.consensus.entries import (
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.transactions.write_set import (
     FORMAT,
+    Addition,
     Deletes,
     Inserts,
     Reserve,
@@ -91,6 +92,7 @@ def test_the_rows_of_a_transaction_are_described_with_column_names():
             Inserts(0, [[1, "nail", 5], [2, "screw", 6]]),
             Updates(0, [2], [[1, b"h" * 16, 4]]),
             Deletes(0, [[2, b""]]),
+            Addition("shop_item", '"shop_item"."id" = ?', [1], 1, {"stock": -2}, {"name": "tack"}),
         )
     )
     assert [line_of({"changes": [change]}) for change in entry["changes"]] == [
@@ -98,8 +100,9 @@ def test_the_rows_of_a_transaction_are_described_with_column_names():
         "insert shop_item id=2 name='screw' stock=6",
         "update shop_item id=1: stock=4",
         "delete shop_item id=2",
+        "add shop_item stock+=-2 name='tack' where id = ? [1]",
     ]
-    assert (entry["base"], entry["rows"], entry["tables"]) == (6, 4, ["shop_item"])
+    assert (entry["base"], entry["rows"], entry["tables"]) == (6, 5, ["shop_item"])
     assert (entry["read_tables"], entry["read_rows"]) == (["shop_cart"], 1)
 
 
@@ -116,12 +119,13 @@ def test_without_arguments_no_value_is_shown():
         Inserts(0, [[1, "4111", 5]]),
         Updates(0, [1], [["4111", b"h" * 16, "4111"]]),
         Deletes(0, [["4111", b""]]),
+        Addition("shop_item", '"name" = ?', ["4111"], 1, {"stock": 4111}, {"name": "4111"}),
     ]
     changes = entry_of(rows(*changed), arguments=False)
     for entry in (command, changes):
         assert "4111" not in line_of(entry) + json.dumps(plain(entry))
     assert line_of(command) == "shop.buy v1 …"
-    assert line_of(changes) == "insert shop_item; update shop_item; delete shop_item"
+    assert line_of(changes) == "insert shop_item; update shop_item; delete shop_item; add shop_item"
 
 
 def test_other_kinds_of_entries_are_described_in_one_line():

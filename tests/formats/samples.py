@@ -175,6 +175,7 @@ def payloads():
         proposed(kinds.OPEN_SESSION, b"manage.py"),
         proposed(kinds.COMMAND, codec.encode_command("shop.add", 2, {"all": values}, codec.Keyed("s", "k", b"d"))),
         writes(kinds.TRANSACTION, *rows, write_set.Deletes(0, [[3, b"old"]])),
+        writes(kinds.TRANSACTION, write_set.Addition("shop_item", '"id" = ?', [2], 1, {"stock": -1}, {"name": "nut"})),
         writes(kinds.SCHEMA, write_set.Statement("DROP TABLE shop_tag", []), flags=write_set.HAS_STATEMENTS),
         writes(kinds.RESERVE, write_set.Reserve("shop_item", 10)),
         kinds.TIME_SET_BACK_PAYLOAD,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from raftlog.backends.sqlite3.proof import run_proved
@@ -22,6 +23,7 @@ from raftlog.state_machine.transactions.fragments import Parts
 from raftlog.state_machine.transactions.table_schema import ForeignKey, quoted
 from raftlog.state_machine.transactions.write_set import (
     DELETE,
+    Addition,
     Deletes,
     Inserts,
     Replay,
@@ -30,6 +32,7 @@ from raftlog.state_machine.transactions.write_set import (
     Statistics,
     Updates,
     VirtualWrite,
+    is_same,
     row_hash,
 )
 
@@ -75,6 +78,35 @@ def first_free_key(cursor: sqlite3.Cursor, table_schema: Table) -> int:
     sql = f"SELECT max({quoted(table_schema.autoincrement)}) FROM main.{quoted(table_schema.name)}"
     [(highest,)] = cursor.execute(sql).fetchall()
     return max(counter_of(cursor, table_schema.name), highest or 0) + 1
+
+
+def sums(cursor: sqlite3.Cursor, table_schema: Table, step: Addition) -> Iterator[tuple[list[int], list[Any], Any]]:
+    """Yield the changed columns, their new values and the key of each row of an addition. Raises Refused."""
+    where, order = step.where and f"WHERE {step.where}", ", ".join(f"c{position}" for position in table_schema.key)
+    sql = f"SELECT * FROM ({table_schema.select()} {where} LIMIT {step.count + 1}) ORDER BY {order}"
+    rows = cursor.execute(sql, step.parameters).fetchall()
+    if len(rows) != step.count:
+        reason = f"an addition to table {step.table} matches {'fewer' if len(rows) < step.count else 'more'} rows now"
+        raise Refused(ApplyStatus.CONFLICT, reason)
+    positions = table_schema.positions
+    for old in rows:
+        new = {positions[column]: value for column, value in step.assigned.items()}
+        for column, amount in step.added.items():
+            value = old[positions[column]]
+            if type(value) is not int or not -(2**63) <= value + amount < 2**63:
+                raise Refused(ApplyStatus.CONFLICT, f"an addition to {step.table}.{column} no longer gives an integer")
+            new[positions[column]] = value + amount
+        changed = sorted(position for position, value in new.items() if not is_same(old[position], value))
+        yield changed, [new[position] for position in changed], table_schema.key_of(old)
+
+
+@contextmanager
+def constraints_as_conflicts(step: Addition) -> Iterator[None]:
+    """The origin saw the constraint hold. Its retry raises the real error, at the statement."""
+    try:
+        yield
+    except sqlite3.IntegrityError as error:
+        raise Refused(ApplyStatus.CONFLICT, f"an addition to table {step.table} is no longer valid: {error}") from None
 
 
 def read_statistics(cursor: sqlite3.Cursor) -> dict[str, list[tuple[str | None, str]]]:
@@ -127,14 +159,22 @@ class SqliteEntry(TransactionEntry):
         self.cursor.executemany(table_schema.insert(), rows)
 
     def update(self, step: Updates) -> None:
-        name, table_schema = self.table_schema(step.table)
-        width, changed = len(table_schema.key), step.columns
+        self._update(self.table_schema(step.table)[1], step.columns, step.rows)
+
+    def add(self, step: Addition) -> None:
+        table_schema = self.table(step.table)
+        with constraints_as_conflicts(step):
+            for changed, values, key in sums(self.cursor, table_schema, step):
+                self._update(table_schema, changed, [[*key, b"", *values]])
+
+    def _update(self, table_schema: Table, changed: list[int], rows: list[list[Any]]) -> None:
+        name, width = table_schema.name, len(table_schema.key)
         sql = table_schema.update_by_key(changed) if changed else ""
         keys = self.written.setdefault(name, set())
         refers = self.checks_references and not set(changed).isdisjoint(self._positions_in_references(table_schema))
         difference = 0
         images: list[Sequence[Any]] = []
-        for row in step.rows:
+        for row in rows:
             key, values = row[:width], row[width + 1 :]
             old = self._old_image(table_schema, key, row[width])
             keys.add(tuple(key))

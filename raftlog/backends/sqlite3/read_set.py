@@ -34,11 +34,21 @@ class ReadSet:
         self._reads = Reads()  # all analysed reads, including those before a rollback to a savepoint
         # The reads of writing statements and select_for_update(), which are all that snapshot isolation certifies.
         self._targets = Reads()
+        self._deferred: dict[str, list[tuple[StatementInfo, Any]]] = {}  # by table; see defer()
 
     def __bool__(self) -> bool:
         return bool(self._runs or self._reads.tables or self._reads.rows)
 
+    def defer(self, table: str, info: StatementInfo, parameters: Any) -> None:
+        """Record an addition that changes an indexed column. It counts as a read once its table is read.
+
+        A later query could find the row by its new value, which a concurrent change of the row has not versioned.
+        """
+        self._deferred.setdefault(table, []).append((info, parameters))
+
     def add(self, info: StatementInfo, parameters: Any) -> None:
+        for table in self._deferred.keys() & info.tables_read() if self._deferred else ():
+            self._runs += [(*run, True, False) for run in self._deferred.pop(table)]
         self._runs.append((info, parameters, self.locks or info.kind is Kind.WRITE, self.locks))
         if len(self._runs) >= _KEPT:
             self.settle()

@@ -8,13 +8,14 @@ from typing import Any
 
 from raftlog.backends.sqlite3.capture import changed_rows
 from raftlog.backends.sqlite3.changes import Changes
+from raftlog.backends.sqlite3.entry import constraints_as_conflicts, sums
 from raftlog.client.exceptions import UniqueConflict
 from raftlog.state_machine.sqlite.config import switch_triggers
 from raftlog.state_machine.sqlite.schema import Schema, Table
 from raftlog.state_machine.sqlite.virtual_tables import Copies
 from raftlog.state_machine.transactions.step_builder import columns_to_set
 from raftlog.state_machine.transactions.table_schema import quoted
-from raftlog.state_machine.transactions.write_set import Captured, SequenceSet, VirtualWrite
+from raftlog.state_machine.transactions.write_set import Addition, Captured, SequenceSet, VirtualWrite
 
 
 def redo(
@@ -24,7 +25,7 @@ def redo(
     savepoints: Sequence[tuple[str, int]],
     schema: Schema,
 ) -> None:
-    """Redo the changes, and recreate each savepoint at its position among them. Raises UniqueConflict.
+    """Redo the changes, and recreate each savepoint at its position. Raises UniqueConflict or Refused.
 
     The changes include the effects of the project's triggers, so only the trigger copies for virtual tables fire.
     """
@@ -36,6 +37,9 @@ def redo(
         for name, stop in [*savepoints, (None, len(changes))]:
             copies.make(schema.virtual_tables)
             for change in changes.between(start, stop):
+                if isinstance(change, Addition):
+                    _add(cursor, schema.table(change.table), change)
+                    continue
                 for sql, parameters in _statements(change, table_schemas):
                     cursor.execute(sql, parameters)
             copies.drop()  # before the savepoint, or rolling back to it would restore them
@@ -49,6 +53,12 @@ def redo(
         if has_triggers:
             copies.drop()
             switch_triggers(cursor.connection, on=True)
+
+
+def _add(cursor: sqlite3.Cursor, table_schema: Table, step: Addition) -> None:
+    with constraints_as_conflicts(step):
+        for changed, values, key in sums(cursor, table_schema, step):
+            cursor.execute(table_schema.update_by_key(changed), [*values, *key])
 
 
 def _statements(change: Captured, table_schemas: Mapping[int, Table]) -> Iterator[tuple[str, Sequence[Any]]]:

@@ -18,6 +18,7 @@ from typing import Any, Final, TypeVar
 from django.db.utils import IntegrityError
 
 from raftlog.backends.sqlite3 import modules
+from raftlog.backends.sqlite3.additions import Additions
 from raftlog.backends.sqlite3.altering import Altering
 from raftlog.backends.sqlite3.applier import TransactionApplier
 from raftlog.backends.sqlite3.authorizer import Authorizer
@@ -43,7 +44,7 @@ from raftlog.state_machine.sqlite.config import guard_shadows
 from raftlog.state_machine.transactions.certify import ApplyResult, Refused, check_unchanged_since
 from raftlog.state_machine.transactions.step_builder import StepBuilder
 from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
-from raftlog.state_machine.transactions.write_set import FOREIGN_KEYS_OFF, SOLE_WRITER, WriteSet
+from raftlog.state_machine.transactions.write_set import FOREIGN_KEYS_OFF, SOLE_WRITER, Addition, WriteSet
 
 # Seconds that an optimistic transaction waits for the host's write lock, before it queues for the cluster's.
 OPTIMISTIC_WAIT: Final = 0.5
@@ -69,6 +70,7 @@ class Transaction(BaseTransaction):
         self.lock = ConnectionLock(self.pausing.raise_if_interrupted)
         self.authorizer = Authorizer(self.lock)
         self.capture = Capture(connection)
+        self.additions = Additions(self.capture)
         self.applier = TransactionApplier(connection)
         self.read_set = ReadSet(self.capture.schema)
         # For raftlog's own statements, inside internal().
@@ -274,7 +276,7 @@ class Transaction(BaseTransaction):
     def check_since(self, base: int, changed: Iterable[tuple[TableSchema, Any, Any]]) -> None:
         """Raise Refused if an entry after `base` changed something that the transaction read or wrote."""
         reads = self.read_set.settle()
-        rows, tables = list(reads.rows), set()
+        rows, tables = list(reads.rows), set(self.additions.tables)
         for table_schema, old, _ in changed:
             tables.add(table_schema.name)
             if old is not None:
@@ -341,6 +343,8 @@ class Transaction(BaseTransaction):
         sink = self.capture.sink
         if not self.applies:
             self.read_set.undone(sink.changes.between(change_count, len(sink.changes)), sink.table_schemas)
+            undone = sink.changes.between(change_count, len(sink.changes))  # no host will check their row counts
+            self.read_set.add_tables({change.table for change in undone if isinstance(change, Addition)})
         sink.cut(change_count)
         with self.internal():
             self.capture.sync()
@@ -439,6 +443,7 @@ class Transaction(BaseTransaction):
         self.keys.tables.clear()
         self.pausing.reset()
         self._locked_at_once = self._defers_foreign_keys = False
+        self.additions.tables.clear()
         self.read_set = ReadSet(self.capture.schema)
         self.cluster.release()
 

@@ -3,20 +3,20 @@
 The row changes of INSERT, UPDATE and DELETE are captured. Schema statements and large statements are recorded as SQL,
 which every host runs.
 
-Rules: order of changes, schema entries, large statements.
+Rules: order of changes, schema entries, large statements, additions.
 """
 
 from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterator
-from functools import partial
 from typing import Any, NoReturn
 
 from django.db.utils import OperationalError
 from msgspec.structs import replace
 
 from raftlog.backends import large_statements
+from raftlog.backends.sqlite3 import additions
 from raftlog.backends.sqlite3.capture import ManyRows
 from raftlog.backends.sqlite3.connection import GuardedCursor
 from raftlog.backends.sqlite3.proof import run_proved
@@ -44,13 +44,37 @@ class Writer:
         """Run the statement once for each set of parameters in `runs`. `is_many` is true for executemany()."""
         transaction = self._transaction
         transaction.raise_if_dead()
-        run = partial(self._captured, cursor, sql, runs, info, is_many)
-        if transaction.in_autocommit:
+        is_alone = transaction.in_autocommit
+        # Snapshot isolation certifies no reads, so only a write conflict protects a value that was read and added to.
+        may_add = not is_many and (is_alone or not transaction.snapshot_isolation)
+
+        def run() -> None:
+            start = len(transaction.capture.sink.changes)
+            self._captured(cursor, sql, runs, info, is_many)
+            if not (transaction.applies or (may_add and self._as_addition(sql, runs[0], info, start))):
+                for parameters in runs:
+                    transaction.read_set.add(info, parameters)
+
+        if is_alone:
             transaction.alone(run, sql, runs[0] if runs else ())
             return
         if transaction.state is not State.WRITING:
             transaction.start_writing()
         run()
+
+    def _as_addition(self, sql: str, parameters: Any, info: StatementInfo, start: int) -> bool:
+        """Record the statement that has just run as an addition, if it is one. Under the lock that gains nothing."""
+        transaction = self._transaction
+        if transaction.cluster.is_settled or not sql.startswith("UPDATE") or len(sql) > additions.MAX_LENGTH:
+            return False
+        if (parsed := additions.parse(sql)) is None or not isinstance(parameters, (list, tuple)):
+            return False
+        with transaction.internal():
+            if not transaction.additions.replace_rows(parsed, parameters, start):
+                return False
+        if transaction.additions.changes_index(parsed):
+            transaction.read_set.defer(parsed.table, info, parameters)
+        return True
 
     def _captured(self, cursor: GuardedCursor, sql: str, runs: list[Any], info: StatementInfo, is_many: bool) -> None:
         """Run a writing statement, and discard any captured changes that SQLite undoes.
@@ -91,9 +115,6 @@ class Writer:
             self._install(authorizer.missing)
         if transaction.unchecked is not None:
             transaction.unchecked |= info.writes
-        if not transaction.applies:
-            for parameters in runs:
-                transaction.read_set.add(info, parameters)
 
     def _replay_large(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> bool:
         """Run a statement that was stopped after many rows, and record it as SQL. False: it must be captured."""

@@ -348,6 +348,11 @@ class Schema:
                 found.append((columns, all(row[4] == "BINARY" for row in parts)))
         return found
 
+    def index_columns(self, name: str) -> list[list[str]]:
+        """Return the columns of each index of the table. An expression is represented by an empty name."""
+        indexes = [row[1] for row in self._rows(f"PRAGMA main.index_list({quoted(name)})")]
+        return [[row[2] or "" for row in self._rows(f"PRAGMA main.index_info({quoted(index)})")] for index in indexes]
+
     def has_computed_index(self, name: str) -> bool:
         """Whether an index of the table is partial, or on an expression."""
         return any(

@@ -43,6 +43,7 @@ from raftlog.state_machine.transactions.write_set import (
     INSERT,
     SOLE_WRITER,
     UPDATE,
+    Addition,
     Altered,
     Captured,
     Checksum,
@@ -63,11 +64,11 @@ from raftlog.state_machine.transactions.write_set import (
 )
 
 _LAST_KEY: Final = 2**63 - 1
-# Step type -> the method that applies it. Only SQLite has write_virtual(), and only PostgreSQL has search_path().
+# Step type -> the method that applies it. Only SQLite has add() and write_virtual(), only PostgreSQL search_path().
 _STEPS: Final[dict[type, str]] = {Inserts: "insert", Updates: "update", Deletes: "delete", Statement: "statement"}
 _STEPS.update({VirtualWrite: "write_virtual", SequenceSet: "sequence", Reserve: "reserve", SearchPath: "search_path"})
 _STEPS.update({Checksum: "checksum", Statistics: "statistics", UpkeepStatement: "upkeep"})
-_STEPS.update({Replay: "replay", Fragment: "store"})
+_STEPS.update({Replay: "replay", Fragment: "store", Addition: "add"})
 _Unseen = Reserve | Checksum | Upkeep | Fragment  # steps that change nothing that certification looks at
 
 

@@ -14,6 +14,7 @@ from raftlog.state_machine.transactions.write_set import (
     HAS_REPLAYS,
     HAS_STATEMENTS,
     INSERT,
+    Addition,
     Assigned,
     Captured,
     Deletes,
@@ -112,7 +113,7 @@ class StepBuilder:
         if table_schema.watched is not None:  # a trigger has seen all rows as they are now
             self._mergeable.clear()
 
-    def _add_step(self, step: Statement | SequenceSet | SearchPath | Replay) -> None:
+    def _add_step(self, step: Statement | SequenceSet | SearchPath | Replay | Addition) -> None:
         # Never merge across a statement. Rows that this write set wrote still need no hash.
         self._mergeable.clear()
         self.steps.append(step)
@@ -122,6 +123,8 @@ class StepBuilder:
         elif isinstance(step, Replay):
             self.flags |= HAS_REPLAYS
             self.read_tables.update(step.reads, [step.table])
+            self._name_table(step.table)
+        elif isinstance(step, Addition):
             self._name_table(step.table)
 
     def _name_table(self, name: str) -> None:

@@ -146,7 +146,19 @@ class Replay(msgspec.Struct, array_like=True, frozen=True, tag=8):
     checksum: int = 0
 
 
-Captured = RowChange | tuple[Any, ...] | Statement | SequenceSet | VirtualWrite | SearchPath | Replay
+class Addition(msgspec.Struct, array_like=True, frozen=True, tag=13):
+    """SQLite: adds to integers in the rows that satisfy `where`, which must be `count` rows (rule: additions)."""
+
+    table: str
+    where: str  # SQL, or "" for all rows
+    parameters: list[Any]
+    count: int
+    # By column: the amounts, and the values that the statement sets besides.
+    added: dict[str, int]
+    assigned: dict[str, Any]
+
+
+Captured = RowChange | tuple[Any, ...] | Statement | SequenceSet | VirtualWrite | SearchPath | Replay | Addition
 
 
 # Steps of a write set. `table` is a position in its `tables`.
@@ -196,6 +208,7 @@ Step = (
     | Upkeep
     | Replay
     | Fragment
+    | Addition
 )
 
 
@@ -282,7 +295,8 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
 
     @property
     def row_count(self) -> int:
-        return sum(len(step.rows) for step in self.steps if isinstance(step, (Inserts, Updates, Deletes)))
+        added = sum(step.count for step in self.steps if isinstance(step, Addition))
+        return added + sum(len(step.rows) for step in self.steps if isinstance(step, (Inserts, Updates, Deletes)))
 
 
 _write_set_encoder = msgspec.msgpack.Encoder()

@@ -21,6 +21,9 @@ SCHEMA: Final = (
     "CREATE TABLE counter (id integer PRIMARY KEY, n integer NOT NULL, chain text NOT NULL)",
     "CREATE TABLE plain (a, b)",
     "CREATE TABLE ticket (id integer PRIMARY KEY AUTOINCREMENT, v text NOT NULL)",
+    'CREATE TABLE stock (id integer PRIMARY KEY, shelf integer, n integer CHECK ("n" >= 0), note text)',
+    "CREATE INDEX stock_shelf ON stock (shelf)",
+    "INSERT INTO stock VALUES (1, 1, 2, ''), (2, 1, 2, ''), (3, 2, 2, '')",
     "INSERT INTO counter VALUES (1, 0, ''), (2, 0, ''), (3, 0, '')",
 )
 # The table of raftlog.models.IdempotencyKey, as its migration makes it.
@@ -85,6 +88,26 @@ def sum_then_write(t: Program) -> None:
     (found,) = t.execute("SELECT count(*), coalesce(sum(n), 0) FROM account WHERE n >= %s", t.rng.randrange(3))
     t.pause(0.5)
     t.execute("UPDATE counter SET chain = chain || %s WHERE id = %s", f"{found[0]}/{found[1]} ", row(t))
+
+
+# Stock: additions, in the form that the ORM generates
+
+
+def add_stock(t: Program) -> None:
+    column, sign = t.rng.choice(("id", "id", "shelf")), t.rng.choice("+-")
+    sets = f'"n" = ("stock"."n" {sign} %s), "note" = %s'
+    t.execute(f'UPDATE "stock" SET {sets} WHERE "stock"."{column}" = %s', t.rng.randrange(1, 3), t.token(), row(t))
+
+
+def move_stock(t: Program) -> None:
+    where = '("stock"."id" = %s AND "stock"."n" > %s)'
+    sql = f'UPDATE "stock" SET "n" = ("stock"."n" - %s), "shelf" = %s WHERE {where}'
+    t.execute(sql, 1, row(t), row(t), 0)
+
+
+def count_stock(t: Program) -> None:
+    column = t.rng.choice(("id", "shelf"))
+    t.execute(f'SELECT "stock"."n" FROM "stock" WHERE "stock"."{column}" = %s ORDER BY "stock"."id" ASC', row(t))
 
 
 # Accounts: unique names, automatic keys
@@ -250,6 +273,9 @@ STEPS: Final[tuple[tuple[Step, int], ...]] = (
     (increment, 6),
     (read_then_write, 6),
     (sum_then_write, 3),
+    (add_stock, 6),
+    (move_stock, 2),
+    (count_stock, 2),
     (add_account, 5),
     (upsert_account, 4),
     (name_account_by_hand, 2),
@@ -280,7 +306,18 @@ STEPS: Final[tuple[tuple[Step, int], ...]] = (
     (in_savepoint, 7),
 )
 # Single statements, run again by themselves while they conflict.
-ALONE: Final = (increment, bump_all, replace_pair, move_pairs, delete_folder, add_folder, delete_items, move_items)
+ALONE: Final = (
+    increment,
+    bump_all,
+    replace_pair,
+    move_pairs,
+    delete_folder,
+    add_folder,
+    delete_items,
+    move_items,
+    add_stock,
+    move_stock,
+)
 TICKETS: Final = (create_ticket, create_ticket, create_ticket, create_ticket, insert_ticket, delete_tickets)
 _FUNCTIONS: Final = [step for step, _ in STEPS]
 _WEIGHTS: Final = [weight for _, weight in STEPS]

@@ -18,6 +18,7 @@ from raftlog.state_machine.sqlite.schema import Schema
 from raftlog.state_machine.transactions.fingerprint import EMPTY
 from raftlog.state_machine.transactions.write_set import (
     FORMAT,
+    Addition,
     Deletes,
     Inserts,
     Updates,
@@ -178,6 +179,7 @@ OLD = row_hash((1, "a", 1))
         ([Updates(0, [2], [[1, OLD, 7]])], f"DELETE FROM {ITEM} WHERE id = 1", (ITEM, (1,))),
         ([Deletes(0, [[1, OLD]])], f"UPDATE {ITEM} SET stock = 5 WHERE id = 1", (ITEM, (1,))),
         ([Inserts(0, [[3, "c", 3]])], f"INSERT INTO {ITEM} VALUES (3, 'x', 1)", (ITEM, None)),
+        ([Addition(ITEM, "id = ?", [1], 1, {"stock": 1}, {})], f"DELETE FROM {ITEM} WHERE id = 1", (ITEM, None)),
     ],
 )
 def test_a_refusal_after_an_edit_by_hand_is_unexplained(replicated_sqlite, steps, edit, expected):

@@ -27,6 +27,7 @@ WRITES: Final = (
     "Item.objects.create(name={name!r})",
     "Item.objects.create(pk={far}, name={name!r})",
     "Item.objects.filter(pk={key}).update(count=F('count') + 1)",
+    "Item.objects.filter(name={name!r}, count__gt=0).update(count=F('count') - {number})",
     "Item.objects.filter(name={name!r}).update(count={number})",
     "Item.objects.filter(count__gt=0).update(count=F('count') - 1)",
     "Item.objects.filter(pk={key}).update(name={name!r})",
