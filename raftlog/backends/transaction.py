@@ -85,6 +85,12 @@ class Reads:
     packed: int = 0  # how many of `rows` stand for many keys
     packed_bytes: int = 0
 
+    def lock(self, tables: set[str], rows: Mapping[tuple[str, tuple[Any, ...]], Any]) -> None:
+        """Record a locking read. `tables` are locked whole, because it did not find their rows by primary key."""
+        self.tables |= tables  # another transaction's lock on a row does not change the versions of the row's lookups
+        self.locked_tables |= tables
+        self.locked_rows.update((row, table_schema) for row, table_schema in rows.items() if row[0] not in tables)
+
     def bound_memory(self) -> None:
         """Pack the keys if there are many. Once the packed ones are too large, whole tables count as read instead."""
         if len(self.locked_rows) > MAX_VERSIONED_ROWS:

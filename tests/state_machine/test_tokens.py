@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftlog.backends.postgresql import statements as postgresql
+from raftlog.backends.conditions import analyse
 from raftlog.backends.sqlite3 import statements as sqlite
 from raftlog.client.retry import may_write
 from raftlog.state_machine.tokens import Words, postgresql_tokens, sqlite_tokens
@@ -64,7 +64,7 @@ def test_a_comment_does_not_change_the_kind_of_a_statement(comment):
     for sql, kind in kinds.items():
         assert sqlite.describe(comment.format(sql)).kind is kind
     one = 'UPDATE "t" SET "a" = ? WHERE "t"."id" = ?'
-    assert sqlite.describe(comment.format(one)).by_column == sqlite.describe(one).by_column != None  # noqa: E711
+    assert analyse(comment.format(one), "?") == analyse(one, "?") is not None
 
 
 @pytest.mark.parametrize(
@@ -88,9 +88,9 @@ def test_insert_or_fail_is_refused_in_any_spelling():
 def test_a_condition_in_a_comment_is_ignored():
     """With the comment's condition, the statement would seem to read a single row."""
     sql = 'DELETE FROM "t" WHERE "t"."a" > 1 -- WHERE "t"."id" = ?'
-    assert sqlite.describe(sql).by_column is None
-    assert sqlite.describe('UPDATE "t" SET "a" = 1 /* " WHERE "t"."id" = ? */').by_column is None
-    assert postgresql.describe(sql.replace("?", "%s")).by_column is None
+    assert analyse(sql, "?").sources == (("t", ()),)
+    assert analyse('UPDATE "t" SET "a" = 1 /* " WHERE "t"."id" = ? */', "?").sources == (("t", ()),)
+    assert analyse(sql.replace("?", "%s"), "%s") is None
 
 
 def test_may_write_finds_statements_that_can_change_rows():

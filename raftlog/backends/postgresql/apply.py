@@ -244,6 +244,7 @@ class _Entry(TransactionEntry):
                     self.references.removed(table_schema, old, changed)
                     self.references.written(table_schema, new, changed)
             self._write(table_schema, changed, rows, after)
+            self.values.add(table_schema, [*before, *after])
         if changed:
             self._fold(name, difference)
 
@@ -273,6 +274,7 @@ class _Entry(TransactionEntry):
         written = [tuple(row[: len(table_schema.key)]) for row in step.rows]
         self.written.setdefault(name, set()).update(written)
         self.changes.add(DELETE, table_schema, written)
+        self.values.add(table_schema, before)
         self._fold(name, -sum(map(row_number, before)))
         if self.checks_references and self.references.referring_to(name):
             for old in before:

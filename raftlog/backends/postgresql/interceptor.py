@@ -19,6 +19,7 @@ from psycopg import sql as psycopg_sql
 from psycopg.pq import TransactionStatus
 
 from raftlog.backends import large_statements
+from raftlog.backends.conditions import Equal, analyse
 from raftlog.backends.postgresql import upkeep
 from raftlog.backends.postgresql.concurrent_index import ConcurrentIndex
 from raftlog.backends.postgresql.keys import take_keys
@@ -150,6 +151,8 @@ class StatementInterceptor(Transaction):
         if not self.applies and (info.kind in (Kind.WRITE, Kind.CODE) or info.has_targets):
             self._before_write(info)
         self.ensure_open(writes=info.kind is Kind.WRITE)
+        if not self.applies and (info.may_change or self._runs_own_code(info)):
+            self.read_set.before_change()
         if info.kind is Kind.SEVERAL:
             self._run_several(call)
         elif not self.applies and (info.kind is Kind.CODE or self._runs_own_code(info)):
@@ -234,8 +237,11 @@ class StatementInterceptor(Transaction):
         # With server-side binding, the values have no text that means exactly the same.
         if not info.may_be_large or call.is_many or self.applies or not isinstance(call.cursor, psycopg.ClientCursor):
             return False
-        if info.by_column is not None and (table_schema := self.schema.find(info.by_column[0])) is not None:
-            return table_schema.key != (table_schema.positions.get(info.by_column[1]),)
+        query = analyse(call.sql, "%s") if info.word in ("UPDATE", "DELETE") else None
+        if query is not None and (table_schema := self.schema.find(query.sources[0].table)) is not None:
+            terms = query.sources[0].terms
+            listed = {term.column.name for term in terms if isinstance(term, Equal) and isinstance(term.to, range)}
+            return not listed.issuperset(table_schema.columns[position] for position in table_schema.key)
         return not (info.inserts_into and self._draws_keys(info, has_looked=True))  # a restart would use up keys
 
     def _run_limited(self, call: Call) -> bool:
@@ -358,6 +364,7 @@ class StatementInterceptor(Transaction):
                 if info.kind is Kind.WRITE and not self.applies:
                     self._before_write(info)
                 self.ensure_open(writes=info.kind is Kind.WRITE)
+                self.read_set.before_change()
                 self.read_set.add(info, None)
                 if self.migration is not None:
                     self.migration.lock_named(info)
@@ -392,6 +399,7 @@ class StatementInterceptor(Transaction):
         """Run a statement that every other host will also run."""
         self.raise_if_dead()
         self.ensure_open()
+        self.read_set.before_change()
         self._with_tables(call, self._run_replayed)
 
     def _run_concurrently(self, call: Call) -> None:

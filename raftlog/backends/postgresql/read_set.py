@@ -1,8 +1,9 @@
 """A transaction's read set. Statements are recorded as they run, and analyzed only if the transaction writes.
 
 At commit, PostgreSQL's own locks name every table that the transaction read, including through views, functions and
-foreign keys. A primary key lookup, as Django writes it, counts as a read of just that row. Rolling back to a savepoint
-releases locks although the reads did happen, so those tables are found from the names in the statements.
+foreign keys. A statement that can be analysed (lookups.py) counts as a read of just the rows that its conditions allow.
+Rolling back to a savepoint releases locks although the reads did happen, so the tables of other statements are then
+found from the names in them.
 
 Runs in the connection's thread, without a lock. Rule: certification.
 """
@@ -10,13 +11,16 @@ Runs in the connection's thread, without a lock. Rule: certification.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+import psycopg
+from psycopg.types.numeric import Int2, Int4, Int8
+
+from raftlog.backends.lookups import MAX_FOLLOWED, KeyFinder
 from raftlog.backends.postgresql.statements import StatementInfo
 from raftlog.backends.postgresql.table_schema import Schema, Table
 from raftlog.backends.transaction import Reads
-from raftlog.state_machine.transactions.table_schema import OWN_TABLES_SQL
+from raftlog.state_machine.transactions.table_schema import OWN_TABLES_SQL, is_replicated, quoted
 
 ADVISORY: Final = "a"  # used in place of a relation's kind
 LOCKS: Final = f"""
@@ -25,8 +29,8 @@ FROM pg_locks l LEFT JOIN pg_class c ON c.oid = l.relation LEFT JOIN pg_namespac
 WHERE l.pid = pg_backend_pid() AND (l.locktype = 'advisory' OR l.locktype = 'relation' AND c.relkind IN ('r', 'v', 'm')
     AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog') AND c.relname NOT IN ({OWN_TABLES_SQL}))"""
 _READING: Final = ("AccessShareLock", "RowShareLock")
-# Beyond this many different statements that look rows up, further ones count as reads of the whole table.
-_MAX_FORMS: Final = 4_096
+# Recorded statements are analysed once there are this many, so that a long read transaction needs little memory.
+_KEPT: Final = 512
 
 
 class Lock(NamedTuple):
@@ -38,22 +42,45 @@ class Lock(NamedTuple):
     mode: str
 
 
-@dataclass
-class Lookups:
-    """All runs of a statement that compares one column with values. Only settle() finds out whether it is the key."""
+class _KeyFinder(KeyFinder):
+    placeholder = "%s"
 
-    info: StatementInfo
-    types: set[type] = field(default_factory=set)  # of the values
-    keys: Reads = field(default_factory=Reads)  # the values, under the table name ""
-    is_lost: bool = False  # whether a rollback to a savepoint has followed any of them
+    def __init__(self, schema: Schema, cursor: psycopg.Cursor[Any]) -> None:
+        self._schema = schema
+        self._cursor = cursor
+
+    def table(self, name: str) -> Table | None:
+        is_plain = is_replicated(name) and "." not in name and name not in self._schema.ambiguous()
+        found = self._schema.find(name) if is_plain else None  # None for a view
+        return None if found is None or found.is_opaque or found.is_view else found
+
+    def is_exact(self, value: Any, kind: type) -> bool:
+        if type(value) is str:  # one that psycopg has refused to send would make select() fail too
+            return kind is str and value.isprintable()
+        return type(value) is kind or (kind is int and type(value) in (Int2, Int4, Int8))
+
+    def stored(self, value: Any) -> str:
+        return str(int(value) if isinstance(value, int) else value)
+
+    def select(self, table_schema: Table, column: str, where: str, parameters: list[Any]) -> list[Any]:
+        sql = f"SELECT {quoted(column)} FROM {table_schema.sql_name} WHERE {where} LIMIT {MAX_FOLLOWED + 1}"
+        return [value for (value,) in self._cursor.execute(sql.encode(), parameters, prepare=False)]
 
 
 class ReadSet:
-    """Tables and rows that the statements of one transaction have read. The lists and sets only grow."""
+    """Tables and rows that the statements of one transaction have read. Its methods may query the database."""
 
-    def __init__(self, schema: Schema) -> None:
+    def __init__(self, schema: Schema, cursor: psycopg.Cursor[Any]) -> None:
         self._schema = schema
-        self._lookups: dict[tuple[Any, ...], Lookups] = {}  # by all that matters of the statement
+        self._finder = _KeyFinder(schema, cursor)
+        # Statements that may be analysable, with their parameters. A rollback has followed the first `_lost` of them.
+        self._runs: list[tuple[StatementInfo, tuple[Any, ...]]] = []
+        self._lost = 0
+        self._has_joins = False  # whether one of them is a query with a join or a subquery
+        # What the analysed statements have read, the part that snapshot isolation certifies, and their tables.
+        self._reads, self._targets = Reads(), Reads()
+        self._keyed: set[str] = set()
+        self._has_locking = False  # whether one of them has FOR UPDATE or the like
         # The names and keywords in all other statements, and in those of them that read the rows they write.
         self._words: set[str] = set()
         self._target_words: set[str] = set()
@@ -67,7 +94,7 @@ class ReadSet:
         self._kept = Reads()
 
     def __bool__(self) -> bool:
-        return bool(self._lookups or self._words or self._inserting_words)
+        return bool(self._runs or self._keyed or self._words or self._inserting_words)
 
     def add(self, info: StatementInfo, parameters: Any) -> None:
         """Apply repeats the read of a sequence's reset, so it only counts if a later statement may depend on it."""
@@ -76,19 +103,37 @@ class ReadSet:
             return
         while self._resets:
             self._add_words(self._resets.pop())
-        if info.by_column is None or not isinstance(parameters, Sequence):
+        if info.word in ("SELECT", "UPDATE", "DELETE") and isinstance(parameters, (list, tuple)) and parameters:
+            self._runs.append((info, tuple(parameters)))
+            self._has_joins |= info.joins
+            if len(self._runs) >= _KEPT:
+                self._analyse()
+        else:
             self._add_words(info)
-            return
-        form = info.by_column, info.words, info.calls, info.has_targets, info.locks
-        lookups = self._lookups.get(form)
-        if lookups is None and len(self._lookups) >= _MAX_FORMS:
-            self._add_words(info)
-            return
-        lookups = lookups or self._lookups.setdefault(form, Lookups(info))
-        for value in parameters[len(parameters) - info.values :]:
-            lookups.types.add(type(value))
-            lookups.keys.rows["", (str(value),)] = None
-        lookups.keys.bound_memory()
+
+    def before_change(self) -> None:
+        """Call this before a statement that may change rows or privileges. Joins can only be followed until then."""
+        if self._has_joins:
+            self._analyse()
+
+    def _analyse(self) -> None:
+        for number, (info, parameters) in enumerate(self._runs):
+            found, is_lost = None, number < self._lost
+            if info.calls.isdisjoint(self._schema.functions()):
+                found = self._finder.find(info.sql, parameters, follows_joins=info.joins and not is_lost)
+            if found is None:
+                self._add_words(info)
+                self._lost_words |= info.words if is_lost else set()
+                continue
+            self._keyed |= found.named
+            self._has_locking |= "for" in info.words
+            for reads in (self._reads, self._targets) if info.has_targets else (self._reads,):
+                reads.tables |= found.tables
+                reads.rows |= found.rows
+                reads.bound_memory()
+            if info.locks:
+                self._targets.lock(found.tables | found.by_value, found.rows)
+        self._runs, self._lost, self._has_joins = [], 0, False
 
     def _add_words(self, info: StatementInfo) -> None:
         if info.gives_values:
@@ -106,8 +151,7 @@ class ReadSet:
 
     def rolled_back_to_savepoint(self) -> None:
         self._lost_words |= self._words | self._inserting_words
-        for lookups in self._lookups.values():
-            lookups.is_lost = True
+        self._lost = len(self._runs)
 
     def failed(self, info: StatementInfo) -> None:
         """Record that a statement failed on an existing row, which counts as reading it."""
@@ -119,8 +163,10 @@ class ReadSet:
         With `targets_only`, include only the rows it looked up to change or lock, as snapshot isolation requires.
         `has_only_rows` says that the entry consists of rows, whose foreign keys every host checks.
         """
-        reads = Reads() if targets_only else Reads(set(self._kept.tables), dict(self._kept.rows))
-        keyed = self._settle_lookups(reads, targets_only)
+        self._analyse()
+        keyed = self._keyed
+        own, kept = (self._targets, Reads()) if targets_only else (self._reads, self._kept)
+        reads = Reads(own.tables | kept.tables, own.rows | kept.rows, set(own.locked_tables), dict(own.locked_rows))
         names = {lock: self._schema.name(lock.schema, lock.table) for lock in locks if lock.kind == "r"}
         is_opaque = (
             len(names) < len(locks)
@@ -139,7 +185,7 @@ class ReadSet:
             else:  # it was written; check whether it was also scanned
                 seen = lock.table in self._target_words
                 is_named = lock.table in self._words or lock.table in self._inserting_words or name in keyed
-                counts = seen or not is_named
+                counts = seen or not is_named or (is_opaque and name in keyed)
             if counts:
                 reads.tables.add(name)
         if self._lost_words and not targets_only:
@@ -150,49 +196,11 @@ class ReadSet:
 
     def _only_checked(self, names: dict[Lock, str]) -> set[str]:
         """Return the parent tables in which only SET CONSTRAINTS, as `loaddata` runs it, can have locked rows."""
-        words = self._words.union(*(lookups.info.words for lookups in self._lookups.values()))
-        if "constraints" not in words or not words.isdisjoint(("for", "execute", "fetch", "call", "do")):
+        may_lock = self._has_locking or not self._words.isdisjoint(("for", "execute", "fetch", "call", "do"))
+        if may_lock or "constraints" not in self._words:
             return set()
         written = (self._schema.table(name) for lock, name in names.items() if lock.mode not in _READING)
         return {key.parent for table_schema in written for key in table_schema.foreign_keys}
-
-    def _settle_lookups(self, reads: Reads, targets_only: bool) -> set[str]:
-        keyed = set()
-        for lookups in self._lookups.values():
-            info, table_schema = lookups.info, self._lookup_table(lookups.info, lookups.types)
-            if table_schema is None:
-                self._add_words(info)
-                if lookups.is_lost:
-                    self._lost_words |= info.words
-                continue
-            name = table_schema.name
-            keyed.add(name)
-            rows = {(name, key): table_schema for _, key in lookups.keys.rows}
-            if info.has_targets or not targets_only:
-                reads.rows |= rows
-                if lookups.keys.tables:
-                    reads.tables.add(name)
-            if info.locks and (lookups.keys.packed or lookups.keys.tables):
-                reads.locked_tables.add(name)
-            elif info.locks:
-                reads.locked_rows |= rows
-        return keyed
-
-    def _lookup_table(self, info: StatementInfo, types: set[type]) -> Table | None:
-        """Return the table of a primary key lookup, or None if the statement may have read other rows too."""
-        assert info.by_column is not None
-        if not info.calls.isdisjoint(self._schema.functions()):
-            return None
-        table, column = info.by_column
-        table_schema = self._schema.find(table)  # None for a view or a partitioned table
-        if (
-            table_schema is None
-            or table_schema.is_opaque
-            or len(table_schema.key) != 1
-            or table_schema.columns[table_schema.key[0]] != column
-        ):
-            return None
-        return table_schema if types <= {table_schema.lookup_type} else None
 
     def _tables_named(self, words: set[str]) -> set[str]:
         names = self._schema.table_names()

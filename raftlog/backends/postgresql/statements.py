@@ -95,15 +95,7 @@ _ADVISORY_LOCKS: Final = tuple(
     for kind in ("", "_SHARED")
 )
 
-# Statements, as Django writes them, that filter one table by one column. An UPDATE may have any expression without
-# SELECT before its last WHERE, because such an expression sees only the row itself.
 _NAME: Final = r'"([^"]+)"'
-_VALUES: Final = r"(?:= %s|IN \(((?:%s, )*%s)\))"
-_BY_COLUMN: Final = (
-    re.compile(rf'^UPDATE {_NAME} SET .* WHERE "\1"\.{_NAME} {_VALUES}$'),
-    re.compile(rf'^DELETE FROM {_NAME} WHERE "\1"\.{_NAME} {_VALUES}$'),
-    re.compile(rf'^SELECT .* FROM {_NAME} WHERE "\1"\.{_NAME} {_VALUES}(?: LIMIT \d+)?(?: FOR [A-Z ]+)?$'),
-)
 # An INSERT of given values, as Django writes it. It looks at no existing row.
 _GIVEN_VALUES: Final = re.compile(
     rf"^INSERT INTO {_NAME} \((?:{_NAME}(?:, )?)+\) VALUES (?:\((?:(?:%s|DEFAULT)(?:, )?)+\)(?:, )?)+"
@@ -120,9 +112,9 @@ class StatementInfo:
     word: str = ""
     # The reason for rejecting it, or "" if it is allowed.
     refusal: str = ""
-    # (table, column): the statement finds its rows by this column only. Its last parameters are the values.
-    by_column: tuple[str, str] | None = None
-    values: int = 0  # how many of them there are
+    sql: str = ""
+    joins: bool = False  # it is a query with a join or a subquery
+    may_change: bool = True  # it may change rows or settings, even without the project's functions
     # It searches for rows to change or lock: UPDATE, DELETE, ON CONFLICT, and SELECT … FOR UPDATE.
     has_targets: bool = False
     # SELECT … FOR UPDATE.
@@ -171,13 +163,13 @@ def describe(sql: str) -> StatementInfo:
         if token.kind in (TokenKind.WORD, TokenKind.NAME)
     }
     text = without_comments(sql, tokens).rstrip("; ")
-    by_column = _by_column(text, words)
     return StatementInfo(
         kind=_kind(word, words),
         word=word,
         refusal=refusal and f"{word} is refused: {refusal}",
-        by_column=by_column,
-        values=text[text.rindex("WHERE") :].count("%s") if by_column else 0,
+        sql=sql,
+        may_change=words[0] != "SELECT" or words.has(("SET_CONFIG",)),
+        joins=word == "SELECT" and (words.has(("JOIN",)) or words.has(("(",), ("SELECT",))),
         has_targets=words.has(("FOR",), _LOCKS)
         or words.has(("UPDATE", "DELETE", "MERGE", "TRUNCATE", "EXECUTE", "CALL", "DO")),
         locks=words.has(("FOR",), ("UPDATE", "NO")),
@@ -300,16 +292,6 @@ def _lasting_names(words: Words) -> tuple[str, ...] | None:
             return None
     may_skip = words[0] != "SELECT" or any(words[position] in _MAY_SKIP for position in words.at_top())
     return None if lasting and (may_skip or {"", *lasting}.intersection(local)) else tuple(lasting)
-
-
-def _by_column(sql: str, words: Words) -> tuple[str, str] | None:
-    selects = sum(words[position] == "SELECT" for position in range(len(words)))
-    if selects > (words[0] == "SELECT") or words.has(("JOIN",)) or (words[0] == "UPDATE" and words.has(("FROM",))):
-        return None
-    if any("%s" in token.text for token in words.tokens if token.kind == TokenKind.NAME):
-        return None
-    match = next(filter(None, (pattern.match(sql) for pattern in _BY_COLUMN)), None)
-    return (match.group(1), match.group(2)) if match else None
 
 
 def savepoint_name(sql: str) -> str:

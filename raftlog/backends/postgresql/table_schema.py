@@ -17,15 +17,18 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import compress
 from typing import Any, Final, NamedTuple
+from uuid import UUID
 
 import msgspec
 import psycopg
+from psycopg.pq import TransactionStatus
 
 from raftlog.backends.postgresql.row_text import Image, fields, record
+from raftlog.state_machine.computed import UNFINISHED_INDEX
 from raftlog.state_machine.transactions.table_schema import OWN_TABLES_SQL, Definition, ForeignKey, TableSchema, quoted
 
 # In these types, equal values have equal texts, so that a parameter names a row.
-_LOOKUP_TYPES: Final = {"int2": int, "int4": int, "int8": int, "varchar": str, "text": str}
+_COMPARABLE: Final = {"int2": int, "int4": int, "int8": int, "varchar": str, "text": str, "uuid": UUID}
 _BUILT_IN_VALUE: Final = re.compile(r"pg_catalog\.(?!_?reg)")
 
 _TABLE: Final = """
@@ -56,6 +59,12 @@ _INDEXES: Final = """
 SELECT i.indisprimary, i.indimmediate, i.indpred IS NOT NULL OR i.indexprs IS NOT NULL,
     (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[], i.indisexclusion
 FROM pg_index i WHERE i.indrelid = %s AND (i.indisunique OR i.indisexclusion) ORDER BY i.indexrelid"""
+# An index that is built ahead of the log must not change the versions that a host writes (rule: concurrent indexes).
+_SEARCHABLE: Final = f"""
+SELECT (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[], i.indisunique
+FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid JOIN pg_am m ON m.oid = c.relam
+WHERE i.indrelid = %s AND i.indpred IS NULL AND i.indisvalid AND m.amname IN ('btree', 'hash')
+    AND NOT starts_with(c.relname, '{UNFINISHED_INDEX}')"""
 _FOREIGN_KEYS: Final = """
 SELECT cn.nspname, cc.relname, pn.nspname, pc.relname,
     ARRAY(SELECT a.attname::text FROM unnest(c.conkey) WITH ORDINALITY k(n, i)
@@ -106,6 +115,10 @@ WHERE n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')
     AND NOT EXISTS (SELECT 1 FROM pg_depend d WHERE d.objid = p.oid AND d.classid = 'pg_proc'::regclass
                     AND d.deptype = 'e')"""
 
+# Names under which a statement may read other rows than those of the project's table of that name.
+_AMBIGUOUS: Final = """
+SELECT relname FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f') GROUP BY relname
+HAVING count(*) > 1 OR bool_or(oid IN (SELECT inhrelid FROM pg_inherits UNION ALL SELECT inhparent FROM pg_inherits))"""
 # Functions that may write, including those of extensions.
 _VOLATILE: Final = """
 SELECT p.proname FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
@@ -351,6 +364,10 @@ class Schema:
         """Return the names of the project's functions that may write, and of its tables with triggers or rules."""
         return self._names(_VOLATILE), self._names(_TRIGGERED)
 
+    def ambiguous(self) -> frozenset[str]:
+        """Names that several schemas have, and those of tables with inheritance or partitions."""
+        return self._names(_AMBIGUOUS)
+
     def _names(self, sql: str) -> frozenset[str]:
         if sql not in self._catalog.names:
             self._catalog.names[sql] = frozenset(name for (name,) in self._rows(sql))
@@ -393,7 +410,7 @@ class Schema:
             unique = frozenset(positions.values())
         name, references = self.name(schema, table), self._foreign_keys()
         parents = (name, self.name(schema, root)) if root else (name,)
-        is_one_column = len(key) == 1 and stored[key[0]].is_deterministic
+        names = {row.number: row.name for row in stored}
         automatic = [row for row in stored if row.is_automatic]
         described = [name, [row.name for row in rows], [row.declared for row in rows], list(key)]
         table_schema = Table(
@@ -404,10 +421,17 @@ class Schema:
             unique=unique,
             foreign_keys=tuple(one for one in references if one.table == name and positions.keys() >= set(one.columns)),
             autoincrement=automatic[0].name if automatic else "",
-            lookup_type=_LOOKUP_TYPES.get(stored[key[0]].type_name) if is_one_column else None,
+            comparable={
+                row.name: _COMPARABLE[row.type_name]
+                for row in stored
+                if row.type_name in _COMPARABLE and row.is_deterministic and _BUILT_IN_VALUE.match(row.cast)
+            },
             digest=hashlib.blake2b(msgspec.msgpack.encode(described), digest_size=8).digest(),
             positions=positions,
-            lookups=(),
+            indexes=[
+                (tuple(names.get(number, "") for number in numbers), is_unique)
+                for numbers, is_unique in self._rows(_SEARCHABLE, oid)
+            ],
             sql_name=f"{quoted(schema)}.{quoted(table)}",
             types=tuple(row.cast for row in stored),
             is_stored=tuple(not row.is_generated for row in rows),
@@ -419,6 +443,8 @@ class Schema:
             deferrable=deferrable,
             may_name_objects=not all(_BUILT_IN_VALUE.match(row.cast) for row in stored),
         )
+        if self._cursor.connection.pgconn.transaction_status == TransactionStatus.IDLE:
+            return table_schema  # outside a snapshot, it may already have lookups that `version` lacks
         table_schema = self._catalog.by_oid.setdefault(oid, table_schema)
         self._catalog.by_name[name] = table_schema
         return table_schema

@@ -91,7 +91,7 @@ class Transaction(BaseTransaction):
         self._own = self.applier.versions.own  # the prefix for the names of raftlog's tables
         self.schema = self.applier.schema
         self.capture = Capture(self._cursor, self.schema)
-        self.read_set = ReadSet(self.schema)
+        self.read_set = ReadSet(self.schema, self._cursor)
         self._database = database  # its name for known.py
         # Whether a statement has violated a constraint since the transaction began or last rolled back to a savepoint.
         self._has_collided = False
@@ -302,7 +302,7 @@ class Transaction(BaseTransaction):
             self.schema.forget()
         self.capture.clear()
         self.altering.clear()
-        self.read_set = ReadSet(self.schema)
+        self.read_set = ReadSet(self.schema, self._cursor)
         self.cluster.release()
 
     def restart_capture(self) -> None:

@@ -5,28 +5,54 @@ Rule: certification.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+import sqlite3
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractContextManager
 from typing import Any, Final
 
+from raftlog.backends.lookups import MAX_FOLLOWED, Found, KeyFinder
 from raftlog.backends.sqlite3.capture import changed_rows, table_schema_of
-from raftlog.backends.sqlite3.statements import EVERYTHING, Equality, StatementInfo
+from raftlog.backends.sqlite3.statements import EVERYTHING, StatementInfo
 from raftlog.backends.statements import Kind
 from raftlog.backends.transaction import Reads
 from raftlog.state_machine.sqlite.schema import Schema, Table
-from raftlog.state_machine.transactions.table_schema import MANY_VALUES, is_replicated
+from raftlog.state_machine.transactions.table_schema import is_replicated, quoted
 from raftlog.state_machine.transactions.write_set import Captured
 
 # Recorded statements are analysed once there are this many, so that a long read transaction needs little memory.
 _KEPT: Final = 512
 
-Rows = dict[tuple[str, tuple[Any, ...]], Any]
+
+class _KeyFinder(KeyFinder):
+    placeholder = "?"
+
+    def __init__(self, schema: Schema, cursor: sqlite3.Cursor) -> None:
+        self._schema = schema
+        self._cursor = cursor
+
+    def table(self, name: str) -> Table | None:
+        return table_schema_of(self._schema, name) if is_replicated(name) else None
+
+    def is_exact(self, value: Any, kind: type) -> bool:
+        return type(value) is kind
+
+    def stored(self, value: Any) -> Any:
+        return value
+
+    def select(self, table_schema: Table, column: str, where: str, parameters: list[Any]) -> list[Any]:
+        # The plus sign hides the declared type from the converters of the sqlite3 module.
+        sql = f"SELECT +{quoted(column)} FROM main.{quoted(table_schema.name)} WHERE {where} LIMIT {MAX_FOLLOWED + 1}"
+        return [value for (value,) in self._cursor.execute(sql, parameters)]
 
 
 class ReadSet:
     """Tables and rows that the statements of one transaction have read. Callers hold the connection's lock."""
 
-    def __init__(self, schema: Schema) -> None:
+    def __init__(self, schema: Schema, cursor: sqlite3.Cursor, internal: AbstractContextManager[None]) -> None:
         self._schema = schema
+        self._finder = _KeyFinder(schema, cursor)
+        self._internal = internal
+        self._has_joins = False  # whether a query with a join or a subquery has run since before_change()
         # Executions not yet analysed: (statement, parameters, whether it is a target, whether it locks).
         self._runs: list[tuple[StatementInfo, Any, bool, bool]] = []
         # Whether a select_for_update() query is running. Its reads count even under snapshot isolation.
@@ -49,28 +75,59 @@ class ReadSet:
     def add(self, info: StatementInfo, parameters: Any) -> None:
         for table in self._deferred.keys() & info.tables_read() if self._deferred else ():
             self._runs += [(*run, True, False) for run in self._deferred.pop(table)]
+        parameters = tuple(parameters) if type(parameters) is list else parameters  # the caller may reuse it
         self._runs.append((info, parameters, self.locks or info.kind is Kind.WRITE, self.locks))
+        self._has_joins |= info.joins
         if len(self._runs) >= _KEPT:
-            self.settle()
+            with self._internal:
+                self._schema.refresh()  # before the first write, it may be older than the snapshot
+            self._analyse(follows_joins=True)
+
+    def before_change(self, read_ahead: Callable[[], None]) -> None:
+        """Call this before a statement changes rows. Joins can only be followed until then."""
+        if self._has_joins:
+            read_ahead()  # an unfinished query could join the new rows too
+            self._analyse(follows_joins=True)
+            self._has_joins = False
 
     def settle(self, *, targets_only: bool = False) -> Reads:
         """Return everything read so far or, with `targets_only`, what counts under snapshot isolation."""
-        runs, self._runs = self._runs, []
-        for info, parameters, is_target, is_lock in runs:
-            implied = {name for name in info.writes if self._depends_on_all_rows(info, parameters, name)}
-            tables = info.tables_read() | implied
-            found = None if implied else self._found_by_key(info, parameters, tables)
-            if is_lock:
-                self._lock(found, tables)
-            for reads in (self._reads, self._targets) if is_target else (self._reads,):
-                if found is None:
-                    reads.tables |= tables
-                else:
-                    reads.rows.update(found)
-        for reads in (self._reads, self._targets):
-            reads.bound_memory()
-            reads.tables = self._replicated(reads.tables)
+        self._analyse(follows_joins=True)
         return self._targets if targets_only else self._reads
+
+    def read_by(self, info: StatementInfo, parameters: Any, *, follows_joins: bool = False) -> Found | None:
+        """Return what a statement reads by its own text, or None if it cannot be analysed. It need not have run.
+
+        This leaves out what its triggers and foreign key actions read.
+        """
+        with self._internal:
+            return self._finder.find(info.sql, parameters, follows_joins=follows_joins and info.joins)
+
+    def _analyse(self, *, follows_joins: bool) -> None:
+        with self._internal:
+            for info, parameters, is_target, is_lock in self._runs:
+                found = self._all_read_by(info, parameters, follows_joins)
+                for reads in (self._reads, self._targets) if is_target else (self._reads,):
+                    reads.tables |= found.tables
+                    reads.rows |= found.rows
+                if is_lock:
+                    self._targets.lock(self._replicated(found.tables) | found.by_value, found.rows)
+            self._runs = []
+            for reads in (self._reads, self._targets):
+                reads.bound_memory()
+                reads.tables = self._replicated(reads.tables)
+
+    def _all_read_by(self, info: StatementInfo, parameters: Any, follows_joins: bool) -> Found:
+        implied = {name for name in info.writes if self._depends_on_all_rows(info, parameters, name)}
+        found = None
+        if info.prepared and not info.adds_rows_only:
+            found = self.read_by(info, parameters, follows_joins=follows_joins)
+        if found is None:
+            return Found(info.tables_read() | implied, {}, set())
+        # A writing statement's other reads are for foreign keys, which every host checks.
+        others = (info.writes if info.kind is Kind.WRITE else info.reads) - found.named
+        found.tables.update(others, implied, info.trigger_reads)
+        return found
 
     def _depends_on_all_rows(self, info: StatementInfo, parameters: Any, name: str) -> bool:
         """Return whether writing to this table counts as reading it, although SQLite reports no read."""
@@ -81,13 +138,6 @@ class ReadSet:
             return True
         key = table_schema.rowid_key  # SQLite takes the highest key plus one (rule: keys in order)
         return bool(key) and info.adds_rows_only and info.may_omit(key, parameters)
-
-    def _lock(self, found: Rows | None, tables: set[str]) -> None:
-        """Rows that were not found by key cannot be identified, so their whole table is locked."""
-        if found is None or any(key == MANY_VALUES for _, key in found):
-            self._targets.locked_tables |= self._replicated(tables)
-        else:
-            self._targets.locked_rows.update(found)
 
     def _replicated(self, tables: set[str]) -> set[str]:
         if EVERYTHING in tables:
@@ -107,6 +157,7 @@ class ReadSet:
 
         The transaction has learned that a key or unique value was free, and that foreign keys allowed the changes.
         """
+        self._analyse(follows_joins=False)
         tables = self._reads.tables
         for table_schema, old, new in changed_rows(changes, table_schemas):
             if old is None and new is not None and table_schema.unique.issubset(table_schema.key):
@@ -117,34 +168,3 @@ class ReadSet:
                 tables.update(key.parent for key in table_schema.foreign_keys)
             if old is not None:
                 tables.update(key.table for key in self._schema.referring_to(table_schema.name))
-
-    def _found_by_key(self, info: StatementInfo, parameters: Any, tables: set[str]) -> Rows | None:
-        """Return the rows that an execution examined, or None if it may have examined every row of `tables`."""
-        if info.by_column is None or isinstance(parameters, Mapping) or not isinstance(parameters, Sequence):
-            return None
-        table, equalities = info.by_column
-        table_schema = table_schema_of(self._schema, table) if tables == {table} else None
-        if table_schema is None:
-            return None
-        keys = _keys_of(table_schema, equalities, parameters)
-        return None if keys is None else dict.fromkeys(((table_schema.name, key) for key in keys), table_schema)
-
-
-def _keys_of(
-    table_schema: Table, equalities: Sequence[Equality], parameters: Sequence[Any]
-) -> list[tuple[Any, ...]] | None:
-    """Return the primary keys that a condition selects, or else the values of an indexed column (see Lookup).
-
-    Returns None if the conditions specify neither.
-    """
-    key_column = table_schema.columns[table_schema.key[0]] if len(table_schema.key) == 1 else ""
-    for equality in equalities:
-        values = parameters[equality.start : equality.stop]
-        if equality.column == key_column and all(type(value) is table_schema.lookup_type for value in values):
-            return [(value,) for value in values]
-    for equality in equalities:
-        values = parameters[equality.start : equality.stop]
-        for lookup in table_schema.lookups:
-            if lookup.column == equality.column and all(type(value) is lookup.type for value in values):
-                return [MANY_VALUES, *((lookup.column, value) for value in values)]
-    return None

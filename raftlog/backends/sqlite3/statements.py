@@ -9,14 +9,13 @@ Rule: certification.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from raftlog.backends.large_statements import may_be_large
 from raftlog.backends.statements import KINDS, Kind
-from raftlog.state_machine.tokens import Kind as TokenKind
-from raftlog.state_machine.tokens import Token, Words, sqlite_tokens, without_comments
+from raftlog.state_machine.tokens import Words, sqlite_tokens, without_comments
 
 _KINDS: Final = KINDS | {
     "SELECT": Kind.READ,
@@ -28,44 +27,17 @@ _KINDS: Final = KINDS | {
     "VACUUM": Kind.MAINTENANCE,
 }
 _OPTIMIZE: Final = r"(?i)\s*PRAGMA\W+(?:main\W+)?optimize\b"
-
-# Statements, in the form that Django generates, that filter one table by column conditions joined with AND. An UPDATE
-# may have any expression without SELECT before its last WHERE, because such an expression sees only the row itself.
-_NAME: Final = r'"([^"]+)"'
-_COLUMN: Final = r'"\1"\."[^"]+"'
-_TEST: Final = rf"{_COLUMN}(?: (?:(?:=|<>|<|>|<=|>=) \?|IN \((?:\?, )*\?\)|IS (?:NOT )?NULL|LIKE \? ESCAPE ''))?"
-# Parentheses may hold only one test, because a row can satisfy NOT (a = ? AND b = ?) and fail either test.
-_TERM: Final = rf"(?:{_TEST}|NOT {_TEST}|(?:NOT )?\({_TEST}\))"
-_TERMS: Final = rf"{_TERM}(?: AND {_TERM})*"
-_WHERE: Final = rf" WHERE ({_TERMS}|\({_TERMS}\))"
-_ORDER: Final = rf"(?: ORDER BY {_COLUMN} (?:ASC|DESC)(?:, {_COLUMN} (?:ASC|DESC))*)?"
-# re.match() compiles these on first use. That takes about 30 ms, which not every process needs to spend.
-_BY_COLUMN: Final = {
-    "UPDATE": rf"^UPDATE {_NAME} SET .*{_WHERE}$",
-    "DELETE": rf"^DELETE FROM {_NAME}{_WHERE}$",
-    "SELECT": rf"^SELECT .* FROM {_NAME}{_WHERE}{_ORDER}(?: LIMIT \d+)?(?: OFFSET \d+)?$",
-}
-_EQUALITY: Final = re.compile(r'^\(?"[^"]+"\.("[^"]+") (?:= \?|IN \((?:\?, )*\?\))\)?$')
 EVERYTHING: Final = "*"
-
-
-class Equality(NamedTuple):
-    """A condition on a statement's rows: `column` has one of the values parameters[start:stop]."""
-
-    column: str
-    start: int
-    stop: int | None
 
 
 @dataclass(slots=True)
 class StatementInfo:
     """Facts about one SQL text. The authorizer and virtual_tables.py add to the sets under the connection's lock."""
 
+    sql: str
     kind: Kind
     has_select: bool  # it names a second table: see _has_second_table()
     adds_rows_only: bool  # a plain INSERT, which no change to an existing row can conflict with
-    # The statement examines only rows of this table that satisfy these conditions. If None, it may examine any row.
-    by_column: tuple[str, list[Equality]] | None
     reads: set[str] = field(default_factory=set)
     writes: set[str] = field(default_factory=set)
     # Tables that the project's triggers read or write, and the virtual table that the statement writes to.
@@ -80,6 +52,7 @@ class StatementInfo:
     columns: frozenset[str] = frozenset()  # those that an INSERT lists, in lower case
     may_be_large: bool = False  # see large_statements.may_be_large()
     has_null: bool = False  # it contains NULL or DEFAULT
+    joins: bool = False  # it is a query with a join or a subquery
 
     def may_omit(self, column: str, parameters: Any) -> bool:
         """Return whether an INSERT may leave the value of this column to SQLite."""
@@ -121,6 +94,7 @@ def describe(sql: str) -> StatementInfo:
     has_second_table = _has_second_table(words, verb)
     has_conflict_clause = clause in ("IGNORE", "REPLACE") or words.has(("ON",), ("CONFLICT",))
     return StatementInfo(
+        sql,
         kind,
         has_select=has_second_table,
         replaces="REPLACE" in (word, clause),
@@ -130,7 +104,7 @@ def describe(sql: str) -> StatementInfo:
         has_null=word == "INSERT" and words.has(("NULL", "DEFAULT")),
         may_be_large=may_be_large(words),
         adds_rows_only=word == "INSERT" and not has_second_table and not has_conflict_clause,
-        by_column=None if has_second_table else _by_column(word, without_comments(sql, tokens), tokens),
+        joins=kind is Kind.READ and (has_second_table or words.has(("JOIN",))),
         sets_sequence=any(token.text.lower() == "sqlite_sequence" for token in tokens),
         sets_temp_store=word == "PRAGMA" and bool(re.search(r"(?is)temp_store.*[=(]", without_comments(sql, tokens))),
     )
@@ -145,22 +119,6 @@ def _has_second_table(words: Words, verb: int) -> bool:
     if words[verb] == "UPDATE" and words.has(("FROM",)):
         return True
     return any(words[position] == "IN" and words[position + 1] != "(" for position in range(len(words)))
-
-
-def _by_column(word: str, sql: str, tokens: Sequence[Token]) -> tuple[str, list[Equality]] | None:
-    match = re.match(_BY_COLUMN[word], sql) if word in _BY_COLUMN else None
-    if match is None or any("?" in token.text for token in tokens if token.kind == TokenKind.NAME):
-        return None
-    where = match.group(2)
-    # Positions count from the end, because there may also be parameters before the WHERE.
-    start = -where.count("?")
-    found = []
-    for term in where.split(" AND "):
-        stop = start + term.count("?")
-        if equality := _EQUALITY.match(term):
-            found.append(Equality(equality.group(1)[1:-1], start, stop or None))
-        start = stop
-    return match.group(1), found
 
 
 def savepoint_name(sql: str) -> str:

@@ -72,10 +72,10 @@ class Transaction(BaseTransaction):
         self.capture = Capture(connection)
         self.additions = Additions(self.capture)
         self.applier = TransactionApplier(connection)
-        self.read_set = ReadSet(self.capture.schema)
         # For raftlog's own statements, inside internal().
         self.cursor = connection.cursor(sqlite3.Cursor)
         self.cursor.row_factory = None
+        self.read_set = ReadSet(self.capture.schema, self.cursor, self.authorizer)
         self.altering = Altering(self.cursor, self.applier, self.capture)
         self.database = DatabaseState(self.cursor, self.authorizer)
         self.savepoints = Savepoints(self.execute_internally)
@@ -444,7 +444,7 @@ class Transaction(BaseTransaction):
         self.pausing.reset()
         self._locked_at_once = self._defers_foreign_keys = False
         self.additions.tables.clear()
-        self.read_set = ReadSet(self.capture.schema)
+        self.read_set = ReadSet(self.capture.schema, self.cursor, self.authorizer)
         self.cluster.release()
 
     def prepare_for_reuse(self) -> None:

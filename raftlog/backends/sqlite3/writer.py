@@ -84,6 +84,7 @@ class Writer:
         """
         transaction = self._transaction
         authorizer = transaction.authorizer
+        transaction.read_set.before_change(transaction.read_ahead)
         if info.replaces:
             with transaction.internal():
                 transaction.capture.see_replaced()

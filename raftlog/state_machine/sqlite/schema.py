@@ -20,11 +20,9 @@ import msgspec
 
 from raftlog.state_machine.sqlite.config import can_switch_triggers_off
 from raftlog.state_machine.sqlite.virtual_tables import TRIGGERS, VirtualTables, read_virtual_tables
-from raftlog.state_machine.transactions.row_ids import id_at_zero
 from raftlog.state_machine.transactions.table_schema import (
     Definition,
     ForeignKey,
-    Lookup,
     TableSchema,
     UnsupportedTable,
     is_replicated,
@@ -110,7 +108,7 @@ def affinity(declared: str) -> str:
     return "REAL" if any(word in declared for word in ("REAL", "FLOA", "DOUB")) else "NUMERIC"
 
 
-def _lookup_type(declared: str, sql: str) -> type | None:
+def _comparable_type(declared: str, sql: str) -> type | None:
     # Under a collation, two different strings may compare equal.
     found = {"INTEGER": int, "TEXT": str}.get(affinity(declared))
     return None if found is str and re.search(r"\bCOLLATE\b", sql, re.IGNORECASE) else found
@@ -274,10 +272,10 @@ class Schema:
             unique=self._unique_positions(name, positions, key),
             foreign_keys=tuple(foreign_keys),
             autoincrement=autoincrement,
-            lookup_type=None if hidden_key or len(key) > 1 else _lookup_type(stored[key[0]][2], sql),
+            comparable={row[1]: kind for row in stored if (kind := _comparable_type(row[2], sql))},
             digest=hashlib.blake2b(msgspec.msgpack.encode(described), digest_size=8).digest(),
             positions=positions,
-            lookups=self._lookups(name, sql, positions, {row[1]: row[2] for row in stored}, key),
+            indexes=self._indexes(name),
             watched=self.virtual_tables.watched(name, columns),
             resolves=bool(_RESOLVES.search(sql)),
             rowid_key=columns[key[0]].lower() if is_rowid else "",
@@ -287,17 +285,11 @@ class Schema:
         """Whether the key has an index of its own. A key that is the rowid has none."""
         return any(origin == "pk" for _, _, _, origin, _ in self._rows(f"PRAGMA main.index_list({quoted(name)})"))
 
-    def _lookups(
-        self, name: str, sql: str, positions: dict[str, int], declared: dict[str, str], key: tuple[int, ...]
-    ) -> tuple[Lookup, ...]:
-        found: dict[str, Lookup] = {}
-        for _, index, _, _, is_partial in self._rows(f"PRAGMA main.index_list({quoted(name)})"):
-            column: str | None = self._rows(f"PRAGMA main.index_info({quoted(index)})")[0][2]
-            if is_partial or column not in declared or key == (positions[column],):
-                continue
-            if found_type := _lookup_type(declared[column], sql):
-                found[column] = Lookup(column, positions[column], found_type, id_at_zero((column,)))
-        return tuple(found.values())
+    def _indexes(self, name: str) -> Iterator[tuple[tuple[str, ...], bool]]:
+        for _, index, is_unique, _, is_partial in self._rows(f"PRAGMA main.index_list({quoted(name)})"):
+            if not is_partial:
+                columns = self._rows(f"PRAGMA main.index_info({quoted(index)})")
+                yield tuple(column or "" for *_, column in columns), bool(is_unique)
 
     def _check_supported(self, name: str, sql: str) -> None:
         if name in self.virtual_tables:

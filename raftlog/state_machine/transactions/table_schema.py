@@ -7,9 +7,11 @@ The *image* of a row is the list of its stored columns in declared order, withou
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Sequence
+from dataclasses import InitVar, dataclass, field
 from typing import Any, Final, NamedTuple, Protocol
+
+from raftlog.state_machine.transactions.row_ids import id_at_zero
 
 # raftlog's own tables, which each node creates locally. The tables of contrib apps (raftlog_locks_…) are replicated.
 NODE_LOCAL_TABLES: Final = ("raftlog_change", "raftlog_changefeed")  # their content differs between nodes
@@ -58,17 +60,16 @@ MANY_VALUES: Final[tuple[Any, ...]] = ()
 
 
 class Lookup(NamedTuple):
-    """The first column of an index. Queries for `column = value` are certified by the pair (column, value).
+    """Columns by whose values queries are certified: the first one of an index, or all of a unique index.
 
-    Each write updates the versions of both the old and the new pair, so a query with no results is certified too.
-    Values of `type` are equal only if they are identical. A query with any other type counts as reading the whole
-    table.
+    Each write updates the versions of both the old and the new values, so a query with no results is certified too.
     """
 
-    column: str
-    position: int
-    type: type
-    first_id: int  # the row ID (row_ids.py) for the integer 0
+    columns: tuple[str, ...]
+    positions: tuple[int, ...]
+    is_unique: bool
+    prefix: tuple[str, ...]  # what precedes the values in its keys; nothing for the primary key
+    first_id: int  # the row ID (row_ids.py) for the integer 0, if it has one column
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -85,16 +86,37 @@ class TableSchema:
     foreign_keys: tuple[ForeignKey, ...]
     # The name of the auto-increment column, or "" if there is none.
     autoincrement: str
-    # Like Lookup.type, but for the key column. None if the key is composite or has another type.
-    lookup_type: type | None
+    # The columns in which values of the given type are equal only if they are identical, which rules out collations.
+    comparable: dict[str, type] = field(repr=False)
     # A digest of the names, declared types and key. Nodes with the same digest interpret an image identically.
     digest: bytes
     positions: dict[str, int] = field(repr=False)
-    # Excludes a single-column key, because those queries are certified by key.
-    lookups: tuple[Lookup, ...]
+    # The columns of each index that covers all rows, with "" for an expression, and whether it is unique.
+    indexes: InitVar[Iterable[tuple[tuple[str, ...], bool]]]
+    # The key, if it is comparable, and the other lookups.
+    primary: Lookup | None = field(init=False)
+    lookups: tuple[Lookup, ...] = field(init=False)
     # The UPDATE OF columns of triggers that fill a virtual table, or None if the table has no such triggers.
     watched: frozenset[int] | None = field(default=None, kw_only=True)
     resolves: bool = field(default=False, kw_only=True)  # a constraint has ON CONFLICT IGNORE or REPLACE
+
+    def __post_init__(self, indexes: Iterable[tuple[tuple[str, ...], bool]]) -> None:
+        def lookup(columns: tuple[str, ...], is_unique: bool, *prefix: str) -> Lookup | None:
+            if not self.comparable.keys() >= set(columns):
+                return None
+            return Lookup(
+                columns, tuple(map(self.positions.__getitem__, columns)), is_unique, prefix, id_at_zero(prefix)
+            )
+
+        key = () if self.hidden_key else tuple(self.columns[position] for position in self.key)
+        wanted: dict[tuple[str, ...], bool] = {}
+        for columns, is_unique in indexes:
+            wanted.setdefault(columns[:1], False)
+            if is_unique:
+                wanted[columns] = True
+        found = (lookup(columns, wanted[columns], ",".join(columns)) for columns in sorted(wanted.keys() - {key}))
+        object.__setattr__(self, "lookups", tuple(filter(None, found)))
+        object.__setattr__(self, "primary", lookup(key, True) if key else None)
 
     def key_of(self, image: Sequence[object]) -> tuple[object, ...]:
         key = self.key

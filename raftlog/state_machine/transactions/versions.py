@@ -276,13 +276,12 @@ class WrittenValues:
         if not table_schema.lookups or name in self._many:
             return
         ids = self.ids.setdefault(name, set())
-        for column, position, _, first_id in table_schema.lookups:
-            for image in images:
-                value = image[position]
-                if type(value) is int:
-                    ids.add(offset(first_id, value))
-                elif value is not None:  # an equality never matches NULL
-                    ids |= ids_of([(column, value)])
+        for _, positions, _, prefix, first_id in table_schema.lookups:
+            for values in {tuple([image[position] for position in positions]) for image in images}:
+                if len(values) == 1 and type(values[0]) is int:
+                    ids.add(offset(first_id, values[0]))
+                elif None not in values:  # an equality never matches NULL
+                    ids |= ids_of([prefix + values])
                 if len(ids) > MAX_VERSIONED_ROWS:
                     self._many.add(name)
                     self.ids[name] = ids_of([MANY_VALUES])

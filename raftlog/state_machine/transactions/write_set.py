@@ -259,8 +259,8 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
     steps: list[Step]  # in a large write set, the Parts of fragments.py take the place of the list
     # Tables that were read other than by key. They are certified by their table versions.
     read_tables: list[str]
-    # Rows that were read by key, whether or not they existed, as (position in tables, *key). A query by another column
-    # is stored as (position, column, value) and (position,). See table_schema.Lookup.
+    # Rows that were read by key, whether or not they existed, as (position in tables, *key). A query by other columns
+    # is stored as (position, columns, *values) and (position,). See table_schema.Lookup.
     read_rows: list[list[Any]]
     # The tables that its statements altered, created or dropped.
     altered: list[Altered] = []

@@ -10,7 +10,6 @@ from django.contrib.auth.models import Group, Permission, User
 from django.contrib.contenttypes.models import ContentType
 from django.db import transaction
 
-from raftlog.backends.sqlite3.read_set import _keys_of
 from raftlog.backends.sqlite3.statements import describe
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict
@@ -110,15 +109,17 @@ def test_an_entry_of_many_rows_marks_all_values(hosts):
     assert commits_after(hosts, (BY_NAME, "nobody"), NEW, (INSERT, 3, "dora", 9, 1))
 
 
-@pytest.fixture
-def table_schema(hosts):
-    return Schema(hosts[0].raw).table("person")
-
-
-def test_lookups_begin_an_index_and_compare_by_value(hosts, table_schema):
-    assert {(lookup.column, lookup.type) for lookup in table_schema.lookups} == {("name", str), ("team_id", int)}
+def test_lookups_begin_an_index_and_compare_by_value(hosts):
+    schema = Schema(hosts[0].raw)
     # real and partial are left out, as is a table with a collation
-    assert {lookup.column for lookup in Schema(hosts[0].raw).table("user").lookups} == {"team_id"}
+    assert [lookup.columns for lookup in schema.table("person").lookups] == [("name",), ("team_id",)]
+    assert [lookup.columns for lookup in schema.table("user").lookups] == [("team_id",)]
+
+
+def keys_read(host, sql, parameters):
+    """Return the keys of `person` that certify a statement, or None if the whole table does."""
+    found = host.connection.local_transaction.read_set.read_by(describe(sql), parameters)
+    return None if found is None or found.tables else [key for _, key in found.rows if key != MANY_VALUES]
 
 
 NAME, TEAM = '"person"."name"', '"person"."team_id"'
@@ -137,6 +138,10 @@ NAME, TEAM = '"person"."name"', '"person"."team_id"'
         ),
         (f'("person"."id" = ? AND {NAME} = ?)', [4, "a"], [(4,)]),
         (f'("person"."id" = ? AND {NAME} = ?)', ["4", "a"], [("name", "a")]),
+        (f"({NAME} = ? OR {TEAM} = ?)", ["a", 7], [("name", "a"), ("team_id", 7)]),
+        (f"{NAME} = ? AND {TEAM} = (SELECT 1)", ["a"], [("name", "a")]),
+        (f"{TEAM} = ? AND {NAME} = ?", [7, "a"], [("name", "a")]),
+        (f"age BETWEEN ? AND ? AND {TEAM} = ?", [1, 2, 7], [("team_id", 7)]),
         # what SQLite would compare otherwise than by value, or does not ask for a value of the row
         (f"{NAME} = ?", [3], None),
         (f"{NAME} = ?", [None], None),
@@ -144,25 +149,36 @@ NAME, TEAM = '"person"."name"', '"person"."team_id"'
         (f"{TEAM} = ?", [True], None),
         (f"NOT ({NAME} = ?)", ["a"], None),
         (f"NOT ({NAME} = ? AND {TEAM} = ?)", ["a", 7], None),
-        (f"({NAME} = ? OR {TEAM} = ?)", ["a", 7], None),
+        (f'({NAME} = ? OR "person"."age" = ?)', ["a", 7], None),
+        (f"{NAME} = ? OR age AND {TEAM} > ?", ["a", 7], None),
+        (f"age BETWEEN 1 AND {TEAM} = ?", [7], None),
+        (f"CASE WHEN age AND {TEAM} = ? AND age THEN 0 ELSE 1 END", [7], None),
+        (f"CASE WHEN end AND {TEAM} = ? AND age THEN 0 ELSE 1 END", [7], None),
+        (f"CASE WHEN age THEN 1 END OR CASE WHEN age THEN 1 END AND {TEAM} = ?", [7], None),
+        (f"{TEAM} = ? AND offset = 1 OR age", [7], None),
+        (f"(SELECT count(*) = 0 WHERE age AND {TEAM} = ?)", [7], None),
+        (f"{TEAM} = ? IS FALSE", [7], None),
+        (f"{TEAM} = ?2 AND age = ?1", [7, 8], None),
+        (f"age = :a AND {TEAM} = ?", [7, 8], None),
+        (f"{TEAM} = ? AND age IN person", [7], None),
+        (f'{TEAM} = ? AND age = (SELECT max(age) FROM "person" U0)', [7], None),
+        (f'{TEAM} = ? AND age = (SELECT max(age) FROM "person")', [7], None),
+        (f"{TEAM} = ? AND age = (SELECT max(age) FROM person)", [7], None),
+        (f'{TEAM} = ? UNION SELECT 1 FROM "person"', [7], None),
         (f"{NAME} LIKE ? ESCAPE '\\'", ["a"], None),
         (f"{NAME} = ? COLLATE NOCASE", ["a"], None),
         ('"person"."score" = ?', [1.0], None),
         ('"person"."age" = ?', [61], None),
         (f'{NAME} = "person"."mail"', [], None),
-        (f"{NAME} = ? AND {TEAM} = (SELECT 1)", ["a"], None),
     ],
 )
-def test_a_condition_names_its_values_if_sqlite_compares_by_value(table_schema, where, parameters, keys):
-    found = describe(f'SELECT "person"."id" FROM "person" WHERE {where}').by_column
-    got = _keys_of(table_schema, found[1], parameters) if found else None
-    assert got == (keys if keys is None or len(keys[0]) == 1 else [MANY_VALUES, *keys])
+def test_a_condition_names_its_values_if_sqlite_compares_by_value(hosts, where, parameters, keys):
+    assert keys_read(hosts[0], f'SELECT "person"."id" FROM "person" WHERE {where}', parameters) == keys
 
 
-def test_parameters_count_from_the_end(table_schema):
+def test_parameters_before_the_condition_are_counted(hosts):
     sql = f'UPDATE "person" SET "age" = ?, "score" = ? WHERE ({TEAM} = ? AND "person"."age" > ?)'
-    _, equalities = describe(sql).by_column
-    assert _keys_of(table_schema, equalities, [1, 2.0, 7, 5]) == [MANY_VALUES, ("team_id", 7)]
+    assert keys_read(hosts[0], sql, [1, 2.0, 7, 5]) == [("team_id", 7)]
 
 
 @pytest.fixture

@@ -1,0 +1,199 @@
+"""Turns the conditions of a statement (conditions.py) and its parameters into the keys that certify its result.
+
+Tables are limited one after the other, each by a primary key or lookup that covers all of its rows that matter. A join
+passes a limit on: `product.id = line.product_id` needs only the products that the covered lines refer to, and a small
+query finds those. That query may run on a later state than the statement did, because if the covered lines have changed
+in between, the transaction conflicts anyway. It must run before the transaction itself changes them, though.
+
+Everything here runs in the connection's thread. Rule: reads by condition.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Iterator, Sequence
+from itertools import product
+from math import prod
+from typing import Any, ClassVar, Final, NamedTuple
+
+from raftlog.backends.conditions import Column, Equal, Query, Terms, analyse
+from raftlog.state_machine.transactions.row_ids import Key
+from raftlog.state_machine.transactions.table_schema import MANY_VALUES, Lookup, TableSchema, quoted
+
+MAX_FOLLOWED: Final = 100  # a join is followed from at most this many rows
+MAX_COMBINED: Final = 1_000  # keys that several IN lists may multiply to
+
+Rows = dict[tuple[str, Key], Any]  # as in Reads
+
+
+class Found(NamedTuple):
+    """What one execution of a statement has read."""
+
+    tables: set[str]  # as a whole
+    rows: Rows
+    by_value: set[str]  # tables that have keys of lookups in `rows`, which do not identify the rows
+
+    @property
+    def named(self) -> set[str]:
+        return self.tables | {name for name, _ in self.rows}
+
+
+class Selection(NamedTuple):
+    """The rows that have one of the given values in each of a lookup's columns."""
+
+    lookup: Lookup
+    values: list[Collection[Any]]
+
+
+Cover = list[Selection]  # together they contain all rows of a source that matter
+
+
+class KeyFinder(ABC):
+    """Each backend has a subclass that provides its tables and runs the queries."""
+
+    placeholder: ClassVar[str]
+
+    @abstractmethod
+    def table(self, name: str) -> TableSchema | None:
+        """Return None unless reading `name` reads just the rows of this one table."""
+
+    @abstractmethod
+    def is_exact(self, value: Any, kind: type) -> bool:
+        """Return whether, in a column of this kind (TableSchema.comparable), `value` only matches stored(value)."""
+
+    @abstractmethod
+    def stored(self, value: Any) -> Any:
+        """Return a value as row images have it."""
+
+    @abstractmethod
+    def select(self, table_schema: Any, column: str, where: str, parameters: list[Any]) -> list[Any]:
+        """Return a column of up to MAX_FOLLOWED + 1 rows."""
+
+    def find(self, sql: str, parameters: Any, *, follows_joins: bool) -> Found | None:
+        """Return None if the statement cannot be analysed.
+
+        Pass `follows_joins` only if the transaction has neither made nor undone changes since the statement began.
+        """
+        query = analyse(sql, self.placeholder) if isinstance(parameters, (list, tuple)) else None
+        if query is None or query.parameters != len(parameters):
+            return None
+        tables = [self.table(source.table) for source in query.sources]
+        if None in tables:
+            return None
+        return _Execution(self, query, tables, parameters, follows_joins).found()
+
+
+class _Execution:
+    """One statement with its parameters. Each source may only be limited by those before it, so there is no cycle."""
+
+    def __init__(
+        self, finder: KeyFinder, query: Query, tables: list[Any], parameters: Sequence[Any], follows_joins: bool
+    ) -> None:
+        self._finder = finder
+        self._sources = query.sources
+        self._tables: list[TableSchema] = tables
+        self._parameters = parameters
+        self._follows_joins = follows_joins
+        self._covers: dict[int, Cover | None] = {}  # of the sources that are done; None is the whole table
+        self._values: dict[Column, Collection[Any] | None] = {}  # all that their columns can have, or None if unknown
+
+    def found(self) -> Found:
+        found = Found(set(), {}, set())
+        while len(self._covers) < len(self._sources):
+            source, known, covers = min(self._options(), key=lambda option: self._rank(option[2]))
+            self._values.update((Column(source, name), values) for name, values in known.items())
+            self._covers[source] = cover = self._narrowest(source, covers)
+            self._add(found, self._tables[source], cover)
+        return found
+
+    def _options(self) -> Iterator[tuple[int, dict[str, Collection[Any]], list[Cover]]]:
+        for number, source in enumerate(self._sources):
+            if number not in self._covers:
+                yield number, *self._possible(number, source.terms)
+
+    @staticmethod
+    def _rank(covers: list[Cover]) -> int:
+        return 2 if not covers else not any(map(_is_unique, covers))
+
+    def _possible(self, source: int, terms: Terms) -> tuple[dict[str, Collection[Any]], list[Cover]]:
+        """Return the values that the terms allow in each column, and every way to cover the rows."""
+        table_schema = self._tables[source]
+        known: dict[str, Collection[Any]] = {}
+        alternatives: list[Cover] = []
+        for term in terms:
+            if isinstance(term, Equal):
+                name, values = term.column.name, self._allowed(table_schema.comparable.get(term.column.name), term.to)
+                if values is not None and len(values) <= len(known.get(name, values)):
+                    known[name] = values
+            elif all(branches := [self._possible(source, branch)[1] for branch in term.branches]):
+                alternatives.append([each for covers in branches for each in self._narrowest(source, covers) or ()])
+        covers = []
+        for lookup in (table_schema.primary, *table_schema.lookups):
+            if lookup and all(name in known for name in lookup.columns):
+                listed = [known[name] for name in lookup.columns]
+                if len(listed) == 1 or prod(map(len, listed)) <= max(MAX_COMBINED, *map(len, listed)):
+                    covers.append([Selection(lookup, listed)])
+        return known, covers + alternatives
+
+    def _allowed(self, kind: type | None, to: range | Column) -> Collection[Any] | None:
+        """Return the values for a column of this kind, or None if it may also match others."""
+        if kind is None:
+            return None
+        if isinstance(to, range):
+            values = self._parameters[to.start : to.stop]
+            return values if all(self._finder.is_exact(value, kind) for value in values) else None
+        if to.source not in self._covers or self._tables[to.source].comparable.get(to.name) is not kind:
+            return None
+        if to not in self._values:
+            cover = self._covers[to.source]
+            rows = self._select(to.source, to.name, cover) if cover and self._follows_joins else None
+            present = [value for value in rows or () if value is not None]
+            is_usable = rows is not None and all(self._finder.is_exact(value, kind) for value in present)
+            self._values[to] = dict.fromkeys(present).keys() if is_usable else None
+        return self._values[to]
+
+    def _narrowest(self, source: int, covers: list[Cover]) -> Cover | None:
+        """Any cover is safe. The one with the fewest rows is the least likely to be written by others."""
+        if len(covers) < 2:
+            return covers[0] if covers else None
+        if unique := next(filter(_is_unique, covers), None):
+            return unique
+        references = {key.columns for key in self._tables[source].foreign_keys}
+
+        def size(cover: Cover) -> tuple[int, bool]:
+            lookup = cover[0].lookup
+            rows = self._select(source, lookup.columns[0], cover)
+            return MAX_FOLLOWED + 1 if rows is None else len(rows), lookup.columns not in references
+
+        return min(covers, key=size)
+
+    def _select(self, source: int, column: str, cover: Cover) -> list[Any] | None:
+        """Return a column of the covered rows, or None if there are too many."""
+        cover = [selection for selection in cover if all(selection.values)]
+        parameters = [value for selection in cover for values in selection.values for value in values]
+        if not cover or len(parameters) > 2 * MAX_FOLLOWED:
+            return None if cover else []
+        where = " OR ".join(
+            " AND ".join(
+                f"{quoted(name)} IN ({', '.join([self._finder.placeholder] * len(values))})"
+                for name, values in zip(selection.lookup.columns, selection.values, strict=True)
+            )
+            for selection in cover
+        )
+        rows = self._finder.select(self._tables[source], column, where, parameters)
+        return rows if len(rows) <= MAX_FOLLOWED else None
+
+    def _add(self, found: Found, table_schema: TableSchema, cover: Cover | None) -> None:
+        name = table_schema.name
+        if cover is None:
+            found.tables.add(name)
+        for lookup, values in cover or ():
+            if lookup.prefix or not all(values):  # even without any key, the table's schema must be certified
+                found.rows[name, MANY_VALUES] = table_schema
+                found.by_value.add(name)
+            for combination in product(*values):
+                found.rows[name, (*lookup.prefix, *map(self._finder.stored, combination))] = table_schema
+
+
+def _is_unique(cover: Cover) -> bool:
+    return all(selection.lookup.is_unique for selection in cover)
