@@ -5,6 +5,7 @@ import os
 
 import pytest
 
+from raftlog.client import contention
 from raftlog.testing import pytest_plugin
 from tests.startup import STARTUP
 
@@ -51,6 +52,12 @@ def pytest_collection():
     finally:
         gc.freeze()
         gc.enable()
+
+
+@pytest.fixture(autouse=True)
+def _no_contested_rows():
+    """The conflicts of one test must not make the next one lock rows."""
+    contention._noted.clear()
 
 
 class FailuresAtOnce:

@@ -1,8 +1,8 @@
 """Decides when a connection's transaction takes the cluster's write lock (rules: retries, cluster's write lock).
 
 A transaction runs *optimistically*, without the lock, only if raftlog would retry it after a conflict: a single
-statement, or the first attempt at a request or function that has not committed anything yet. Every other transaction
-takes the lock.
+statement, or a request or function that has not committed anything yet. Every other transaction takes the lock, and so
+does a retry, unless row locks can prevent its conflict (client/contention.py).
 
 On SQLite the lock stands for the database's own, and is taken at the same moments. On PostgreSQL it only makes
 conflicts rare, so it *yields*: it ends if it keeps others waiting for long, and a transaction can continue without it.
@@ -17,7 +17,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from raftlog.client import effects
+from raftlog.client import effects, retry
 from raftlog.client.exceptions import DatabaseLocked
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.write_lock import HeldWriteLock, lost
@@ -74,7 +74,10 @@ class TransactionWriteLock:
     def is_wanted(self, *, can_conflict: bool) -> bool:
         """Return whether a transaction should hold the lock for its next statement."""
         work = effects.current()
-        return work.attempt > 1 if work is not None and work.can_retry else can_conflict
+        if work is None or not work.can_retry:
+            return can_conflict
+        is_hot = self._yields and retry.conflicted_lately(work.contention.work)
+        return is_hot or work.contention.needs_write_lock(work.attempt)
 
     def take(self, *, is_schema_lock: bool = False) -> None:
         """Take the lock until the transaction ends."""

@@ -207,7 +207,8 @@ class BaseTransaction(ABC):
 
     def alone(self, run: Callable[[], None], sql: str, parameters: Any = ()) -> None:
         """Run a statement in a transaction of its own, and retry it if it conflicts."""
-        is_hot = retry.conflicted_lately(sql) or has_large_values(parameters)  # those are costly to repeat
+        is_hot = has_large_values(parameters)  # those are costly to repeat
+        is_hot |= self.lock_yields and retry.conflicted_lately(sql)
         for attempt in range(1, MAX_ATTEMPTS + 1):
             try:
                 self._run_alone(run, attempt + is_hot)
@@ -219,7 +220,7 @@ class BaseTransaction(ABC):
 
     @abstractmethod
     def _run_alone(self, run: Callable[[], None], attempt: int) -> None:
-        """Begin, run and commit. From the second attempt on, the statement takes the cluster's write lock."""
+        """Begin, run and commit. From the second attempt on, the statement takes a lock."""
 
     def _may_try_again(self, attempt: int) -> bool:
         """Return whether to retry after a conflict. This may wait, so that the transactions do not collide again."""

@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Self
 
+from raftlog.client.contention import Contention
 from raftlog.client.exceptions import ReadNotConfirmed
 from raftlog.exceptions import NotProposed, ProposalError, RaftlogError
 
@@ -25,15 +26,19 @@ class Effects:
     """Wraps work that may be retried. The functions below update the fields, which needs no lock."""
 
     def __init__(
-        self, attempt: int = 1, can_restart: Callable[[], bool] = lambda: True, saved: SavedFiles | None = None
+        self,
+        attempt: int = 1,
+        can_restart: Callable[[], bool] = lambda: True,
+        saved: SavedFiles | None = None,
+        contention: Contention | None = None,
     ) -> None:
         self.outer: Effects | None = None  # the enclosing scope, if any, to which this one also reports
         # Whether the work's input can be read again.
         self._can_restart = can_restart
         # Irreversible effects that a retry would repeat: committed entries, proposed commands and unknown outcomes.
         self.count = 0
-        # The number of this attempt. It starts at 2 for work that conflicted recently.
-        self.attempt = attempt
+        self.attempt = attempt  # counted from 1
+        self.contention = contention or Contention()  # shared by all attempts
         # Whether a transaction conflicted, even if the exception was caught. The enclosing scope is not told, because
         # this scope does its own retries.
         self.has_conflicted = False

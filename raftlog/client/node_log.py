@@ -16,7 +16,7 @@ from raftlog.conf import load_settings
 from raftlog.consensus.entries import FRAGMENT, RESERVE, SCHEMA, TRANSACTION
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError, WriteLockHeld
 from raftlog.runtime import forks
-from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Draw, DrawnKeys, Outcome
+from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Draw, DrawnKeys, Outcome, RowName
 from raftlog.state_machine.failures import proposal_failure, refusal_of
 from raftlog.state_machine.transactions.certify import ApplyResult, decode_apply_result
 from raftlog.state_machine.transactions.write_set import Reserve, WriteSet, reservation
@@ -70,6 +70,9 @@ class NodeLog:
         except TransactionNotProposed as failure:
             effects.note_failure(failure)
             raise
+
+    def lock_rows(self, user: object, rows: tuple[tuple[RowName, bool], ...], timeout: float) -> HeldWriteLock | None:
+        return self._write_locks.lock_rows(user, rows, min(timeout, self.timeout))
 
     @forks.using_node
     def draw_keys(self, draw: Draw) -> DrawnKeys:

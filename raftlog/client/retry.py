@@ -15,6 +15,7 @@ from asgiref.sync import iscoroutinefunction
 from django.db import connections
 from django.db.transaction import TransactionManagementError
 
+from raftlog.client.contention import Contention
 from raftlog.client.effects import Effects, SavedFiles
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.new_instances import forget_keys
@@ -26,7 +27,7 @@ from raftlog.state_machine.tokens import Words, postgresql_tokens, sqlite_tokens
 ATTEMPTS: Final = 10
 FIRST_PAUSE: Final = 0.002  # seconds; doubled with each attempt, times a random factor below one
 LAST_PAUSE: Final = 0.25
-# For this many seconds after a conflict, even a first attempt takes the cluster's write lock.
+# PostgreSQL has no row locks. For this many seconds after a conflict, even a first attempt takes the write lock there.
 CONTENDED_FOR: Final = 1.0
 MAX_NOTED: Final = 1024  # conflicts that are remembered
 
@@ -64,10 +65,10 @@ def retry_on_conflict(function: Callable[Parameters, Result]) -> Callable[Parame
     @functools.wraps(function)
     def wrapper(*args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
         refuse_inside_atomic(function.__qualname__)
-        is_contended = conflicted_lately(function)
+        contention = Contention(function)
         saved: SavedFiles = {}
         for attempt in range(1, ATTEMPTS + 1):
-            with Effects(attempt + is_contended, saved=saved) as effects, other_databases_watched(effects):
+            with Effects(attempt, saved=saved, contention=contention) as effects, other_databases_watched(effects):
                 try:
                     return function(*args, **kwargs)
                 except TransactionConflict:
@@ -91,7 +92,7 @@ def note_conflict(work: Hashable) -> None:
 
 
 def conflicted_lately(work: Hashable) -> bool:
-    """Return whether a first attempt should take the cluster's write lock, because it would probably conflict."""
+    """Return whether a first attempt on PostgreSQL should take the write lock, because it would probably conflict."""
     at = _conflicted_at.get(work)
     return at is not None and clock.monotonic() - at < CONTENDED_FOR
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from raftlog.client.write_lock import HeldWriteLock
-from raftlog.runtime.ports import Draw, DrawnKeys
+from raftlog.runtime.ports import Draw, DrawnKeys, RowName
 from raftlog.state_machine.transactions.certify import ApplyResult
 from raftlog.state_machine.transactions.write_set import Reserve, WriteSet
 
@@ -52,6 +52,9 @@ class TransactionLog(Protocol):
         Rule: cluster's write lock.
         """
 
+    def lock_rows(self, user: object, rows: tuple[tuple[RowName, bool], ...], timeout: float) -> HeldWriteLock | None:
+        """Like take_write_lock(), for Claim.rows. Returns None if they cannot be locked in time (rule: row locks)."""
+
     def draw_keys(self, draw: Draw) -> DrawnKeys:
         """Return keys from the leader's sequence. Raises TransactionNotProposed."""
 
@@ -95,6 +98,9 @@ class InlineLog:
 
     def take_write_lock(self, user: object, timeout: float, **kind: object) -> None:
         """The host's write lock is the only one."""
+
+    def lock_rows(self, user: object, rows: object, timeout: float) -> None:
+        """Likewise."""
 
     def draw_keys(self, draw: Draw) -> DrawnKeys:
         raise NotImplementedError("an inline log has no leader: this call is a bug in raftlog")

@@ -20,7 +20,7 @@ from raftlog.client.session import ANSWER_GRACE, ClientSession
 from raftlog.consensus.entries import proposal_key
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError
 from raftlog.runtime import clock, forks
-from raftlog.runtime.ports import LONG_ENTRY, Claim, ClaimAnswer, ClaimStatus
+from raftlog.runtime.ports import LONG_ENTRY, Claim, ClaimAnswer, ClaimStatus, RowName
 from raftlog.state_machine.metadata.sessions import this_program
 
 RENEWED_EVERY: Final = 0.5  # seconds
@@ -173,8 +173,18 @@ class ClusterWriteLocks:
 
     def take(self, user: object, timeout: float, patience: float, **kind: Any) -> HeldWriteLock:
         """See TransactionLog.take_write_lock()."""
+        return self._take(user, timeout, patience, **kind)
+
+    def lock_rows(self, user: object, rows: tuple[tuple[RowName, bool], ...], timeout: float) -> HeldWriteLock | None:
+        """See TransactionLog.lock_rows()."""
+        try:
+            return self._take(user, timeout, timeout, rows=rows)
+        except (DatabaseLocked, TransactionNotProposed):
+            return None
+
+    def _take(self, user: object, timeout: float, patience: float, **kind: Any) -> HeldWriteLock:
         gives_up_at = clock.monotonic() + timeout
-        setting = "RAFTLOG['PROPOSAL_TIMEOUT']" if kind["yields"] or kind.get("tables") else SQLITE_TIMEOUT
+        setting = "RAFTLOG['PROPOSAL_TIMEOUT']" if kind.get("yields") or kind.get("tables") else SQLITE_TIMEOUT
         if not self._asking.acquire(timeout=timeout):
             raise locked(f"{MAX_ASKED} threads of this process are waiting for the write lock", timeout, setting)
         try:
@@ -224,7 +234,7 @@ class ClusterWriteLocks:
             for write_lock, user in held:
                 if user() is None:
                     write_lock.release()
-                else:
+                elif not write_lock.claim.rows:
                     write_lock.renew()
 
 

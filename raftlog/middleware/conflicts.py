@@ -13,10 +13,11 @@ from typing import Any, Final
 from django.conf import settings
 from django.http import HttpRequest, HttpResponse
 
+from raftlog.client.contention import Contention
 from raftlog.client.effects import Effects, SavedFiles
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.new_instances import forget_keys
-from raftlog.client.retry import ATTEMPTS, conflicted_lately, note_conflict, other_databases_watched, pause
+from raftlog.client.retry import ATTEMPTS, note_conflict, other_databases_watched, pause
 from raftlog.exceptions import RaftlogError
 from raftlog.middleware.unavailable import is_unavailable, unavailable
 
@@ -40,7 +41,7 @@ class RetryConflictsMiddleware:
     """Retries a request whose transaction conflicted, unless it has already done something irreversible.
 
     Put it first in `MIDDLEWARE`, so that the other middleware is retried too. With `ATOMIC_REQUESTS`, and in the admin,
-    users then hardly ever see a conflict, because a retry takes the cluster's write lock (rule: retries).
+    users then hardly ever see a conflict, because a retry locks what it conflicted on (rule: retries).
 
     If the local node stays down or no leader is elected in time, a request that uses the database gets a 503 response
     with `Retry-After`, so that a load balancer can send it to another host. The response uses your `503.html` template
@@ -55,13 +56,12 @@ class RetryConflictsMiddleware:
     def __call__(self, request: HttpRequest) -> HttpResponse:
         keep_small_body(request)
         before = dict(request.__dict__, META=dict(request.META))
-        work = (request.method, request.path)
-        is_contended = conflicted_lately(work)
+        contention = Contention((request.method, request.path))
         saved: SavedFiles = {}
         has_destroyed_file = False
         for attempt in range(1, ATTEMPTS + 1):
             with (
-                Effects(attempt + is_contended, lambda: can_rewind(request), saved) as effects,
+                Effects(attempt, lambda: can_rewind(request), saved, contention) as effects,
                 other_databases_watched(effects),
             ):
                 effects.has_destroyed_file = has_destroyed_file
@@ -73,7 +73,7 @@ class RetryConflictsMiddleware:
                 failure = None if run.has_raised else hidden_failure(request, response, effects)
                 return response if failure is None else unavailable(request, failure, effects)
             has_destroyed_file = effects.has_destroyed_file
-            note_conflict(work)
+            note_conflict(contention.work)
             start_over(request, before)
             forget_keys(effects.inserted)
             pause(attempt)

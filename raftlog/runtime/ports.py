@@ -42,6 +42,9 @@ class ForwardResponse(Message, frozen=True, tag="fpr"):
 
 # The cluster's write lock (write_lock.py)
 
+# A table and the ID of one of its rows or lookup values (row_ids.py), or None for a query that depends on all rows.
+RowName = tuple[str, int | None]
+
 
 class Claim(msgspec.Struct, array_like=True, frozen=True):
     """A caller's request for the cluster's write lock, or its renewal."""
@@ -61,6 +64,8 @@ class Claim(msgspec.Struct, array_like=True, frozen=True):
     granted_at: int = 0
     # PostgreSQL: the tables to lock instead of the whole database. A claim that yields only waits until they are free.
     tables: tuple[str, ...] = ()
+    # The rows to lock instead of the whole database, and whether each is locked exclusively (rule: row locks).
+    rows: tuple[tuple[RowName, bool], ...] = ()
 
     @property
     def is_table_lock(self) -> bool:
@@ -106,8 +111,8 @@ class WriteLockHolder(Message, frozen=True, tag="lh"):
     description: str
     sent_at: float
     is_fresh: bool  # see ClaimAnswer
-    # The same for the report's claims that table locks decide: key -> (index, "") or (0, description of the holder).
-    by_tables: dict[bytes, tuple[int, str]] = {}
+    # The same for claims that table or row locks decide: key -> (index, "") or (0, description of the holder).
+    others: dict[bytes, tuple[int, str]] = {}
 
 
 # The leader's sequences (sequences.py)

@@ -5,6 +5,7 @@ changes, so lost messages and leader changes need no special handling.
 
 A caller has the lock once it is granted *and* this node has applied the rows that were in the leader's log at that
 time. The caller then renews it. A renewal also resumes a lock that has lapsed, if nobody else has used the lock since.
+Claims to row locks (row_locks.py) take the same way, but are answered only when they are granted, and never renewed.
 
 Monitor: held, in every method. Methods return the calls to run outside the monitor instead of making them.
 """
@@ -24,8 +25,9 @@ from raftlog.consensus.reads import counted_incarnation, proves_leadership
 from raftlog.consensus.state import Role
 from raftlog.runtime.deferred import DeferredCalls
 from raftlog.runtime.ports import Claim, ClaimAnswer, ClaimsReport, ClaimStatus, Outcome, WriteLockHolder
+from raftlog.runtime.row_locks import RowClaim
 from raftlog.runtime.visibility import changes_no_rows
-from raftlog.runtime.write_lock_queue import LEASE, WriteLockQueue
+from raftlog.runtime.write_lock_queue import LEASE, Queued, WriteLockQueue
 
 REPORT_INTERVAL: Final = 0.25  # seconds
 CONFIRMED_FOR: Final = LEASE / 2  # seconds for which the leader's answer is enough for a renewal
@@ -142,8 +144,8 @@ class WriteLocks:
         if self._raft.role is not Role.LEADER or report.term != self._raft.current_term:
             return
         self._queue.report(report.sender, report.claims, self._is_intact, now)
-        self._reports[report.sender] = report
-        if report.claims:
+        self._reports[report.sender], rows = report, self._queue.rows
+        if any(not each.rows or (not each.granted_at and rows.granted_at(each.key)) for each in report.claims):
             self._to_answer.add(report.sender)
 
     def _is_intact(self, claim: Claim) -> bool:
@@ -159,7 +161,9 @@ class WriteLocks:
         """On the leader: grant the lock if it is free, and return the answers that other nodes are owed."""
         raft = self._raft
         last_index = raft.log.last_index
-        for granted in filter(None, [*self._queue.grant_tables(last_index, now), self._queue.grant(last_index, now)]):
+        grants: list[Queued | RowClaim | None] = [*self._queue.grant_tables(last_index, now)]
+        grants += [self._queue.grant(last_index, now), *self._queue.rows.grant(last_index, now)]
+        for granted in filter(None, grants):
             self._to_answer.add(granted.node_id)
             raft.expect_commit(granted.node_id, granted.index)  # the holder begins once its host has applied that
         key, index, description = b"", 0, ""
@@ -175,7 +179,7 @@ class WriteLocks:
                 description,
                 report.sent_at,
                 self._leads(report, now),
-                self._by_tables(report, now),
+                self._others(report, now),
             )
             for node_id, report in self._reports.items()
             if node_id in self._to_answer
@@ -186,10 +190,12 @@ class WriteLocks:
                 self.receive_holder(answer, now)
         return [answer for answer in answers if answer.recipient != raft.node_id]
 
-    def _by_tables(self, report: ClaimsReport, now: float) -> dict[bytes, tuple[int, str]]:
+    def _others(self, report: ClaimsReport, now: float) -> dict[bytes, tuple[int, str]]:
         queue, decided = self._queue, {}
-        for claim in report.claims if queue.table_holders else ():
-            if (holder := queue.table_holders.get(claim.key)) is not None:
+        for claim in report.claims:
+            if claim.rows:
+                decided[claim.key] = queue.rows.granted_at(claim.key), ""
+            elif (holder := queue.table_holders.get(claim.key)) is not None:
                 decided[claim.key] = holder.index, ""
             elif (queue.holder is None or queue.holder.claim.key != claim.key) and (holder := queue.blocker_of(claim)):
                 decided[claim.key] = 0, holder.describe(now)
@@ -203,14 +209,14 @@ class WriteLocks:
         if holder.term != self._raft.current_term:
             return
         for key, claimed in self.claims.items():
-            index, locker = (holder.index, "") if key == holder.key else holder.by_tables.get(key, (0, ""))
+            index, locker = (holder.index, "") if key == holder.key else holder.others.get(key, (0, ""))
             # A delayed report can make the leader grant a lapsed lock again, after writes that its holder has not seen.
             if index and claimed.claim.granted_at in (0, index):
                 if not claimed.index and not claimed.claim.granted_at:
                     claimed.deadline = max(claimed.locked_at, now + claimed.patience)
                 claimed.index, claimed.blocker, claimed.is_fresh = index, "", holder.is_fresh
                 claimed.confirmed_at = max(claimed.confirmed_at, holder.sent_at)
-            elif holder.sent_at < claimed.since:
+            elif holder.sent_at < claimed.since or claimed.claim.rows:
                 continue
             elif claimed.claim.granted_at:
                 claimed.is_lost, claimed.blocker = True, locker or ("" if index else holder.description)
@@ -226,7 +232,7 @@ class WriteLocks:
         ready: DeferredCalls = []
         for key, claimed in list(self.claims.items()):
             if not claimed.waiting:
-                if claimed.deadline <= now and claimed.is_busy():
+                if claimed.deadline <= now and not claimed.claim.rows and claimed.is_busy():
                     claimed.deadline = now + LEASE
                 if claimed.deadline <= now or claimed.is_lost:
                     self.release(key)

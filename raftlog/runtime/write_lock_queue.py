@@ -24,6 +24,7 @@ from typing import Final, NamedTuple
 
 from raftlog.consensus.entries import COMMAND, KEY, RESERVE
 from raftlog.runtime.ports import SCHEMA_CHANGES, Claim
+from raftlog.runtime.row_locks import RowLockTable
 from raftlog.runtime.visibility import CHANGE_ROWS
 
 LEASE: Final = 3.0  # seconds that a claim lasts without a report
@@ -83,6 +84,7 @@ class WriteLockQueue:
         self.holder: Queued | None = None  # None: the write lock is free
         self.waiting: dict[bytes, Queued] = {}  # by key, in the order in which they are served
         self.table_holders: dict[bytes, Queued] = {}  # by key
+        self.rows = RowLockTable()
         self.held_back: deque[HeldBack] = deque()  # oldest first
         # Returns the tables that a payload uses. node/node.py sets it once, if there is a database.
         self.tables_of: Callable[[bytes], Tables] = lambda payload: None
@@ -99,7 +101,7 @@ class WriteLockQueue:
 
     @property
     def is_idle(self) -> bool:
-        return not (self.holder or self.waiting or self.held_back or self._awaited or self.table_holders)
+        return not (self.is_closed or self.waiting or self.held_back or self.rows.claims)
 
     @property
     def is_closed(self) -> bool:
@@ -115,6 +117,7 @@ class WriteLockQueue:
         self.holder, self._last_key = None, b""
         self.waiting.clear()
         self.table_holders.clear()
+        self.rows.claims.clear()
         self.held_back.clear()
         self._ended.clear()
         self._held_count = self._held_bytes = 0
@@ -122,10 +125,11 @@ class WriteLockQueue:
 
     # Claims
 
-    def report(self, node_id: str, claims: Iterable[Claim], is_intact: Callable[[Claim], bool], now: float) -> None:
+    def report(self, node_id: str, claims: Collection[Claim], is_intact: Callable[[Claim], bool], now: float) -> None:
         """Replace a node's claims. `is_intact` tells whether nobody has written since a claim was granted."""
         self._awaited.discard(node_id)
-        listed = {claim.key: claim for claim in claims if claim.key not in self._ended}
+        self.rows.report(node_id, [claim for claim in claims if claim.rows], now + LEASE)
+        listed = {claim.key: claim for claim in claims if not claim.rows and claim.key not in self._ended}
         holder = self.holder
         if holder is not None and holder.node_id == node_id:
             if listed.pop(holder.claim.key, None) is None:
@@ -153,6 +157,7 @@ class WriteLockQueue:
     def node_lost(self, node_id: str, now: float) -> None:
         """Drop the waiting claims of a node that has disconnected, and shorten its holder's lease."""
         self._awaited.discard(node_id)
+        self.rows.report(node_id, (), now)
         for holder in self.holders:
             if holder.node_id == node_id:
                 holder.lease_until = min(holder.lease_until, now + RECONNECT_WITHIN)
@@ -226,8 +231,9 @@ class WriteLockQueue:
         self.held_back.append(HeldBack(payloads, peer, request_id, now, list(map(self.tables_of, payloads))))
         self._count(payloads, 1)
 
-    def appended(self, payloads: Iterable[bytes]) -> None:
+    def appended(self, payloads: Collection[bytes]) -> None:
         """Record that these payloads are in the log. The lock ends with its holder's entry."""
+        self.rows.appended(payloads)
         holder = self.holder
         if holder is not None and any(payload[KEY] == holder.claim.key for payload in payloads):
             self._end()
@@ -259,7 +265,7 @@ class WriteLockQueue:
     @property
     def deadline(self) -> float:
         """When expire() has something to do. A waiting claim that has expired does no harm until it is next."""
-        deadline = self._awaited_until if self._awaited else inf
+        deadline = min(self._awaited_until if self._awaited else inf, self.rows.deadline)
         refuses_at = self.held_back[0].since + HOLD_LIMIT if self.held_back else inf
         return min([deadline, *(min(each.lease_until, each.yields_at, refuses_at) for each in self.holders)])
 

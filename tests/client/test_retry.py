@@ -393,16 +393,22 @@ def test_a_single_statement_takes_the_write_lock_when_it_is_run_again(database, 
     assert events == ["commit", "write lock", "commit", "end", "write lock", "commit", "end"]
 
 
-def test_a_statement_that_conflicted_lately_takes_the_write_lock_at_once(database, write_locks, monkeypatch):
-    events = write_locks(conflicts=1)
-    database.run(UPDATE)
+@pytest.mark.parametrize("is_postgresql", [False, True])
+@pytest.mark.parametrize("is_alone", [False, True])
+def test_only_on_postgresql_work_that_conflicted_lately_takes_the_write_lock_at_once(
+    database, write_locks, monkeypatch, is_postgresql, is_alone
+):
+    events, local = write_locks(conflicts=1), database.local_transaction
+    local.lock_yields = local.cluster._yields = is_postgresql
+    run = database.run if is_alone else retry_on_conflict(transaction.atomic(ALIAS)(database.run))
+    run(UPDATE)
     events.clear()
     database.run(INSERT)
-    database.run(UPDATE)
-    assert events == ["commit", "write lock", "commit", "end"]
+    run(UPDATE)
+    assert events == ["commit", *(["write lock", "commit", "end"] if is_postgresql else ["commit"])]
     events.clear()
     monkeypatch.setattr(retry, "CONTENDED_FOR", 0.0)
-    database.run(UPDATE)
+    run(UPDATE)
     assert events == ["commit"]
 
 

@@ -135,7 +135,7 @@ class FastInsert:
         if len(body) > min(transaction.max_bytes, FRAGMENT_BYTES):
             return None
         try:
-            status, _, first_key = transaction.apply_result_of(write_set, body)
+            status, _, first_key, _ = transaction.apply_result_of(write_set, body)
         finally:
             transaction.cluster.release()  # it has queued for the lock if another transaction held that
         return list(range(first_key, first_key + len(images))) if status is ApplyStatus.APPLIED else None

@@ -45,6 +45,7 @@ class StatementInterceptor:
         kind = info.kind
         cursor.clear()
         with transaction.lock:
+            transaction.row_locks.before(info, parameters)
             # A schema editor runs a PRAGMA after its commit. A lock that is lost by then has undone nothing.
             needs_no_lock = kind is Kind.OTHER and transaction.state is State.IDLE
             if kind is not Kind.COMMIT and kind is not Kind.ROLLBACK and not needs_no_lock:
@@ -92,6 +93,8 @@ class StatementInterceptor:
         info = self._statements.get(sql) or self._describe(sql)
         cursor.clear()
         with transaction.lock:
+            if rows:
+                transaction.row_locks.before(info, rows[0])
             transaction.before_statement(sql)
             if info.kind is Kind.WRITE:
                 self._writer.write(cursor, sql, rows, info, is_many=True)

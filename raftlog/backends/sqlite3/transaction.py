@@ -30,11 +30,13 @@ from raftlog.backends.sqlite3.file import DatabaseFile
 from raftlog.backends.sqlite3.keys import DrawnKeys
 from raftlog.backends.sqlite3.pause import Pausing
 from raftlog.backends.sqlite3.read_set import ReadSet
+from raftlog.backends.sqlite3.row_locks import RowLocks
 from raftlog.backends.sqlite3.savepoints import Savepoints
 from raftlog.backends.sqlite3.write_lock import WriteLock
 from raftlog.backends.statements import Kind
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects
+from raftlog.client.contention import ROW_ATTEMPTS
 from raftlog.client.exceptions import DatabaseLocked, NotReplicable, TransactionConflict, WriteLockLost, retry_error
 from raftlog.client.node_log import NodeLog
 from raftlog.client.transaction_log import TransactionLog
@@ -67,6 +69,7 @@ class Transaction(BaseTransaction):
         self.file = file
         self.write_lock = write_lock
         self.pausing = Pausing(self)
+        self.row_locks = RowLocks(self)
         self.lock = ConnectionLock(self.pausing.raise_if_interrupted)
         self.authorizer = Authorizer(self.lock)
         self.capture = Capture(connection)
@@ -118,7 +121,9 @@ class Transaction(BaseTransaction):
             if locks_at_once:
                 self._wait(self.cluster.take)
                 self.start_writing()
-            elif (work := effects.current()) is not None and (work.attempt > 1 or work.count):
+            elif (work := effects.current()) and (work.count or work.contention.needs_write_lock(work.attempt)):
+                if not work.count:  # or it would make the holders of these rows conflict in turn
+                    self.row_locks.take(work.contention)
                 # A conflict would waste a retry, or leave the request half done. SQLite itself would not wait yet.
                 with suppress(DatabaseLocked):
                     self._wait(self.cluster.take)
@@ -208,8 +213,15 @@ class Transaction(BaseTransaction):
         if self.state is State.BEGUN and (self.cluster.held or not attempt):  # see _run_alone() for single statements
             self.wait_until_fresh(writes=True)
         self._take_hosts_write_lock()
+        self.renew_snapshot("BEGIN IMMEDIATE")
+        self.capture.sink.clear(enabled=True)
+        self.state = State.WRITING
+        self.pausing.watch()
+
+    def renew_snapshot(self, begin: str) -> None:
+        """Continue on the latest state, or abort if what was read has changed. Call read_ahead() first."""
         try:
-            self._begin_with_write_lock()
+            self._begin_again(begin)
         except TransactionConflict as conflict:
             effects.note_conflict()
             self.die(conflict)
@@ -217,9 +229,6 @@ class Transaction(BaseTransaction):
         except BaseException:
             self._abandon()
             raise
-        self.capture.sink.clear(enabled=True)
-        self.state = State.WRITING
-        self.pausing.watch()
 
     def _take_hosts_write_lock(self) -> None:
         if self.applies:
@@ -246,7 +255,7 @@ class Transaction(BaseTransaction):
             for cursor in self.connection.given_cursors():
                 cursor.read_ahead()
 
-    def _begin_with_write_lock(self) -> None:
+    def _begin_again(self, begin: str) -> None:
         with self.internal():
             has_read = self.state is State.OPEN and bool(self.read_set)
             seen, cluster_id = 0, ""
@@ -257,7 +266,7 @@ class Transaction(BaseTransaction):
             if not self.database.tables_exist():
                 self.applier.make_tables()
             self.capture.renew()
-            self.cursor.execute("BEGIN IMMEDIATE")
+            self.cursor.execute(begin)
             if self._defers_foreign_keys:
                 self.cursor.execute("PRAGMA defer_foreign_keys = ON")
             self.applier.versions.forget()
@@ -281,7 +290,15 @@ class Transaction(BaseTransaction):
             tables.add(table_schema.name)
             if old is not None:
                 rows.append((table_schema.name, table_schema.key_of(old)))
-        check_unchanged_since(self.applier.versions, base, sorted(reads.tables), rows, tables)
+        try:
+            check_unchanged_since(self.applier.versions, base, sorted(reads.tables), rows, tables)
+        except Refused as refused:
+            self.row_locks.conflicted(refused.apply_result.rows)
+            raise
+
+    def _refused(self, apply_result: ApplyResult) -> Exception:
+        self.row_locks.conflicted(apply_result.rows)
+        return super()._refused(apply_result)
 
     def _queue_to_commit(self, holder: str) -> None:
         self._wait(self.cluster.take_to_commit, holder)
@@ -293,7 +310,9 @@ class Transaction(BaseTransaction):
         self.state, self._has_proposed = State.BEGUN, False
         is_optimistic = False
         try:
-            self.start_writing(attempt)
+            if (contention := self.row_locks.statement) is not None:
+                self.row_locks.take(contention)
+            self.start_writing(attempt if contention is None or contention.needs_write_lock(attempt) else 1)
             is_optimistic = not (self.applies or self.cluster.is_settled)
             run()
             self.commit()
@@ -302,7 +321,7 @@ class Transaction(BaseTransaction):
             if not is_optimistic or self._has_proposed or not isinstance(error, (sqlite3.Error, IntegrityError)):
                 raise
         if is_optimistic and not self._has_proposed:
-            self._run_alone(run, attempt + 1)
+            self._run_alone(run, attempt + ROW_ATTEMPTS)
 
     # Schema changes
 
@@ -405,7 +424,8 @@ class Transaction(BaseTransaction):
         self._has_proposed = True
         if not self.log.holds_write_lock:
             self.write_lock.release()
-            return self.lock.outside(self.log.commit, write_set, body, self.applier, self.cluster.held)
+            held = self.cluster.held or self.row_locks.held
+            return self.lock.outside(self.log.commit, write_set, body, self.applier, held)
         with self.internal(), self.capture.sink.muting():
             if write_set.is_schema:
                 self.capture.drop()
@@ -446,6 +466,7 @@ class Transaction(BaseTransaction):
         self.additions.tables.clear()
         self.read_set = ReadSet(self.capture.schema, self.cursor, self.authorizer)
         self.cluster.release()
+        self.row_locks.release()
 
     def prepare_for_reuse(self) -> None:
         """Prepare the connection for reuse by any thread after Django has closed it (see kept.py)."""

@@ -56,7 +56,8 @@ class Writer:
                     transaction.read_set.add(info, parameters)
 
         if is_alone:
-            transaction.alone(run, sql, runs[0] if runs else ())
+            with transaction.row_locks.alone(info, runs):
+                transaction.alone(run, sql, runs[0] if runs else ())
             return
         if transaction.state is not State.WRITING:
             transaction.start_writing()

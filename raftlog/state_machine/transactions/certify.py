@@ -20,14 +20,16 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftlog.state_machine.transactions.table_schema import BaseSchema, ForeignKey, TableSchema
+from raftlog.runtime.ports import RowName
+from raftlog.state_machine.transactions.row_ids import ids_of, is_packed
+from raftlog.state_machine.transactions.table_schema import MANY_VALUES, BaseSchema, ForeignKey, TableSchema
 from raftlog.state_machine.transactions.versions import BaseVersions
 from raftlog.state_machine.transactions.write_set import DrawnFrom, WriteSet
 
 MAX_SUSPECTS: Final = 10_000
+MAX_NAMED: Final = 64  # rows that a conflict names. Where more were read, it names their table instead
 
 _encode = msgspec.msgpack.Encoder().encode
-_apply_result_decoder = msgspec.msgpack.Decoder(tuple[int, str, int])
 
 
 class ApplyStatus(enum.IntEnum):
@@ -47,19 +49,20 @@ class ApplyResult(NamedTuple):
     kind: ApplyStatus
     reason: str = ""
     first_key: int = 0
+    rows: tuple[RowName, ...] = ()  # those that a conflict was about, if it is known (rule: row locks)
 
 
 APPLIED: Final = ApplyResult(ApplyStatus.APPLIED)
+_apply_result_decoder = msgspec.msgpack.Decoder(ApplyResult)
 
 
 def encode_apply_result(apply_result: ApplyResult) -> bytes:
     """Encode the result for the client session, which stores it in case the entry is repeated."""
-    return _encode((int(apply_result.kind), *apply_result[1:]))
+    return _encode(apply_result if apply_result.rows else apply_result[:3])
 
 
 def decode_apply_result(result: bytes) -> ApplyResult:
-    kind, reason, first_key = _apply_result_decoder.decode(result)
-    return ApplyResult(ApplyStatus(kind), reason, first_key)
+    return _apply_result_decoder.decode(result)
 
 
 class Unexplained(NamedTuple):
@@ -94,17 +97,33 @@ def check_unchanged_since(
     """Raise Refused if a table that was read, the schema of one that was written, or a row changed after `base`."""
     read_tables, by_table = list(read_tables), _by_table(rows)
     changed = versions.may_have_changed({*read_tables, *by_table}, base)
+    reason = ""
+    named: list[RowName] = []
     for name in filter(changed.__contains__, read_tables):
         found = versions.table(name)
         if max(found.changed, found.schema_changed) > base:
-            raise Refused(ApplyStatus.CONFLICT, f"table {name}, which it read, changed after entry {base}")
+            reason = reason or f"table {name}, which it read, changed after entry {base}"
+            named.append((name, None))
     for name in written if versions.positions().last_schema > base else ():
         if versions.table(name).schema_changed > base:
-            raise Refused(ApplyStatus.CONFLICT, f"the schema of table {name} changed after entry {base}")
+            reason = reason or f"the schema of table {name} changed after entry {base}"
     for name, keys in by_table.items():
         if name in changed and (newest := versions.newest_row(name, keys, base)) > base:
             what = "many rows of" if versions.table(name).all_rows == newest else "a row that it read or wrote in"
-            raise Refused(ApplyStatus.CONFLICT, f"{what} table {name} changed after entry {base}")
+            reason = reason or f"{what} table {name} changed after entry {base}"
+            named += _changed_rows(versions, base, name, keys)
+    if reason:
+        refused = Refused(ApplyStatus.CONFLICT, reason)
+        refused.apply_result = refused.apply_result._replace(rows=tuple(named[:MAX_NAMED]))
+        raise refused
+
+
+def _changed_rows(versions: BaseVersions, base: int, name: str, keys: list[tuple[Any, ...]]) -> list[RowName]:
+    """MANY_VALUES is left out, because every query by a lookup would then lock it."""
+    if len(keys) > MAX_NAMED or any(map(is_packed, keys)):
+        return [(name, None)]
+    changed = [key for key in keys if key != MANY_VALUES and versions.newest_row(name, [key], base) > base]
+    return [(name, each) for each in sorted(ids_of(changed))]
 
 
 def check_tables_unchanged(versions: BaseVersions, write_set: WriteSet) -> None:

@@ -58,6 +58,7 @@ class NodeConnection:
         self._node, self._simulation = client.node, client.simulation
         self._unanswered: list[_Call] = []
         self._claimed = b""  # the key of the lock that the process holds or waits for, if any
+        self._claimed_rows = b""  # likewise, for row locks
         # How the node has refused to renew that lock, once the process knows. Otherwise "".
         self.loss = ""
 
@@ -107,7 +108,9 @@ class NodeConnection:
         return keys
 
     def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
-        if not claim.granted_at:
+        if claim.rows:
+            self._claimed_rows = claim.key
+        elif not claim.granted_at:
             self._claimed, self.loss = claim.key, ""
         holders, was_lost = self._client.workload.holders, bool(self.loss) and claim.key == self._claimed
         asked_at, answers = self._simulation.now, []
@@ -142,6 +145,8 @@ class NodeConnection:
     def _forget_claim(self, key: bytes) -> None:
         if key == self._claimed:
             self._claimed, self.loss = b"", ""
+        elif key == self._claimed_rows:
+            self._claimed_rows = b""
 
     # Calls
 
@@ -199,5 +204,5 @@ class NodeConnection:
     def close(self) -> None:
         """The process has ended, so the node releases its locks."""
         self._unanswered.clear()
-        if self._claimed:
-            self.release_write_lock(self._claimed)
+        for key in filter(None, (self._claimed, self._claimed_rows)):
+            self.release_write_lock(key)
