@@ -1,144 +1,116 @@
-"""Run the benchmarks, and compare each result with a baseline or another product.
+"""Run the same Django site on three hosts, with raftlog, with PostgreSQL and two synchronous standbys, and with Galera.
 
-    python -m benchmarks [--only NAME,…] [--quick] [--json] [--list]
+Application processes run on all three hosts, and a proxy delays the links between the hosts. Afterwards the rows on
+each host are compared with the writes that were acknowledged. This requires Linux and a C compiler. A system whose
+servers are not installed is skipped.
 
-A case that fails is retried once. If it fails again, its partial results are shown and the exit code is 1. Progress
-goes to stderr. With --json the last line of stdout is a JSON object, and the tables also go to stderr.
+systems:
+  postgresql, galera, raftlog-sqlite, raftlog-pg
+  Append -noretry to run raftlog without the retry middleware (on SQLite with transaction_mode IMMEDIATE), -snapshot for
+  snapshot isolation, and @DIRECTORY to use another checkout of raftlog.
 """
 
 from __future__ import annotations
 
 import argparse
+import itertools
 import json
 import os
+import signal
+import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from rich.console import Console
+from benchmarks.output import comma_separated, describe_machine, tell
+from benchmarks.processes import Processes, ProcessFailed
+from benchmarks.whole_site import report
+from benchmarks.whole_site.measure import Row, Site
+from benchmarks.whole_site.network import Network
+from benchmarks.whole_site.systems import system_class
+from benchmarks.whole_site.workloads import WORKLOADS
 
-from benchmarks.cases import Case, Row, Run, last_line, load
-from benchmarks.goals import judge
-from benchmarks.machine import describe
-from benchmarks.nodes import SETTINGS
-from benchmarks.report import Report, as_dict, show
-
-QUICK_SECONDS = 0.75  # of one measurement
-WIDTH = 180  # columns of a table outside a terminal
-
-
-def main() -> int:
-    options = parsed(sys.argv[1:])
-    os.environ.setdefault("DJANGO_SETTINGS_MODULE", SETTINGS)
-    cases = load()
-    if options.list:
-        for case in cases.values():
-            extra = (
-                "" if case.runs(quick=True) else "  (not with --quick)" if case.by_default else "  (only with --only)"
-            )
-            print(f"{case.name:16} {case.seconds:5.0f} s, quick {case.quick_seconds:4.0f} s  {case.text}{extra}")
-        return 0
-    try:
-        chosen = choose(cases, options.only, options.quick)
-    except KeyError as error:
-        print(f"--only {error.args[0]}: there is no such case; --list names them.", file=sys.stderr)
-        return 2
-    report = measure(chosen, options)
-    console = Console(stderr=options.json)
-    if not console.is_terminal:
-        console.width = WIDTH
-    show(report, console)
-    if options.json:
-        print(json.dumps(as_dict(report)))
-    return 1 if report.failed else 0
+SYSTEMS = "postgresql,galera,raftlog-sqlite,raftlog-sqlite-noretry,raftlog-pg"
 
 
-def parsed(arguments: list[str]) -> argparse.Namespace:
+def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
+    lines = [__doc__, "workloads:", *(f"  {name:8} {text}" for name, text in WORKLOADS.items())]
+    lines += ["\ncolumns:", *(f"  {name:8} {column.meaning}" for name, column in report.COLUMNS.items())]
     parser = argparse.ArgumentParser(
-        prog="python -m benchmarks", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        "python -m benchmarks", description="\n".join(lines), formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--only", default="", help="comma-separated cases to run")
-    parser.add_argument(
-        "--quick", action="store_true", help="fewer variants and one repeat; under four minutes in total"
-    )
-    parser.add_argument("--json", action="store_true", help="print a JSON object on the last line of stdout")
-    parser.add_argument("--list", action="store_true", help="list the cases and their estimated durations")
-    parser.add_argument(
-        "--seconds", type=float, help=f"duration of one measurement (default: 3; {QUICK_SECONDS:g} with --quick)"
-    )
-    parser.add_argument("--repeats", type=int, help="repeats of each measurement (default: 3; 1 with --quick)")
-    parser.add_argument("--minutes", type=float, default=30.0, help="duration of open-ended cases, such as soak")
-    parser.add_argument("--rows", type=int, default=Run.rows, help="rows of the table in the case large")
-    parser.add_argument("--engines", type=_names, default=Run.engines, help="for large (default: sqlite3,postgresql)")
-    parser.add_argument("--steps", type=_names, default=Run.steps, help="comma-separated steps of large (default: all)")
-    parser.add_argument("--dir", type=Path, help="directory on the disk to measure (default: a temporary one)")
+    add = parser.add_argument
+    add("--systems", type=comma_separated(str), default=SYSTEMS, help="default: %(default)s")
+    add("--workloads", type=comma_separated(str), default=",".join(list(WORKLOADS)[:-1]), help="default: %(default)s")
+    add("--rtt", type=comma_separated(float), default="1", help="round trips between hosts, in ms (default: 1)")
+    add("--clients", type=comma_separated(int), default="4", help="application processes on each host (default: 4)")
+    add("--repeats", type=int, default=1, help="run all systems in turn this often, and report medians")
+    add("--seconds", type=float, default=4.0, help="duration of one measurement (default: 4)")
+    add("--warm", type=float, default=1.2, help="seconds of load before each measurement (default: 1.2)")
+    add("--wait", type=float, default=50.0, help="ms of other work in the workload wait (default: 50)")
+    add("--warehouses", type=int, default=3, help="of the workload tpcc (default: 3)")
+    add("--why", action="store_true", help="print the most frequent reasons for retries")
+    add("--markdown", action="store_true", help="also print the ratios as Markdown tables")
+    add("--json", type=Path, metavar="FILE", help="save all measurements, with the CPU time of each kind of process")
+    add("--read", type=Path, nargs="+", metavar="FILE", help="report saved measurements instead of making new ones")
     options = parser.parse_args(arguments)
-    options.seconds = options.seconds or (QUICK_SECONDS if options.quick else 3.0)
-    options.repeats = options.repeats or (1 if options.quick else 3)
+    try:
+        list(map(system_class, options.systems))
+        list(map(WORKLOADS.__getitem__, options.workloads))
+    except KeyError as error:
+        parser.error(f"there is no system or workload named {error}; --help lists them")
     return options
 
 
-def _names(text: str) -> list[str]:
-    return [name.strip() for name in text.split(",") if name.strip()]
+def measure(name: str, directory: Path, options: argparse.Namespace) -> Iterator[Row]:
+    """Start one system, and yield its measurements. Raises ProcessFailed, also if they turn out not to be valid."""
+    with Processes(directory) as processes:
+        system = system_class(name)(processes, name)
+        if missing := system.missing():
+            tell(f"{name} is skipped. To measure it, install {missing}")
+            return
+        tell(f"{name}: starting")
+        network = Network(processes, directory.parent / "delay", system.ports.values())
+        system.start()
+        tell(f"{name}: filling the tables")
+        site = Site(system, network, options)
+        site.start()
+        for rtt, workload, clients in itertools.product(options.rtt, options.workloads, options.clients):
+            network.set_round_trip(rtt)
+            row = site.measure(workload, clients)
+            tell(f"{name}: {workload}, {rtt:g} ms, 3 x {clients}: {row['rate']:.0f}/s")
+            yield {"system": name, "workload": workload, "rtt": rtt, "clients": clients, **row}
+        deadline = time.monotonic() + 5  # Galera's reads may lag
+        while (wrong := site.wrong_totals()) and time.monotonic() < deadline:
+            time.sleep(0.5)
+        if trouble := "; ".join(wrong) or system.trouble():
+            raise ProcessFailed(trouble)
+        tell(f"{name}: all hosts have the {site.acknowledged.total()} acknowledged writes")
 
 
-def choose(cases: dict[str, Case], only: str, quick: bool) -> dict[str, Case]:
-    """The cases of --only, or those that run by default. Raises KeyError with names that do not exist."""
-    names = _names(only)
-    if unknown := [name for name in names if name not in cases]:
-        raise KeyError(", ".join(unknown))
-    return {name: case for name, case in cases.items() if (name in names if names else case.runs(quick))}
-
-
-def measure(cases: dict[str, Case], options: argparse.Namespace) -> Report:
-    """Run the cases one after the other. A case that fails runs once more."""
-    started = time.monotonic()
-    rows: list[Row] = []
-    failed: dict[str, str] = {}
-    again: dict[str, str] = {}
-    took: dict[str, float] = {}
-
-    def tell(text: str) -> None:
-        print(f"[{time.monotonic() - started:6.1f} s] {text}", file=sys.stderr, flush=True)
-
-    with tempfile.TemporaryDirectory(prefix="raftlog-bench-", dir=options.dir) as directory:
-        machine = describe(Path(directory))
-        expected = sum(case.quick_seconds if options.quick else case.seconds for case in cases.values())
-        tell(f"{len(cases)} cases, estimated to take {expected:.0f} s")
-        for name, case in cases.items():
-            tell(f"{name}: {case.text}")
-            began = time.monotonic()
-            found, why = attempt(case, options, Path(directory) / name, tell)
-            if why and case.by_default:
-                again[name] = why
-                found, why = attempt(case, options, Path(directory) / f"{name}-again", tell)
-            if why:
-                failed[name] = why
-            rows += found
-            took[name] = round(time.monotonic() - began, 1)
-            tell(f"{name} took {took[name]:.1f} s")
-    machine.load_after = round(os.getloadavg()[0], 2)
-    shown = {name: value for name, value in vars(options).items() if name in ("quick", "seconds", "repeats", "only")}
-    return Report(machine, cases, rows, failed, again, took, judge(rows), shown, time.monotonic() - started)
-
-
-def attempt(
-    case: Case, options: argparse.Namespace, directory: Path, tell: Callable[[str], None]
-) -> tuple[list[Row], str]:
-    """(the rows of the case, as far as it came; its error, or "")."""
-    directory.mkdir()
-    rows: list[Row] = []
-    names = ("quick", "repeats", "seconds", "minutes", "rows", "engines", "steps")
-    given = {name: getattr(options, name) for name in names}
-    try:
-        rows.extend(case.measure(Run(directory=directory, tell=tell, **given)))
-    except Exception as error:  # noqa: BLE001 - a case that fails is reported; hours of others are not lost
-        tell(f"{case.name} failed: {type(error).__name__}: {error}")
-        return rows, f"{type(error).__name__}: {last_line(error)}"
-    return rows, ""
+def main(arguments: Sequence[str] | None = None) -> int:
+    options = parse(arguments)
+    rows = [row for path in options.read or () for row in json.loads(path.read_text())]
+    failures = []
+    if not options.read:
+        print(describe_machine(), flush=True)
+    with tempfile.TemporaryDirectory(prefix="raftlog-site-") as directory:
+        os.chmod(directory, 0o711)  # database servers run as their own users
+        for number, name in enumerate([] if options.read else options.systems * options.repeats):
+            try:
+                rows += list(measure(name, Path(directory, str(number)), options))
+            except (ProcessFailed, OSError, subprocess.SubprocessError) as error:
+                failures.append(f"A run of {name} failed, and is not included: {error}")
+                tell(failures[-1])
+            if options.json:
+                options.json.write_text(json.dumps(rows, indent=1))
+    markdown = report.as_markdown(rows) if options.markdown else ()
+    print(*report.as_text(rows, with_reasons=options.why), *markdown, *failures, sep="\n")
+    return 1 if failures else 0
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the temporary directory is removed
     sys.exit(main())

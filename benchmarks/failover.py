@@ -7,22 +7,21 @@ acknowledgement of a write that began after it. Each round has another leader.
 from __future__ import annotations
 
 import queue
+import tempfile
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from pathlib import Path
 from typing import Final
 
-from benchmarks.cases import FLOOR, Row, Run, case
 from benchmarks.load import payload_maker, quantile
 from benchmarks.nodes import TIMEOUT, started
+from benchmarks.output import describe_machine, parser_for, print_table, tell
 from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
 from raftlog.runtime.ports import APPLIED, Outcome
 from raftlog.testing.processes import NodeProcess, ProcessCluster
 
-ROUNDS: Final = 50
-QUICK_ROUNDS: Final = 4
 WARM_UP: Final = 0.3  # seconds of writes before the leader goes
-PERCENTS: Final = (10, 25, 50, 75, 90, 95, 100)
 PAUSE: Final = 0.002  # seconds between two writes: the client is not to compete with the election for the machine
 
 
@@ -109,41 +108,21 @@ def outages(
     return found, healthy
 
 
-def rows(name: str, seconds: list[float], note: str) -> Iterator[Row]:
-    """All of them as one row's values, and the distribution."""
-    in_ms = [round(1000 * one, 2) for one in seconds]
-    yield Row("failover", name, "raftlog", {"quantile": "median"}, "ms", in_ms, note=note)
-    for word, share in (("p90", 0.9), ("max", 1.0)):
-        yield Row("failover", name, "raftlog", {"quantile": word}, "ms", [quantile(in_ms, share)])
-    for percent in PERCENTS:
-        value = quantile(in_ms, percent / 100)
-        yield Row("failover", f"{name}, distribution", "raftlog", {"percent": percent}, "ms", [value])
-
-
-@case(
-    "failover",
-    "first acknowledged write after the leader is killed, and after its host falls silent",
-    seconds=400,
-    quick_seconds=80,
-)
-def failover(run: Run) -> Iterator[Row]:
-    rounds = QUICK_ROUNDS if run.quick else ROUNDS
-    with started(run.directory) as cluster:
+def main() -> None:
+    parser = parser_for(__doc__)
+    parser.add_argument("--rounds", type=int, default=50, help="failures of each kind (default: 50)")
+    rounds = parser.parse_args().rounds
+    print(describe_machine())
+    with tempfile.TemporaryDirectory(prefix="raftlog-failover-") as directory, started(Path(directory)) as cluster:
         timeout = next(iter(cluster)).settings.election_timeout
-        note = f"{rounds} times; election timeout {1000 * timeout:g} ms"
-        run.note(f"the leader is killed {rounds} times")
-        killed, healthy = outages(cluster, rounds, lambda leader: leader.kill(), lambda leader: None)
-        yield Row(
-            "failover",
-            "one write through a follower's host, no failure",
-            FLOOR,
-            {},
-            "ms",
-            [round(1000 * quantile(healthy, 0.5), 3)],
-        )
-        yield from rows("first write after a kill", killed, note)
-        run.note(f"the leader's host falls silent {rounds} times")
-        silent, _ = outages(cluster, rounds, lambda leader: leader.pause(), lambda leader: leader.resume())
-        yield from rows("first write after silence", silent, note)
-        in_timeouts = [round(one / timeout, 3) for one in silent]
-        yield Row("failover", "first write after silence", "raftlog", {}, "election timeouts", in_timeouts, note=note)
+        tell(f"the leader is killed {rounds} times")
+        killed, healthy = outages(cluster, rounds, NodeProcess.kill, lambda leader: None)
+        tell(f"the leader is stopped {rounds} times")
+        silent, _ = outages(cluster, rounds, NodeProcess.pause, NodeProcess.resume)
+    found = {"No failure": healthy, "Leader killed": killed, f"Leader silent (election timeout {timeout:g} s)": silent}
+    rows = [[name, *(f"{1000 * quantile(times, q):.1f}" for q in (0.5, 0.9, 1))] for name, times in found.items()]
+    print_table(["Time to the next write, ms", "Median", "90th percentile", "Maximum"], rows)
+
+
+if __name__ == "__main__":
+    main()

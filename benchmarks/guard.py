@@ -31,8 +31,7 @@ from benchmarks.load import (
     run_pipelined,
     sync_of_a_small_append,
 )
-from benchmarks.nodes import SETTINGS, node_cpu
-from benchmarks.systems.raftlog import LOG
+from benchmarks.nodes import node_cpu, started
 from raftlog.runtime.ports import Proposer
 
 RECORDED = Path(__file__).with_name("guard.json")
@@ -60,7 +59,7 @@ Parts = dict[str, list[tuple[float, float]]]
 def measure(directory: Path) -> Parts:
     """The parts of each ratio, of each try. Takes about 20 s on two cores at rest."""
     found: Parts = defaultdict(list)
-    with LOG.cluster(directory / "nodes", 3) as cluster:
+    with started(directory / "nodes") as cluster:
         proposer = cluster[cluster.wait_for_leader(60)].client()
 
         def cpu() -> float:
@@ -105,11 +104,11 @@ def turn_seconds() -> float:
             assert neighbor.stdout is not None
             neighbor.stdout.readline()
             for _ in range(LOOPS):
-                started = time.thread_time()
+                began = time.thread_time()
                 table = {}
                 for number in range(SPINS):
                     table[number & 255] = number.to_bytes(8, "big")
-                taken.append(time.thread_time() - started)
+                taken.append(time.thread_time() - began)
         finally:
             neighbor.kill()
     return median(taken) / SPINS
@@ -144,8 +143,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--record", action="store_true", help="write the ratios of this run into guard.json")
     options = parser.parse_args()
-    os.environ.setdefault("DJANGO_SETTINGS_MODULE", SETTINGS)
-    started = time.monotonic()
+    began = time.monotonic()
     recorded = json.loads(RECORDED.read_text())
     for _ in range(RUNS):
         with tempfile.TemporaryDirectory(prefix="raftlog-guard-") as directory:
@@ -163,7 +161,7 @@ def main() -> int:
     words = (
         f"{', '.join(fallen)}: less than {COLLAPSED:g} of what guard.json has" if fallen else "no ratio has collapsed"
     )
-    console.print(f"{words}; {time.monotonic() - started:.0f} s, load {os.getloadavg()[0]:.1f}", highlight=False)
+    console.print(f"{words}; {time.monotonic() - began:.0f} s, load {os.getloadavg()[0]:.1f}", highlight=False)
     return 1 if fallen else 0
 
 

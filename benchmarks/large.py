@@ -1,7 +1,5 @@
 """Migrations and bulk writes on one large table, on Django's stock backend and then on three nodes.
 
-    python -m benchmarks --only large [--rows N] [--engines sqlite3,postgresql] [--steps NAME,…]
-
 The application runs on host a, while one on host b writes to another table. The *cost* of a step is the CPU time of the
 application and of node c, with their database processes, until every node has applied it. PostgreSQL must run on this
 machine, where PGHOST and PGUSER say (by default 127.0.0.1 and postgres).
@@ -20,23 +18,23 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from benchmarks.cases import Row, Run, case, not_measured
-from benchmarks.goals import COST_RATIOS, INSTANT
 from benchmarks.nodes import SETTINGS
-from benchmarks.usage import cpu_seconds
+from benchmarks.output import comma_separated, describe_machine, parser_for, print_table, tell
+from benchmarks.processes import cpu_seconds
 from raftlog.testing.processes import ProcessCluster
 
-STEPS: Final = (*INSTANT, *COST_RATIOS)
+INSTANT: Final = ("add_null", "drop_index", "max_length")  # steps that must not depend on the size of the table
+STEPS: Final = (*INSTANT, "add_index", "rewrite", "update", "delete", "bulk_create")
 TIMEOUT: Final = 7200.0  # seconds
 STOCK_TIMEOUT: Final = 5  # seconds that Django's SQLite backend waits for the write lock
 SAMPLE_INTERVAL: Final = 0.1  # seconds
 IDLE_SECONDS: Final = 30.0
 # An idle node spends most on heartbeats, so it is measured with the default settings and with slower ones.
 IDLE_OPTIONS: Final = {
-    "idle": {},
-    "idle, two heartbeats a second": {"HEARTBEAT_INTERVAL": 0.5, "ELECTION_TIMEOUT": 2.5},
+    "default settings": {},
+    "two heartbeats a second": {"HEARTBEAT_INTERVAL": 0.5, "ELECTION_TIMEOUT": 2.5},
 }
 MEASURED: Final = "measured"  # the application's name in pg_stat_activity
 SERVER: Final = {"HOST": os.environ.get("PGHOST", "127.0.0.1"), "USER": os.environ.get("PGUSER", "postgres")}
@@ -192,90 +190,84 @@ class Usage:
                 self.growth[owner] = max(self.growth.get(owner, 0.0), memory - first)
 
 
-def measure(site: Site, application: Client, writer: Client, step: str, rows: int) -> Iterator[Row]:
-    system, beside = ("raftlog", "stock") if site.is_replicated else ("stock", "")
-    params = {"engine": site.engine}
+class Result(NamedTuple):
+    """One step on one side. The writes are those of the other host."""
 
-    def row(name: str, unit: str, value: float, note: str = "") -> Row:
-        return Row("large", f"{step}: {name}", system, params, unit, [round(value, 3)], beside, note)
+    seconds: float
+    cost: float
+    growth: float  # MB, of the application or of a node, whichever grew most
+    longest_write: float
+    failed_writes: int
 
+
+def measure(site: Site, application: Client, writer: Client, step: str, rows: int) -> Result:
     application.call("prepare", step, rows)
     writer.call("begin_writing")
-    try:
-        with Usage(site, application.process.pid) as usage:
-            seconds = application.call("work")
-            site.settle()
-    except StepFailed as error:
-        yield not_measured("large", f"{step}: cost", system, "CPU s", str(error)[:200], params)
-        raise
-    finally:
-        writes = writer.call("end_writing")
-    errors = [error for _, error in writes if error]
-    yield row("time", "s", seconds, f"{rows:,} rows")
-    yield row(
-        "cost", "CPU s", max(usage.cpu[MEASURED] + usage.cpu["c"], 0.01), f"application {usage.cpu[MEASURED]:.2f}"
-    )
-    yield row("growth of the application", "MB", usage.growth[MEASURED])
-    if site.is_replicated:
-        yield row("growth of a node", "MB", max(usage.growth[host] for host in "abc"))
-    longest = max((seconds for seconds, _ in writes), default=0.0)
-    note = f"of {len(writes)}; the longest took {longest:.1f} s" + "".join(f"; {error[:120]}" for error in errors[:1])
-    yield row("failed writes", "writes", len(errors), note)
+    with Usage(site, application.process.pid) as usage:
+        seconds = application.call("work")
+        site.settle()
+    writes = writer.call("end_writing")
+    cost, longest = max(usage.cpu[MEASURED] + usage.cpu["c"], 0.01), max((took for took, _ in writes), default=0.0)
+    return Result(seconds, cost, max(usage.growth.values()), longest, sum(bool(error) for _, error in writes))
 
 
-def idle(run: Run, engine: str, name: str) -> Row:
-    """Measure the busiest of three idle nodes, between two scans."""
+def run_steps(engine: str, steps: list[str], rows: int, *, is_replicated: bool) -> Iterator[Result]:
     with ExitStack() as stack:
-        site = Site(
-            stack,
-            Path(stack.enter_context(tempfile.TemporaryDirectory(dir=run.directory))),
-            engine,
-            0,
-            IDLE_OPTIONS[name],
-        )
+        tell(f"{engine}, {'raftlog' if is_replicated else 'stock'}: creating the database")
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="raftlog-large-")))
+        site = Site(stack, directory, engine, 0 if steps == ["bulk_create"] else rows)
+        if is_replicated:
+            site.replicate()
+        application, writer = (stack.enter_context(site.client(host)) for host in "ab")
+        for step in steps:
+            tell(step)
+            if step == next((each for each in steps if each not in INSTANT), None):
+                site.wait_for_scans()  # later scans are caused by the steps, and count towards their cost
+            yield measure(site, application, writer, step, rows)
+
+
+def compare(engine: str, steps: list[str], rows: int) -> None:
+    stock, ours = (list(run_steps(engine, steps, rows, is_replicated=each)) for each in (False, True))
+    titles = ["Seconds", "CPU seconds", "Memory growth, MB", "Longest other write, s", "Failed other writes"]
+    lines = [
+        [step, f"{new.cost / old.cost:.1f} ×", *(f"{a:.3g} / {b:.3g}" for a, b in zip(old, new, strict=True))]
+        for step, old, new in zip(steps, stock, ours, strict=True)
+    ]
+    print_table([f"{engine}, {rows:,} rows: stock / raftlog", "Ratio of CPU time", *titles], lines)
+
+
+def idle(engine: str, options: dict[str, float]) -> list[str]:
+    """Return the highest share of a core and the most memory that three idle nodes use between two scans."""
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="raftlog-large-")))
+        site = Site(stack, directory, engine, 0, options)
         with site.client("a") as client:
             client.call("create_idle")
         site.replicate()
         site.wait_for_scans()
-        seconds = run.seconds if run.quick else IDLE_SECONDS
         with Usage(site) as usage:
-            time.sleep(seconds)
-    share = round(100 * max(usage.cpu.values()) / seconds, 2)
-    return Row("large", name, "raftlog", {"engine": engine}, "% of a core", [share], note="busiest node, 300 tables")
+            time.sleep(IDLE_SECONDS)
+        memory = max(_memory(node.pid or 0, "VmRSS") for node in site.cluster)
+    return [f"{max(usage.cpu.values()) / IDLE_SECONDS:.1%}", f"{memory:.0f}"]
 
 
-@case(
-    "large",
-    "migrations and bulk writes on a table of --rows rows, beside the stock backend; idle nodes with 300 tables",
-    seconds=1500,
-    quick_seconds=1500,
-    by_default=False,
-)
-def large(run: Run) -> Iterator[Row]:
-    if unknown := set(run.steps) - {*STEPS, "idle"}:
-        raise ValueError(f"--steps {', '.join(sorted(unknown))}: there is no such step. Use {', '.join(STEPS)} or idle")
-    failures = []
-    for engine in run.engines:
-        steps = [step for step in STEPS if step in (run.steps or STEPS)]
-        steps = [step for step in steps if step != "max_length" or engine == "postgresql"]  # SQLite rewrites the table
-        for system in ("stock", "raftlog") if steps else ():
-            with ExitStack() as stack:
-                run.note(f"{engine}, {system}: making the database")
-                directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=run.directory)))
-                site = Site(stack, directory, engine, 0 if steps == ["bulk_create"] else run.rows)
-                if system == "raftlog":
-                    site.replicate()
-                application, writer = (stack.enter_context(site.client(host)) for host in "ab")
-                for step in steps:
-                    run.note(f"{engine}, {system}: {step}")
-                    if step == next((each for each in steps if each not in INSTANT), None):
-                        site.wait_for_scans()  # later scans are caused by the steps, and count towards their cost
-                    try:
-                        yield from measure(site, application, writer, step, run.rows)
-                    except StepFailed as error:
-                        failures.append(f"{step} on {engine}, {system}: {str(error)[:60]!r}")
-        if not run.steps or "idle" in run.steps:
-            run.note(f"{engine}: idle")
-            yield from (idle(run, engine, name) for name in IDLE_OPTIONS)
-    if failures:
-        raise StepFailed("; ".join(failures))
+def main() -> None:
+    parser, names = parser_for(__doc__), comma_separated(str)
+    parser.add_argument("--rows", type=int, default=1_000_000, help="default: %(default)s")
+    parser.add_argument("--engines", type=names, default="sqlite3,postgresql", help="default: %(default)s")
+    parser.add_argument("--steps", type=names, default=",".join([*STEPS, "idle"]), help="default: %(default)s")
+    options = parser.parse_args()
+    if unknown := set(options.steps) - {*STEPS, "idle"}:
+        parser.error(f"there is no step named {min(unknown)}; choose from {', '.join(STEPS)} and idle")
+    print(describe_machine())
+    for engine in options.engines:
+        skipped = "max_length" if engine == "sqlite3" else ""  # SQLite rewrites the table for it
+        if steps := [step for step in STEPS if step in options.steps and step != skipped]:
+            compare(engine, steps, options.rows)
+        if "idle" in options.steps:
+            shares = [[name, *idle(engine, each)] for name, each in IDLE_OPTIONS.items()]
+            print_table([f"{engine}, idle with 300 tables", "Share of a core", "Memory, MB"], shares)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,4 +1,4 @@
-"""The application of the case "large". It reads one call per line, as JSON, and answers with one line."""
+"""The application of large.py. It reads one call per line, as JSON, and answers with one line."""
 
 from __future__ import annotations
 

@@ -51,6 +51,7 @@ class Measured(msgspec.Struct):
     count: int
     seconds: float
     latencies: list[float] = []
+    cpu: float = 0.0  # seconds that the clients' processes used, if loops.py has started them
 
     @property
     def per_second(self) -> float:

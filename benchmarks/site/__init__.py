@@ -1,1 +1,1 @@
-"""A Django project with two tables and two commands, for benchmarks and for tests of real processes."""
+"""A minimal Django project, for the benchmarks other than whole_site and for tests of real processes."""

@@ -1,4 +1,4 @@
-"""One table for commands, two for transactions."""
+"""One table for commands, and one for transactions."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from django.db import models
 
 
 class Row(models.Model):
-    # The index of the command that made it, in steps of its rows.
+    # The index of the command that made it.
     id: models.BigIntegerField[int, int] = models.BigIntegerField(primary_key=True)
     value: models.CharField[str, str] = models.CharField(max_length=200)
 
@@ -18,18 +18,6 @@ class Item(models.Model):
     id: models.BigAutoField[int, int] = models.BigAutoField(primary_key=True)
     name: models.CharField[str, str] = models.CharField(max_length=200)
     number: models.IntegerField[int, int] = models.IntegerField(default=0)
-
-    def __str__(self) -> str:
-        return self.name
-
-
-class Sale(models.Model):
-    """A row as sites have it: two indexes and a foreign key."""
-
-    id: models.BigAutoField[int, int] = models.BigAutoField(primary_key=True)
-    item: models.ForeignKey[Item, Item] = models.ForeignKey(Item, models.DO_NOTHING)
-    name: models.CharField[str, str] = models.CharField(max_length=200, db_index=True)
-    number: models.IntegerField[int, int] = models.IntegerField(db_index=True)
 
     def __str__(self) -> str:
         return self.name

@@ -1,63 +1,27 @@
-"""The systems that are measured. Each has a file, which starts real processes and connects clients to them."""
+"""The replicated logs that logs.py compares. Each module starts three servers, and provides a Target for the leader."""
 
 from __future__ import annotations
 
-import importlib
-import pkgutil
-from contextlib import AbstractContextManager
-from pathlib import Path
-from typing import Protocol, runtime_checkable
+from collections.abc import Callable
+from typing import Protocol
 
+from raftlog.testing.processes import free_ports
 
-class Client(Protocol):
-    """A client of a system, for one thread."""
-
-    def put(self, key: str, value: bytes) -> None:
-        """Write a value, and wait until it is committed. Raises an error if that is not certain."""
-
-    def get(self, key: str) -> bytes | None:
-        """Read a value linearizably. None if there is no such key."""
-
-    def close(self) -> None: ...
+# Writes a value under a key, and waits until it is committed. Raises an error if that is not certain.
+Put = Callable[[str, bytes], object]
 
 
 class Target(Protocol):
-    """The addresses of a running system. It is pickled and sent to worker processes, which connect to it."""
+    """The address of a running system, which is pickled and sent to worker processes.
 
-    def connect(self) -> Client: ...
+    It may also have `pipeline(seconds, size)`, which keeps many puts outstanding and returns how many were committed.
+    """
 
-
-@runtime_checkable
-class Pipelines(Protocol):
-    """A target that can have many puts unanswered at once."""
-
-    def pipeline(self, seconds: float, size: int, key: str) -> int:
-        """Put for `seconds`, wait for all answers, and return how many puts were acknowledged."""
+    def connect(self) -> Put:
+        """Return a client for one thread."""
 
 
-class System(Protocol):
-    @property
-    def name(self) -> str:
-        """The name of the system in the rows."""
-
-    @property
-    def durability(self) -> str:
-        """The meaning of an acknowledgement, such as "fsync on a majority" or "no fsync"."""
-
-    def versions(self) -> dict[str, str]:
-        """Name -> version of its servers and clients, as far as they are installed."""
-
-    def missing(self) -> str:
-        """The reason why it cannot be measured on this machine. "" if it can."""
-
-    def start(self, directory: Path, nodes: int) -> AbstractContextManager[Target]:
-        """Run its processes inside the block, with their files in `directory`."""
-
-
-def find() -> dict[str, System]:
-    """Name -> system, out of the list SYSTEMS of each module in this package."""
-    found: dict[str, System] = {}
-    for module in pkgutil.iter_modules(__path__):
-        for system in getattr(importlib.import_module(f"{__name__}.{module.name}"), "SYSTEMS", ()):
-            found[system.name] = system
-    return found
+def addresses() -> tuple[dict[str, str], dict[str, str]]:
+    """Return the address of each server for clients, and its address for the other servers."""
+    found = [f"127.0.0.1:{port}" for port in free_ports(6)]
+    return dict(zip("abc", found[:3], strict=True)), dict(zip("abc", found[3:], strict=True))

@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 
 from benchmarks.nodes import started
+from benchmarks.processes import cpu_seconds
 from benchmarks.profile import measure
+from benchmarks.systems.raftlog import LogTarget
 from benchmarks.threads import Used, by_name, group, of_process, parse, since
-from benchmarks.usage import cpu_seconds
 
 STATUS = (
     "Name:\tpython\nState:\tS (sleeping)\nThreads:\t9\nvoluntary_ctxt_switches:\t150\nnonvoluntary_ctxt_switches:\t7\n"
@@ -84,6 +85,6 @@ def test_stages_and_threads_of_a_put_are_shown(tmp_path: Path) -> None:
     """The run is too short for figures that mean something."""
     with started(tmp_path, 2) as cluster:
         leader = cluster[cluster.wait_for_leader(60)]
-        stages, threads = measure(cluster, leader, 1, 0.5)
+        stages, threads = measure(cluster, leader, LogTarget(leader.environment), 1, 0.5)
     assert {"sync", "commit", "total"} <= {row[0] for row in stages.rows}
     assert any(row[0].startswith("leader") for row in threads.rows)

@@ -23,7 +23,7 @@ from raftlog.testing.processes import ProcessCluster
 from tests.trials import Tell, Trial
 from tests.trials.chaos import kill_leaders
 
-SETTINGS = "benchmarks.contrib.settings"
+SETTINGS = "tests.trials.settings"
 MUTATIONS = ("local-clock-after", "no-expiry")
 LONGEST_WAIT = 20.0  # seconds: the longest wait of a contender for the lock
 PATIENCE = 30.0  # further seconds after which a contender must have ended

@@ -1,0 +1,280 @@
+"""The systems that serve the site, each on the hosts a, b and c. Host a has the leader or the primary.
+
+Only the links that would cross hosts are delayed (network.py): those between raftlog's nodes and between Galera's
+servers, PostgreSQL's WAL streams, and the connections from the applications on b and c to its primary.
+"""
+
+from __future__ import annotations
+
+import importlib.util
+import json
+import os
+import shutil
+import socket
+import sys
+from abc import ABC, abstractmethod
+from pathlib import Path
+from typing import Any, Final
+
+from benchmarks.processes import Processes
+from benchmarks.whole_site.network import FAR, NEAR
+from raftlog.testing.processes import free_ports
+
+HOSTS: Final = "abc"
+ROOT: Final = Path(__file__).resolve().parents[2]
+GALERA: Final = Path("/usr/lib/galera/libgalera_smm.so")
+RAFTLOG_WORDS: Final = {"raftlog", "sqlite", "pg", "snapshot", "noretry"}
+
+
+def _as_user(user: str, command: list[Any]) -> list[Any]:
+    """Database servers refuse to run as root."""
+    prefix = ["setpriv", f"--reuid={user}", f"--regid={user}", "--init-groups", "--pdeathsig=KILL"]
+    return command if os.geteuid() else [*prefix, *command]
+
+
+def _options(values: dict[str, Any]) -> list[str]:
+    return [f"--{name}={value}" for name, value in values.items()]
+
+
+class System(ABC):
+    """One system. Its processes are named ROLE-HOST, and the parent of their directory lasts for the whole run."""
+
+    def __init__(self, processes: Processes, name: str) -> None:
+        self.processes, self.directory = processes, processes.directory
+        self.ports = dict(zip(HOSTS, free_ports(3), strict=True))
+        name, _, self.checkout = name.partition("@")
+        self.words = set(name.split("-"))
+
+    @abstractmethod
+    def missing(self) -> str:
+        """Return what must be installed first, or an empty string."""
+
+    @abstractmethod
+    def start(self) -> None:
+        """Start the servers, and wait until they are ready."""
+
+    @abstractmethod
+    def database(self, host: str) -> dict[str, Any]:
+        """Return the host's entry of DATABASES."""
+
+    def settings(self, host: str) -> dict[str, Any]:
+        return {"database": self.database(host), "raftlog": None, "middleware": []}
+
+    def environment(self, host: str) -> dict[str, str]:
+        """Return the environment of the host's Django processes, which start much faster with cached bytecode."""
+        return {
+            **os.environ,
+            "STORE_SETTINGS": json.dumps(self.settings(host)),
+            "DJANGO_SETTINGS_MODULE": "benchmarks.whole_site.store.settings",
+            "PYTHONPATH": str(ROOT),
+            "PYTHONDONTWRITEBYTECODE": "",
+        }
+
+    def analyze(self) -> None:  # noqa: B027
+        """Update the planner's statistics after the tables have been filled."""
+
+    def trouble(self) -> str:
+        """Return why the measurements so far are not valid, or an empty string."""
+        return ""
+
+    def _new_directory(self, name: str, user: str) -> Path:
+        path = self.directory / name
+        path.mkdir(mode=0o700)
+        if not os.geteuid():
+            shutil.chown(path, user)
+        return path
+
+
+class WithPostgreSQL(System):
+    """A system that can run a PostgreSQL server on each host."""
+
+    programs = max(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: float(path.parent.name), default=None)
+
+    def missing(self) -> str:
+        has_server = self.programs is not None and (self.programs / "initdb").exists()
+        return "" if has_server and importlib.util.find_spec("psycopg") else "PostgreSQL's server and psycopg"
+
+    def create(self, host: str) -> None:
+        empty = self.directory.parent / "empty-postgresql"
+        if not empty.exists():
+            made = self._new_directory("empty", "postgres")
+            options = ["-D", made, "-U", "postgres", "--auth=trust", "-E", "UTF8", "--no-locale", "--no-sync"]
+            self.processes.run(_as_user("postgres", [f"{self.programs}/initdb", *options]))
+            with (made / "pg_hba.conf").open("a") as file:
+                file.write("host all all 127.0.0.0/8 trust\nhost replication all 127.0.0.0/8 trust\n")
+            made.rename(empty)
+        self.processes.run(["cp", "-a", empty, host])
+
+    def serve(self, host: str, **settings: str) -> None:
+        sockets = self._new_directory(f"socket-{host}", "postgres")
+        common = {"port": self.ports[host], "unix_socket_directories": sockets, "max_connections": 200}
+        options = _options({**common, "listen_addresses": "", **settings})
+        command = [f"{self.programs}/postgres", "-D", self.directory / host, *options]
+        self.processes.start(f"postgres-{host}", _as_user("postgres", command))
+        self.processes.wait_until(lambda: self.sql(host, "SELECT 1"), f"PostgreSQL on {host} answers")
+
+    def local(self, host: str) -> dict[str, Any]:
+        sockets = str(self.directory / f"socket-{host}")
+        return {"NAME": "postgres", "USER": "postgres", "HOST": sockets, "PORT": self.ports[host]}
+
+    def sql(self, host: str, statement: str) -> Any:
+        import psycopg
+
+        local = self.local(host)
+        with psycopg.connect(host=local["HOST"], port=local["PORT"], user="postgres", autocommit=True) as connection:
+            cursor = connection.execute(statement)
+            return cursor.fetchall()[0][0] if cursor.description else None
+
+
+class Standbys(WithPostgreSQL):
+    """The primary runs all statements. A commit waits for the disk of one of two standbys."""
+
+    def start(self) -> None:
+        self.create("a")
+        self.serve("a", listen_addresses=NEAR, synchronous_standby_names="ANY 1 (b, c)")
+        for host in "bc":
+            self.create(host)
+            (self.directory / host / "standby.signal").touch()
+            primary = f"host={FAR} port={self.ports['a']} user=postgres application_name={host}"
+            self.serve(host, primary_conninfo=primary)
+        quorum = f"SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum' AND client_addr = '{FAR}'"
+        self.processes.wait_until(lambda: self.sql("a", quorum) == 2, "both standbys follow")
+
+    def database(self, host: str) -> dict[str, Any]:
+        return {"ENGINE": "django.db.backends.postgresql", **self.local("a"), **({} if host == "a" else {"HOST": FAR})}
+
+    def analyze(self) -> None:
+        self.sql("a", "ANALYZE")
+
+
+class Raftlog(WithPostgreSQL):
+    """Each host has its own node and database."""
+
+    def missing(self) -> str:
+        return super().missing() if "pg" in self.words else ""
+
+    def start(self) -> None:
+        if self.checkout:  # Python looks in the working directory first
+            (self.directory / "raftlog").symlink_to(Path(self.checkout, "raftlog").resolve(strict=True))
+        for host in HOSTS if "pg" in self.words else ():
+            self.create(host)
+            self.serve(host)
+        for host in HOSTS:
+            command = [sys.executable, "-m", "django", "raft", "run"]
+            self.processes.start(f"node-{host}", command, env=self.environment(host))
+        self.processes.wait_until(self._all_listen, "the nodes listen")
+        self.processes.wait_until(self._make_leader, "a leads")
+
+    def _all_listen(self) -> bool:
+        for port in self.ports.values():
+            socket.create_connection((NEAR, port)).close()
+        return True
+
+    def _make_leader(self) -> bool:
+        if (leader := self._leader()) and leader != "a":
+            self._raft("transfer", "a")
+        return bool(leader)
+
+    def _raft(self, *arguments: str) -> str:
+        return self.processes.run([sys.executable, "-m", "django", "raft", *arguments], env=self.environment("a"))
+
+    def _leader(self) -> str:
+        return json.loads(self._raft("status", "--json", "--timeout", "10"))["leader_id"]
+
+    def trouble(self) -> str:
+        return "" if self._leader() == "a" else "the leader has changed"
+
+    def settings(self, host: str) -> dict[str, Any]:
+        raftlog = {
+            "NODE_ID": host,
+            "MEMBERS": {name: f"ws://{FAR}:{port}" for name, port in self.ports.items()},
+            "BIND": f"{NEAR}:{self.ports[host]}",
+            "DATA_DIR": str(self.directory / f"raft-{host}"),
+            "ELECTION_TIMEOUT": 3.0,  # the load starves the nodes of CPU time
+            "PROPOSAL_TIMEOUT": 30.0,
+        }
+        middleware = [] if "noretry" in self.words else ["raftlog.middleware.RetryConflictsMiddleware"]
+        return {"database": self.database(host), "raftlog": raftlog, "middleware": middleware}
+
+    def database(self, host: str) -> dict[str, Any]:
+        options: dict[str, Any] = {"isolation": "snapshot"} if "snapshot" in self.words else {}
+        if "pg" in self.words:
+            return {"ENGINE": "raftlog.backends.postgresql", **self.local(host), "OPTIONS": options}
+        if "noretry" in self.words:  # as docs/howto/transactions.md advises
+            options |= {"transaction_mode": "IMMEDIATE", "timeout": 20}
+        path = str(self.directory / f"{host}.sqlite3")
+        return {"ENGINE": "raftlog.backends.sqlite3", "NAME": path, "OPTIONS": options}
+
+    def analyze(self) -> None:
+        for host in HOSTS if "pg" in self.words else ():
+            self.sql(host, "ANALYZE")
+
+
+class Galera(System):
+    """Each application uses its host's MariaDB. A commit is synced there, and the others have received it."""
+
+    def missing(self) -> str:
+        has_all = GALERA.exists() and shutil.which("rsync") and importlib.util.find_spec("MySQLdb")
+        return "" if has_all else "mariadb-server, galera-4, rsync and mysqlclient"
+
+    def start(self) -> None:
+        empty = self.directory.parent / "empty-mariadb"
+        if not empty.exists():
+            made = self._new_directory("empty", "mysql")
+            options = ["--no-defaults", f"--datadir={made}", "--auth-root-authentication-method=normal"]
+            self.processes.run(_as_user("mysql", ["mariadb-install-db", *options, "--skip-test-db"]))
+            made.rename(empty)
+        for host in HOSTS:
+            self.processes.run(["cp", "-a", empty, host])
+            self._serve(host, *free_ports(2))
+        self.sql("a", "CREATE DATABASE site CHARACTER SET utf8mb4")
+
+    def _serve(self, host: str, ist_port: int, sst_port: int) -> None:
+        port, data = self.ports[host], self.directory / host
+        options = {
+            "datadir": data,
+            "socket": data / "socket",
+            "binlog-format": "ROW",
+            "innodb-autoinc-lock-mode": 2,
+            "wsrep-on": "ON",
+            "wsrep-provider": GALERA,
+            "wsrep-provider-options": f"gmcast.listen_addr=tcp://{NEAR}:{port};ist.recv_addr={NEAR}:{ist_port}",
+            "wsrep-node-name": host,
+            "wsrep-node-address": f"{NEAR}:{port}",
+            "wsrep-cluster-address": "gcomm://" + ",".join(f"{FAR}:{self.ports[to]}" for to in HOSTS if to != host),
+            "wsrep-slave-threads": 4,
+            "wsrep-sst-method": "rsync",
+            "wsrep-sst-receive-address": f"{NEAR}:{sst_port}",
+        }
+        command = [shutil.which("mariadbd") or "/usr/sbin/mariadbd", "--no-defaults", "--skip-networking"]
+        command += _options(options) + (["--wsrep-new-cluster"] if host == "a" else [])
+        self.processes.start(f"mariadb-{host}", _as_user("mysql", command))
+        state = "SHOW STATUS LIKE 'wsrep_local_state_comment'"
+        self.processes.wait_until(lambda: self.sql(host, state) == "Synced", f"{host} has joined")
+
+    def sql(self, host: str, statement: str) -> Any:
+        import MySQLdb
+
+        with MySQLdb.connect(unix_socket=str(self.directory / host / "socket"), user="root") as connection:
+            cursor = connection.cursor()
+            cursor.execute(statement)
+            return (cursor.fetchone() or [None])[-1]
+
+    def trouble(self) -> str:
+        """The servers learn each other's addresses, so they could bypass the proxy."""
+        near, far, established = "0100007F", "0200007F", "01"
+        servers = {f"{near}:{port:04X}" for port in self.ports.values()}
+        sockets = (line.split()[1:4] for line in Path("/proc/net/tcp").read_text().splitlines()[1:])
+        peers = [remote for local, remote, state in sockets if local in servers and state == established]
+        return "" if all(peer.startswith(far) for peer in peers) else "a link between servers has no delay"
+
+    def database(self, host: str) -> dict[str, Any]:
+        options = {"unix_socket": str(self.directory / host / "socket")}
+        return {"ENGINE": "django.db.backends.mysql", "NAME": "site", "USER": "root", "OPTIONS": options}
+
+
+def system_class(name: str) -> type[System]:
+    """Raises KeyError if there is no system with this name."""
+    if name.startswith("raftlog-") and RAFTLOG_WORDS.issuperset(name.partition("@")[0].split("-")):
+        return Raftlog
+    return {"postgresql": Standbys, "galera": Galera}[name]
