@@ -16,12 +16,19 @@ from functools import lru_cache
 from itertools import count
 from typing import Any, Final, NamedTuple
 
-from raftlog.state_machine.tokens import Kind, Token, postgresql_tokens, sqlite_tokens
+from raftlog.state_machine.tokens import Kind, Token, postgresql_tokens, sqlite_tokens, without_comments
 
 # The unquoted aliases that Django generates. Any other word after a table may be a keyword, such as RIGHT.
 _ALIAS: Final = re.compile(r"[A-Z]+\d+|SUBQUERY")
 _AFTER_WHERE: Final = ("GROUP", "HAVING", "ORDER", "LIMIT", "RETURNING")
 _COMPOUND: Final = ("UNION", "INTERSECT", "EXCEPT")
+# bulk_create(ignore_conflicts=True), which the add() of a many-to-many relation also uses, in SQLite's placeholders.
+_INSERT_OR_IGNORE: Final = (
+    r'INSERT (OR IGNORE )?INTO "(?P<table>\w+)" \((?P<columns>"\w+"(?:, "\w+")*)\) '
+    r"(?:VALUES \(\?(?:, \?|\), \(\?)*\)|SELECT \* FROM UNNEST\("
+    r"(?P<arrays>(?:\(\?\)::(?:bigint|integer|smallint|varchar|text|uuid|boolean)\[\](?:, )?)+)\))"
+    r"(?(1)| ON CONFLICT DO NOTHING) *"
+)
 
 
 class Column(NamedTuple):
@@ -55,6 +62,9 @@ class Source(NamedTuple):
 class Query(NamedTuple):
     sources: tuple[Source, ...]  # the first is the table that an UPDATE or DELETE changes
     parameters: int  # how many it takes
+    # The columns of an INSERT that skips duplicates, and whether it has an array for each instead of rows of values.
+    inserts: tuple[str, ...] = ()
+    has_arrays: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +92,9 @@ def analyse(sql: str, placeholder: str) -> Query | None:
         is_in_order = "%%s" not in sql and sql.replace("%%", "").count("%") == parameters
     if not is_in_order:
         return None
+    if insert := re.fullmatch(_INSERT_OR_IGNORE, without_comments(sql, tokens).replace(placeholder, "?")):
+        columns = tuple(insert["columns"][1:-1].split('", "'))
+        return Query((Source(insert["table"], ()),), parameters, columns, bool(insert["arrays"]))
     parser = _Parser()
     try:
         parser.statement(_nested(tokens, placeholder))

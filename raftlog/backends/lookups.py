@@ -80,7 +80,8 @@ class KeyFinder(ABC):
         tables = [self.table(source.table) for source in query.sources]
         if None in tables:
             return None
-        return _Execution(self, query, tables, parameters, follows_joins).found()
+        execution = _Execution(self, query, tables, parameters, follows_joins)
+        return execution.duplicates(query) if query.inserts else execution.found()
 
 
 class _Execution:
@@ -104,6 +105,25 @@ class _Execution:
             self._values.update((Column(source, name), values) for name, values in known.items())
             self._covers[source] = cover = self._narrowest(source, covers)
             self._add(found, self._tables[source], cover)
+        return found
+
+    def duplicates(self, query: Query) -> Found | None:
+        """An INSERT that skips duplicates reads the rows that have one of its unique values."""
+        table_schema, width, given = self._tables[0], len(query.inserts), self._parameters
+        if not table_schema.unique_lookups or (query.has_arrays and any(type(each) is not list for each in given)):
+            return None
+        columns = given if query.has_arrays else [given[start::width] for start in range(width)]
+        by_name = dict(zip(query.inserts, columns, strict=False))
+        cover: Cover = []
+        for lookup in table_schema.unique_lookups:
+            for name in lookup.columns:
+                kind = table_schema.comparable[name]
+                if not all(self._finder.is_exact(value, kind) for value in by_name.get(name, [None])):
+                    return None
+            rows = zip(*(by_name[name] for name in lookup.columns), strict=False)
+            cover += [Selection(lookup, [[value] for value in row]) for row in rows]
+        found = Found(set(), {}, set())
+        self._add(found, table_schema, cover or None)
         return found
 
     def _options(self) -> Iterator[tuple[int, dict[str, Collection[Any]], list[Cover]]]:

@@ -7,11 +7,12 @@ from itertools import count
 from uuid import UUID
 
 import pytest
-from django.db import transaction
+from django.db import connections, transaction
 from django.db.models import Count, Exists, Max, OuterRef, Q
 
 from raftlog.backends.lookups import MAX_FOLLOWED
 from raftlog.client.exceptions import TransactionConflict
+from raftlog.state_machine.computed import UNFINISHED_INDEX
 from tests.backends.tickets import ENGINES, Doc, Link, Note, Person, Seat, Tag, Team, Ticket, race, two_hosts
 
 fresh = count(100)
@@ -140,16 +141,31 @@ def test_a_join_is_followed_before_the_transaction_changes_its_rows(hosts):
     assert race(hosts, work, grow_older) == (False, True)
 
 
+def test_an_open_join_does_not_return_rows_that_were_not_followed(hosts):
+    def work(db):
+        ages = Ticket.objects.using(db).filter(status="open").values_list("user__age").iterator(1)
+        first = next(ages)
+        Ticket.objects.using(db).create(id=3, user_id=3, team_id=1, number=3)
+        return [first, *ages]
+
+    def after_a_write(db):
+        Team.objects.using(db).create(id=2)
+        return work(db)
+
+    Person.objects.using(hosts[0].name).create(id=3)
+    assert race(hosts, after_a_write, lambda db: Person.objects.using(db).filter(pk=3).update(age=1)) == (True, False)
+
+
 def test_a_join_of_rows_that_were_rolled_back_still_counts(hosts):
     def work(db):
         with transaction.atomic(db):
-            Ticket.objects.using(db).filter(pk=1).update(user=1)
-            seen = age_of_user(db)
+            tickets = Ticket.objects.using(db).filter(pk=1)
+            tickets.update(number=5)
+            seen = Tag.objects.using(db).filter(pk__in=tickets.values("number")).count()
             transaction.set_rollback(True, db)
         return seen
 
-    Ticket.objects.using(hosts[0].name).filter(pk=1).update(user=2)
-    assert race(hosts, work, grow_older) == (False, True)
+    assert race(hosts, work, lambda db: Tag.objects.using(db).create(id=5)) == (False, True)
 
 
 def test_a_join_from_many_rows_reads_the_whole_other_table(hosts):
@@ -161,6 +177,50 @@ def test_a_join_from_many_rows_reads_the_whole_other_table(hosts):
         return Ticket.objects.using(db).filter(status="many").aggregate(Max("user__age"))
 
     assert race(hosts, work, grow_older) == (False, True)
+
+
+@pytest.mark.parametrize("tags", [[1], [1, 2]])  # on PostgreSQL, several rows are sent as arrays
+def test_an_insert_that_skips_duplicates_reads_only_those(hosts, tags):
+    def add(db):
+        links = [Link(id=next(fresh), ticket_id=1, tag_id=tag) for tag in tags]
+        Link.objects.using(db).bulk_create(links, ignore_conflicts=True)
+
+    assert race(hosts, add, change(2))[0]
+    assert not race(hosts, add, lambda db: Link.objects.using(db).filter(ticket=1, tag=tags[-1]).delete())[0]
+
+
+def test_a_duplicate_in_a_partial_index_is_found_in_the_whole_table(hosts):
+    hosts[0].run("CREATE UNIQUE INDEX one_baby ON desk_person (age) WHERE id > 1")
+
+    def add(db):
+        Person.objects.using(db).bulk_create([Person(id=3)], ignore_conflicts=True)
+
+    assert not race(hosts, add, lambda db: Person.objects.using(db).filter(pk=2).update(age=9))[0]
+
+
+def test_a_bulk_insert_reads_nothing(hosts):
+    def work(db):
+        Ticket.objects.using(db).filter(user=1).count()
+        Ticket.objects.using(db).bulk_create([Ticket(id=n, team_id=1, number=n) for n in (7, 8)])
+
+    assert race(hosts, work, change(2))[0]
+
+
+def test_many_keys_do_not_conflict_by_chance(hosts):
+    """The read keys and those that 47 other commits write form 1.7 million pairs, and span several checkpoints."""
+    mine = range(1_000, 1_900, 3)
+
+    def work(db):
+        tickets = Ticket.objects.using(db)
+        conditions = Q(pk__in=mine), Q(team=1, number__in=mine), Q(slug__in=[f"s{n}" for n in mine]), Q(user__in=mine)
+        return [tickets.filter(condition).count() for condition in conditions]
+
+    def write(db):
+        for start in range(1_001, 1_048):
+            numbers = [n for n in range(start, 1_700, 47) if n not in mine]
+            Ticket.objects.using(db).bulk_create([Ticket(id=n, team_id=1, number=n, slug=f"s{n}") for n in numbers])
+
+    assert race(hosts, work, write) == (True, False)
 
 
 def test_a_lookup_conflicts_with_the_removal_of_its_index(hosts):
@@ -176,6 +236,47 @@ def test_a_lookup_conflicts_with_the_removal_of_its_index(hosts):
 
     assert race(hosts, work, grow_older) == (True, False)
     assert race(hosts, work, write) == (False, True)
+
+
+on_postgresql = pytest.mark.parametrize("engine", ["postgresql"])
+
+
+@on_postgresql
+def test_an_index_that_is_built_ahead_of_the_log_writes_no_versions(hosts):
+    """The fixture compares the hosts' versions. The index is there when the applier reads the table's schema again."""
+    node = hosts[0].replica
+    node.connection.execute(f"CREATE INDEX {UNFINISHED_INDEX}1 ON desk_person (age)")
+    node.applier.schema.forget()
+    grow_older(hosts[0].name)
+    node.connection.execute(f"DROP INDEX {UNFINISHED_INDEX}1")
+
+
+@on_postgresql
+def test_a_join_is_not_followed_through_another_schema_s_table_of_the_same_name(hosts):
+    hosts[0].run("CREATE SCHEMA tenant; CREATE TABLE tenant.desk_ticket (LIKE desk_ticket INCLUDING ALL)")
+    hosts[0].run("INSERT INTO tenant.desk_ticket SELECT * FROM desk_ticket")
+    Ticket.objects.using(hosts[0].name).filter(pk=1).update(user=2)
+
+    def work(db):
+        connections[db].cursor().execute("SET LOCAL search_path = tenant, public")
+        return age_of_user(db)
+
+    assert race(hosts, work, grow_older) == (False, True)
+
+
+@on_postgresql
+def test_what_a_trigger_searched_counts_although_its_table_was_also_read_by_key(hosts):
+    hosts[0].run(
+        "CREATE FUNCTION reset() RETURNS trigger LANGUAGE plpgsql AS "
+        "'BEGIN UPDATE desk_person SET age = 0 WHERE age > 0; RETURN NEW; END';"
+        "CREATE TRIGGER on_tag AFTER INSERT ON desk_tag FOR EACH ROW EXECUTE FUNCTION reset()"
+    )
+
+    def work(db):
+        Person.objects.using(db).filter(pk=2).update(age=0)
+        Tag.objects.using(db).create(id=3)
+
+    assert not race(hosts, work, grow_older)[0]
 
 
 def test_under_snapshot_isolation_a_lock_by_value_conflicts_with_one_by_key(engine, tmp_path, django_db_blocker):

@@ -19,7 +19,7 @@ from raftlog.backends import conditions, lookups
 from raftlog.backends.sqlite3 import read_set
 from raftlog.state_machine.sqlite import schema
 from raftlog.state_machine.transactions.versions import WrittenValues
-from tests.backends.tickets import ENGINES, Link, Person, Tag, Team, Ticket, race, two_hosts
+from tests.backends.tickets import Link, Person, Tag, Team, Ticket, race, two_hosts
 
 SEEDS = int(os.environ.get("RAFTLOG_READ_SEEDS", "1"))
 RACES = 250  # for each seed
@@ -117,8 +117,8 @@ class Generator:
 
     def query(self):
         self.used = []
-        if self.rng.random() < 0.2:
-            return self.raw()
+        if self.rng.random() < 0.25:
+            return self.pick([self.raw] * 4 + [self.insert])()
         model = self.pick([*VALUES, Ticket])
         rows = self.filtered(model, 2)
         fields = ["id", *(self.path(model, self.pick([0, 1, 1, 2]))[0] for _ in range(2))]
@@ -165,6 +165,20 @@ class Generator:
             with suppress(DatabaseError), transaction.atomic(db), connections[db].cursor() as cursor:
                 cursor.execute(sql, parameters)  # PostgreSQL refuses some of the types
                 return Counter(cursor.fetchall())
+
+        return run
+
+    def insert(self):
+        self.used = [Link]
+        parameters = [self.pick(IDS) for _ in range(3)]
+        into = 'INTO "desk_link" ("id", "ticket_id", "tag_id") VALUES (%s, %s, %s)'
+
+        def run(db):
+            is_sqlite = connections[db].vendor == "sqlite"
+            with connections[db].cursor() as cursor:
+                sql = f"INSERT OR IGNORE {into}" if is_sqlite else f"INSERT {into} ON CONFLICT DO NOTHING"
+                cursor.execute(sql, parameters)
+                return cursor.rowcount
 
         return run
 
@@ -222,7 +236,7 @@ def outcomes(hosts, seed):
         yield race(hosts, work, write, catches_up=generator.pick([True, False]))
 
 
-@pytest.mark.parametrize("engine", ENGINES)
+@pytest.mark.parametrize("engine", ["sqlite3", pytest.param("postgresql", marks=pytest.mark.seeds)])
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_no_conflict_is_missed(engine, seed, tmp_path, django_db_blocker):
     with django_db_blocker.unblock(), two_hosts(engine, tmp_path) as hosts:

@@ -55,8 +55,8 @@ class _KeyFinder(KeyFinder):
         return None if found is None or found.is_opaque or found.is_view else found
 
     def is_exact(self, value: Any, kind: type) -> bool:
-        if type(value) is str:  # one that psycopg has refused to send would make select() fail too
-            return kind is str and value.isprintable()
+        if type(value) is str:  # select() must be able to send it, and an INSERT may cut off spaces
+            return kind is str and value.isprintable() and not value.endswith(" ")
         return type(value) is kind or (kind is int and type(value) in (Int2, Int4, Int8))
 
     def stored(self, value: Any) -> str:
@@ -103,7 +103,7 @@ class ReadSet:
             return
         while self._resets:
             self._add_words(self._resets.pop())
-        if info.word in ("SELECT", "UPDATE", "DELETE") and isinstance(parameters, (list, tuple)) and parameters:
+        if (info.word == "SELECT" or info.has_targets) and isinstance(parameters, (list, tuple)) and parameters:
             self._runs.append((info, tuple(parameters)))
             self._has_joins |= info.joins
             if len(self._runs) >= _KEPT:

@@ -98,7 +98,8 @@ _ADVISORY_LOCKS: Final = tuple(
 _NAME: Final = r'"([^"]+)"'
 # An INSERT of given values, as Django writes it. It looks at no existing row.
 _GIVEN_VALUES: Final = re.compile(
-    rf"^INSERT INTO {_NAME} \((?:{_NAME}(?:, )?)+\) VALUES (?:\((?:(?:%s|DEFAULT)(?:, )?)+\)(?:, )?)+"
+    rf"^INSERT INTO {_NAME} \((?:{_NAME}(?:, )?)+\) (?:VALUES (?:\((?:(?:%s|DEFAULT)(?:, )?)+\)(?:, )?)+"
+    r"|SELECT \* FROM UNNEST\((?:\(%s\)::[\w ]+(?:\([\d, ]+\))?\[\](?:, )?)+\))"
     rf"(?: RETURNING (?:{_NAME}\.{_NAME}(?:, )?)+)?$"
 )
 

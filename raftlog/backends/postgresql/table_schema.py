@@ -61,10 +61,11 @@ SELECT i.indisprimary, i.indimmediate, i.indpred IS NOT NULL OR i.indexprs IS NO
 FROM pg_index i WHERE i.indrelid = %s AND (i.indisunique OR i.indisexclusion) ORDER BY i.indexrelid"""
 # An index that is built ahead of the log must not change the versions that a host writes (rule: concurrent indexes).
 _SEARCHABLE: Final = f"""
-SELECT (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[], i.indisunique
+SELECT CASE WHEN i.indpred IS NULL AND i.indisvalid AND NOT i.indisexclusion AND m.amname IN ('btree', 'hash')
+        AND NOT EXISTS (SELECT FROM pg_collation WHERE oid = ANY(i.indcollation) AND NOT collisdeterministic)
+    THEN (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[] ELSE ARRAY[0] END, i.indisunique OR i.indisexclusion
 FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid JOIN pg_am m ON m.oid = c.relam
-WHERE i.indrelid = %s AND i.indpred IS NULL AND i.indisvalid AND m.amname IN ('btree', 'hash')
-    AND NOT starts_with(c.relname, '{UNFINISHED_INDEX}')"""
+WHERE i.indrelid = %s AND NOT starts_with(c.relname, '{UNFINISHED_INDEX}')"""
 _FOREIGN_KEYS: Final = """
 SELECT cn.nspname, cc.relname, pn.nspname, pc.relname,
     ARRAY(SELECT a.attname::text FROM unnest(c.conkey) WITH ORDINALITY k(n, i)

@@ -287,9 +287,9 @@ class Schema:
 
     def _indexes(self, name: str) -> Iterator[tuple[tuple[str, ...], bool]]:
         for _, index, is_unique, _, is_partial in self._rows(f"PRAGMA main.index_list({quoted(name)})"):
-            if not is_partial:
-                columns = self._rows(f"PRAGMA main.index_info({quoted(index)})")
-                yield tuple(column or "" for *_, column in columns), bool(is_unique)
+            parts = [row for row in self._rows(f"PRAGMA main.index_xinfo({quoted(index)})") if row[5]]
+            is_plain = not is_partial and all(row[4].upper() == "BINARY" for row in parts)
+            yield tuple((is_plain and row[2]) or "" for row in parts), bool(is_unique)
 
     def _check_supported(self, name: str, sql: str) -> None:
         if name in self.virtual_tables:

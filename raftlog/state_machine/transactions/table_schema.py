@@ -91,11 +91,14 @@ class TableSchema:
     # A digest of the names, declared types and key. Nodes with the same digest interpret an image identically.
     digest: bytes
     positions: dict[str, int] = field(repr=False)
-    # The columns of each index that covers all rows, with "" for an expression, and whether it is unique.
+    # The columns of each index, and whether it is unique. "" stands for an expression, and for all columns of an index
+    # that is partial or has a collation.
     indexes: InitVar[Iterable[tuple[tuple[str, ...], bool]]]
     # The key, if it is comparable, and the other lookups.
     primary: Lookup | None = field(init=False)
     lookups: tuple[Lookup, ...] = field(init=False)
+    # Those of the key and the unique indexes, or none unless each of them has one.
+    unique_lookups: tuple[Lookup, ...] = field(init=False)
     # The UPDATE OF columns of triggers that fill a virtual table, or None if the table has no such triggers.
     watched: frozenset[int] | None = field(default=None, kw_only=True)
     resolves: bool = field(default=False, kw_only=True)  # a constraint has ON CONFLICT IGNORE or REPLACE
@@ -114,9 +117,13 @@ class TableSchema:
             wanted.setdefault(columns[:1], False)
             if is_unique:
                 wanted[columns] = True
-        found = (lookup(columns, wanted[columns], ",".join(columns)) for columns in sorted(wanted.keys() - {key}))
-        object.__setattr__(self, "lookups", tuple(filter(None, found)))
-        object.__setattr__(self, "primary", lookup(key, True) if key else None)
+        others = sorted(wanted.keys() - {key})
+        found = {columns: lookup(columns, wanted[columns], ",".join(columns)) for columns in others}
+        primary = lookup(key, True) if key else None
+        unique = (primary, *(each for columns, each in found.items() if wanted[columns]))
+        object.__setattr__(self, "primary", primary)
+        object.__setattr__(self, "lookups", tuple(filter(None, found.values())))
+        object.__setattr__(self, "unique_lookups", unique if all(unique) else ())
 
     def key_of(self, image: Sequence[object]) -> tuple[object, ...]:
         key = self.key
