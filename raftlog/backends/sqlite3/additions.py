@@ -1,8 +1,8 @@
 """Recognizes an UPDATE that adds to integer columns, as `update(n=F("n") + 1)` generates it (rule: additions).
 
-The statement runs locally like any other. Its captured rows are then replaced with an Addition step, which each host
-evaluates at the entry's position (entry.py), and the statement is left out of the read set. Any statement that is not
-recognized here keeps its captured rows, so this module only has to be right about what it accepts.
+Unless it takes the fast path (fast_addition.py), the statement runs locally like any other. Its captured rows are then
+replaced with an Addition step, which each host evaluates at the entry's position (entry.py), and the statement is left
+out of the read set. Any statement that is not recognized here keeps its captured rows.
 """
 
 from __future__ import annotations
@@ -12,13 +12,17 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from raftlog.backends.sqlite3.capture import Capture, changed_rows, table_schema_of
-from raftlog.state_machine.sqlite.schema import Schema, Table
+from raftlog.state_machine.sqlite.schema import Schema, Table, affinity
 from raftlog.state_machine.tokens import Kind, sqlite_tokens
 from raftlog.state_machine.transactions.write_set import Addition
 
 MAX_ROWS: Final = 100  # of one statement. Every host searches for them again
 MAX_LENGTH: Final = 4_000  # of a statement's text, which is cached
+NULL: Final = -1  # this and NOW take the place of a parameter's position
+NOW: Final = -2
 
 _STATEMENT: Final = r'UPDATE "(\w+)" SET (.+?)(?: WHERE (.+))?'
 # These two apply to text in which the table's name has been removed from each column.
@@ -37,7 +41,7 @@ class Parsed(NamedTuple):
 
     table: str
     added: dict[str, tuple[int, int]]  # column -> its sign, and the position of its parameter
-    assigned: list[str]
+    assigned: dict[str, int]  # column -> the position of its parameter
     where: str
     first_of_where: int  # the position of its first parameter
     tested: set[str]  # the columns in `where`
@@ -50,10 +54,18 @@ class Columns(NamedTuple):
     changeable: frozenset[str] = frozenset()
     searchable: frozenset[str] = frozenset()  # the first column of the key and of each index
     indexed: frozenset[str] = frozenset()
+    affinities: dict[str, str] = {}
+
+
+def parse(sql: str, parameters: Any) -> Parsed | None:
+    """Return None unless the statement has the form of an addition."""
+    if not sql.startswith("UPDATE") or len(sql) > MAX_LENGTH or not isinstance(parameters, (list, tuple)):
+        return None
+    return _parse(sql) if len(parameters) == sql.count("?") else None
 
 
 @lru_cache(maxsize=512)
-def parse(sql: str) -> Parsed | None:
+def _parse(sql: str) -> Parsed | None:
     if not (statement := re.fullmatch(_STATEMENT, sql)):
         return None
     table, where = statement[1], statement[3] or ""
@@ -70,7 +82,11 @@ def parse(sql: str) -> Parsed | None:
     found = [test for term in terms if (test := re.fullmatch(_TEST, term))]
     if not added or len(found) < len(terms):
         return None
-    assigned = [each[1] for each in assignments if each[1] not in added]
+    assigned = {
+        each[1]: sets.count("?", 0, each.start()) if "?" in each[0] else NOW if "(" in each[0] else NULL
+        for each in assignments
+        if each[1] not in added
+    }
     searched = {test[1] for test in found if test[2] and not test[0].startswith("NOT")}
     return Parsed(table, added, assigned, where, sets.count("?"), {test[1] for test in found}, searched)
 
@@ -94,13 +110,14 @@ def _has_unsafe_check(definition: str) -> bool:
 
 def _columns_of(schema: Schema, table: Table) -> Columns:
     """No column is changeable if the database computes anything from the table's rows."""
-    name, definition = table.name, schema.definition(table.name)
+    name, definition, declared = table.name, schema.definition(table.name), schema.declared_types(table.name)
     if (
         name in schema.triggered
         or table.watched is not None
         or table.resolves
         or schema.has_computed_index(name)
-        or not schema.declared_types(name).keys() <= table.positions.keys()  # it has a generated column
+        or not declared.keys() <= table.positions.keys()  # it has a generated column
+        or "ANY" in map(str.upper, declared.values())  # its affinity depends on whether the table is STRICT
         or _has_unsafe_check(definition)
         or re.search(_OWN_COLLATION, definition)
     ):
@@ -112,6 +129,7 @@ def _columns_of(schema: Schema, table: Table) -> Columns:
         frozenset(table.columns) - fixed,
         frozenset([table.columns[table.key[0]], *(index[0] for index in indexes)]),
         frozenset(column for index in indexes for column in index),
+        {column: affinity(kind) for column, kind in declared.items()},
     )
 
 
@@ -123,40 +141,45 @@ class Additions:
         self._known: dict[str, tuple[Table, Columns]] = {}
         self.tables: set[str] = set()  # those that the open transaction has added to
 
+    def columns(self, name: str) -> Columns:
+        if (table := table_schema_of(self._capture.schema, name)) is None:
+            return Columns()
+        if name not in self._known or self._known[name][0] is not table:  # the schema has been read again
+            self._known[name] = table, _columns_of(self._capture.schema, table)
+        return self._known[name][1]
+
+    def step_for(self, parsed: Parsed, parameters: Sequence[Any]) -> Addition | None:
+        """Return the step without its `count` and `assigned`, or None if the table or a parameter rules it out."""
+        columns = self.columns(parsed.table)
+        if not columns.changeable.issuperset([*parsed.added, *parsed.assigned]):
+            return None
+        if parsed.where and (
+            columns.searchable.isdisjoint(parsed.searched) or parsed.tested - columns.affinities.keys()
+        ):
+            return None
+        amounts = [parameters[position] for _, position in parsed.added.values()]
+        compared = list(parameters[parsed.first_of_where :])
+        if not all(type(amount) is int and abs(amount) < 2**63 for amount in amounts) or not any(amounts):
+            return None
+        if {*map(type, compared)} - {int, bool, str, bytes}:  # SQLite may adapt a value of any other type
+            return None
+        added = {name: sign * parameters[position] for name, (sign, position) in parsed.added.items()}
+        return Addition(parsed.table, parsed.where, compared, 0, added, {})
+
     def replace_rows(self, parsed: Parsed, parameters: Sequence[Any], start: int) -> bool:
         """Replace the captured changes from `start` on with an Addition, and return whether that was possible."""
         sink = self._capture.sink
         count = len(sink.changes) - start
-        table = table_schema_of(self._capture.schema, parsed.table)
-        if table is None or not 0 < count <= MAX_ROWS or not self._is_possible(parsed, table):
-            return False
-        amounts = [parameters[position] for _, position in parsed.added.values()]
-        compared = list(parameters[parsed.first_of_where :])
-        # SQLite may have adapted a value of any other type.
-        if {*map(type, amounts)} != {int} or not any(amounts) or {*map(type, compared)} - {int, bool, str, bytes}:
+        if not 0 < count <= MAX_ROWS or (step := self.step_for(parsed, parameters)) is None:
             return False
         rows = list(changed_rows(sink.changes.between(start, start + count), sink.table_schemas))
+        table, _, new = rows[0]
         positions = table.positions
-        if any(type(image[positions[name]]) is not int for row in rows for image in row[1:] for name in parsed.added):
+        if any(type(image[positions[name]]) is not int for row in rows for image in row[1:] for name in step.added):
             return False
-        added = {name: sign * parameters[position] for name, (sign, position) in parsed.added.items()}
-        assigned = {name: rows[0][2][positions[name]] for name in parsed.assigned}
         sink.cut(start)
-        sink.changes.append(Addition(table.name, parsed.where, compared, count, added, assigned))
+        sink.changes.append(
+            replace(step, count=count, assigned={name: new[positions[name]] for name in parsed.assigned})
+        )
         self.tables.add(table.name)
         return True
-
-    def _is_possible(self, parsed: Parsed, table: Table) -> bool:
-        known, columns = self._known.get(table.name, (None, Columns()))
-        if known is not table:  # the schema has been read again
-            columns = _columns_of(self._capture.schema, table)
-            self._known[table.name] = table, columns
-        return (
-            columns.changeable.issuperset([*parsed.added, *parsed.assigned])
-            and parsed.tested <= table.positions.keys()
-            and not (parsed.where and columns.searchable.isdisjoint(parsed.searched))
-        )
-
-    def changes_index(self, parsed: Parsed) -> bool:
-        """Return whether a statement that replace_rows() has accepted changes an indexed column."""
-        return not self._known[parsed.table][1].indexed.isdisjoint([*parsed.added, *parsed.assigned])

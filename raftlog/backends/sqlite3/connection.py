@@ -70,7 +70,7 @@ class GuardedCursor(sqlite3.Cursor):
         self._rows, self._changed = zip(keys), len(keys)
 
     def replayed(self, count: int) -> None:
-        """Provide the result of a large statement, which another cursor ran."""
+        """Provide the result of a statement that this cursor did not run."""
         self.run("PRAGMA raftlog_replayed", ())  # it does nothing, but the cursor reads lastrowid
         self._rows, self._changed = iter(()), count
 

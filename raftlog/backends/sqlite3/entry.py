@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from typing import Any
 
 from raftlog.backends.sqlite3.proof import run_proved
@@ -23,6 +23,7 @@ from raftlog.state_machine.transactions.fragments import Parts
 from raftlog.state_machine.transactions.table_schema import ForeignKey, quoted
 from raftlog.state_machine.transactions.write_set import (
     DELETE,
+    FAST_PATH,
     Addition,
     Deletes,
     Inserts,
@@ -80,10 +81,11 @@ def first_free_key(cursor: sqlite3.Cursor, table_schema: Table) -> int:
     return max(counter_of(cursor, table_schema.name), highest or 0) + 1
 
 
-def sums(cursor: sqlite3.Cursor, table_schema: Table, step: Addition) -> Iterator[tuple[list[int], list[Any], Any]]:
-    """Yield the changed columns, their new values and the key of each row of an addition. Raises Refused."""
-    where, order = step.where and f"WHERE {step.where}", ", ".join(f"c{position}" for position in table_schema.key)
-    sql = f"SELECT * FROM ({table_schema.select()} {where} LIMIT {step.count + 1}) ORDER BY {order}"
+def sums(cursor: sqlite3.Cursor, table_schema: Table, step: Addition) -> Iterator[tuple[Any, list[int], list[Any]]]:
+    """Yield the old image, the changed columns and their new values for each row of an addition. Raises Refused."""
+    sql = f"{table_schema.select()} {step.where and 'WHERE'} {step.where} LIMIT {step.count + 1}"
+    if step.count > 1:  # the order must not depend on the query plan
+        sql = f"SELECT * FROM ({sql}) ORDER BY {', '.join(f'c{position}' for position in table_schema.key)}"
     rows = cursor.execute(sql, step.parameters).fetchall()
     if len(rows) != step.count:
         reason = f"an addition to table {step.table} matches {'fewer' if len(rows) < step.count else 'more'} rows now"
@@ -97,7 +99,7 @@ def sums(cursor: sqlite3.Cursor, table_schema: Table, step: Addition) -> Iterato
                 raise Refused(ApplyStatus.CONFLICT, f"an addition to {step.table}.{column} no longer gives an integer")
             new[positions[column]] = value + amount
         changed = sorted(position for position, value in new.items() if not is_same(old[position], value))
-        yield changed, [new[position] for position in changed], table_schema.key_of(old)
+        yield old, changed, [new[position] for position in changed]
 
 
 @contextmanager
@@ -159,25 +161,27 @@ class SqliteEntry(TransactionEntry):
         self.cursor.executemany(table_schema.insert(), rows)
 
     def update(self, step: Updates) -> None:
-        self._update(self.table_schema(step.table)[1], step.columns, step.rows)
+        _, table_schema = self.table_schema(step.table)
+        width = len(table_schema.key)
+        rows = ((self._old_image(table_schema, row[:width], row[width]), row[width + 1 :]) for row in step.rows)
+        self._update(table_schema, step.columns, rows)
 
     def add(self, step: Addition) -> None:
         table_schema = self.table(step.table)
-        with constraints_as_conflicts(step):
-            for changed, values, key in sums(self.cursor, table_schema, step):
-                self._update(table_schema, changed, [[*key, b"", *values]])
+        with nullcontext() if self.write_set.flags & FAST_PATH else constraints_as_conflicts(step):
+            for old, changed, values in sums(self.cursor, table_schema, step):
+                self._update(table_schema, changed, [(old, values)])
 
-    def _update(self, table_schema: Table, changed: list[int], rows: list[list[Any]]) -> None:
-        name, width = table_schema.name, len(table_schema.key)
+    def _update(self, table_schema: Table, changed: list[int], rows: Iterable[tuple[Any, list[Any]]]) -> None:
+        """Each row is its old image and the values of the `changed` columns."""
+        name = table_schema.name
         sql = table_schema.update_by_key(changed) if changed else ""
         keys = self.written.setdefault(name, set())
         refers = self.checks_references and not set(changed).isdisjoint(self._positions_in_references(table_schema))
         difference = 0
         images: list[Sequence[Any]] = []
-        for row in rows:
-            key, values = row[:width], row[width + 1 :]
-            old = self._old_image(table_schema, key, row[width])
-            keys.add(tuple(key))
+        for old, values in rows:
+            keys.add(key := table_schema.key_of(old))
             if not changed:
                 continue
             self.cursor.execute(sql, [*values, *key])

@@ -57,8 +57,8 @@ def redo(
 
 def _add(cursor: sqlite3.Cursor, table_schema: Table, step: Addition) -> None:
     with constraints_as_conflicts(step):
-        for changed, values, key in sums(cursor, table_schema, step):
-            cursor.execute(table_schema.update_by_key(changed), [*values, *key])
+        for old, changed, values in sums(cursor, table_schema, step):
+            cursor.execute(table_schema.update_by_key(changed), [*values, *table_schema.key_of(old)])
 
 
 def _statements(change: Captured, table_schemas: Mapping[int, Table]) -> Iterator[tuple[str, Sequence[Any]]]:

@@ -19,6 +19,7 @@ from raftlog.backends import large_statements
 from raftlog.backends.sqlite3 import additions
 from raftlog.backends.sqlite3.capture import ManyRows
 from raftlog.backends.sqlite3.connection import GuardedCursor
+from raftlog.backends.sqlite3.fast_addition import propose_addition
 from raftlog.backends.sqlite3.proof import run_proved
 from raftlog.backends.sqlite3.replayable import as_replay
 from raftlog.backends.sqlite3.statement_pragmas import read_pragmas
@@ -47,11 +48,16 @@ class Writer:
         is_alone = transaction.in_autocommit
         # Snapshot isolation certifies no reads, so only a write conflict protects a value that was read and added to.
         may_add = not is_many and (is_alone or not transaction.snapshot_isolation)
+        addition = additions.parse(sql, runs[0]) if may_add else None
+        if addition and (count := propose_addition(transaction, addition, runs[0])):
+            with transaction.internal():
+                cursor.replayed(count)
+            return
 
         def run() -> None:
             start = len(transaction.capture.sink.changes)
             self._captured(cursor, sql, runs, info, is_many)
-            if not (transaction.applies or (may_add and self._as_addition(sql, runs[0], info, start))):
+            if not (transaction.applies or (addition and self._as_addition(addition, runs[0], info, start))):
                 for parameters in runs:
                     transaction.read_set.add(info, parameters)
 
@@ -63,18 +69,14 @@ class Writer:
             transaction.start_writing()
         run()
 
-    def _as_addition(self, sql: str, parameters: Any, info: StatementInfo, start: int) -> bool:
-        """Record the statement that has just run as an addition, if it is one. Under the lock that gains nothing."""
+    def _as_addition(self, parsed: additions.Parsed, parameters: Any, info: StatementInfo, start: int) -> bool:
+        """Record the statement that has just run as an addition, if possible. Under the lock that gains nothing."""
         transaction = self._transaction
-        if transaction.cluster.is_settled or not sql.startswith("UPDATE") or len(sql) > additions.MAX_LENGTH:
-            return False
-        if (parsed := additions.parse(sql)) is None or not isinstance(parameters, (list, tuple)):
-            return False
         with transaction.internal():
-            if not transaction.additions.replace_rows(parsed, parameters, start):
+            if transaction.cluster.is_settled or not transaction.additions.replace_rows(parsed, parameters, start):
                 return False
-        if transaction.additions.changes_index(parsed):
-            transaction.read_set.defer(parsed.table, info, parameters)
+            if transaction.additions.columns(parsed.table).indexed & {*parsed.added, *parsed.assigned}:
+                transaction.read_set.defer(parsed.table, info, parameters)
         return True
 
     def _captured(self, cursor: GuardedCursor, sql: str, runs: list[Any], info: StatementInfo, is_many: bool) -> None:

@@ -22,7 +22,7 @@ from raftlog.state_machine.transactions.fragments import FRAGMENT_TABLE, Fragmen
 from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.versions import BaseVersions
 from raftlog.state_machine.transactions.write_set import (
-    FAST_INSERT,
+    FAST_PATH,
     FORMAT,
     HAS_REPLAYS,
     Captured,
@@ -95,8 +95,8 @@ class BaseApplier(ABC):
                 raise RetryBatch(Mode.GUARDED) from error
             if apply_result.kind is ApplyStatus.REFUSED:
                 self.unexplained = Unexplained("", None, str(error), is_refusal=True)
-            # A row from the insert fast path may legitimately violate a CHECK or NOT NULL constraint.
-            elif apply_result.kind is not ApplyStatus.INTEGRITY or not write_set.flags & FAST_INSERT:
+            # A row from a fast path may legitimately violate a CHECK or NOT NULL constraint.
+            elif apply_result.kind is not ApplyStatus.INTEGRITY or not write_set.flags & FAST_PATH:
                 self.unexplained = entry.unexplained(apply_result.reason, getattr(error, "row", None))
         else:
             self.effects, self.unexplained = entry.finish(), entry.other_rows()

@@ -39,7 +39,7 @@ from raftlog.state_machine.transactions.versions import (
     WrittenValues,
 )
 from raftlog.state_machine.transactions.write_set import (
-    FAST_INSERT,
+    FAST_PATH,
     INSERT,
     SOLE_WRITER,
     UPDATE,
@@ -197,7 +197,7 @@ class TransactionEntry(ABC):
     def insert(self, step: Inserts) -> None:
         name, table_schema = self.table_schema(step.table)
         rows = step.rows
-        if self.write_set.flags & FAST_INSERT:
+        if self.write_set.flags & FAST_PATH:
             position = table_schema.positions[table_schema.autoincrement]
             for key, image in enumerate(rows, self.assign_keys(table_schema, len(rows))):
                 image[position] = key

@@ -28,7 +28,7 @@ HASH_BYTES: Final = 16
 # Flags of a write set
 FOREIGN_KEYS_OFF: Final = 1  # ran under PRAGMA foreign_keys = OFF: no foreign key is checked
 SNAPSHOT: Final = 2  # ran under snapshot isolation; informational only
-FAST_INSERT: Final = 4  # did not run before, so its rows have no keys yet and may be refused (rule: insert fast path)
+FAST_PATH: Final = 4  # did not run before, so new rows have no keys and a constraint may fail (rule: insert fast path)
 SOLE_WRITER: Final = 8  # had the cluster's write lock from BEGIN on, so no rows may have changed since its base
 HAS_STATEMENTS: Final = 16  # it has Statement steps, so it is a schema entry
 HAS_REPLAYS: Final = 32  # it has Replay steps

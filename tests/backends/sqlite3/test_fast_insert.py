@@ -18,7 +18,7 @@ from raftlog.backends.sqlite3.fast_insert import Uncertain, stored
 from raftlog.state_machine.sqlite.config import can_switch_triggers_off
 from raftlog.state_machine.sqlite.schema import affinity
 from raftlog.state_machine.transactions.fingerprint import EMPTY
-from raftlog.state_machine.transactions.write_set import FAST_INSERT, decode_write_set, is_same
+from raftlog.state_machine.transactions.write_set import FAST_PATH, decode_write_set, is_same
 from tests.backends.cluster import Cluster
 
 TYPES = (
@@ -98,7 +98,7 @@ def cluster(tmp_path, django_db_blocker):
 
 
 def was_untried(cluster):
-    return bool(decode_write_set(cluster.entries[-1]).flags & FAST_INSERT)
+    return bool(decode_write_set(cluster.entries[-1]).flags & FAST_PATH)
 
 
 def assert_whole(cluster):
@@ -229,7 +229,7 @@ def test_a_row_that_a_search_table_follows_is_not_tried(cluster):
     )
     two.catch_up()
     made = Sort.objects.using(two.name).create(name="black")
-    assert decode_write_set(cluster.entries[-1]).flags & FAST_INSERT
+    assert decode_write_set(cluster.entries[-1]).flags & FAST_PATH
     for host in cluster.hosts:
         host.catch_up()
         assert host.run("SELECT rowid FROM search WHERE search MATCH 'black'") == [(made.pk,)]
