@@ -230,11 +230,24 @@ class Worker:
         return orm_actions.newest_markers(called.argument)
 
     def _hit(self, called: Called) -> None:
+        """Add 1 to a counter, by itself or with two additions in an optimistic transaction that may be paused."""
+        from django.db import transaction
         from django.db.models import F
 
+        from raftlog import retry_on_conflict
         from tests.torture.torture_site.models import Hit
 
-        if Hit.objects.filter(pk=1).update(count=F("count") + 1) != 1:
+        def add(amount: int) -> int:
+            return int(Hit.objects.filter(pk=1).update(count=F("count") + amount))
+
+        @retry_on_conflict
+        @transaction.atomic
+        def add_twice() -> int:
+            add(3)
+            clock.sleep(self.rng.choice((0.0, 0.02)))
+            return add(-2)
+
+        if (add_twice() if self.rng.random() < 0.5 else add(1)) != 1:
             self.broken("the counter of hits is gone")
 
     def _register(self, called: Called) -> list[Any]:
