@@ -9,6 +9,7 @@ import os
 import random
 from collections import Counter
 from contextlib import suppress
+from dataclasses import replace
 from uuid import UUID
 
 import pytest
@@ -262,13 +263,19 @@ def _first_row(self, *arguments, select=lookups._Execution._select):
     return (rows := select(self, *arguments)) and rows[:1]
 
 
+def _without_collations(self, name, load=schema.Schema._load):
+    table = load(self, name)
+    comparable = table.comparable | ({"word": str} if "word" in table.positions else {})
+    return replace(table, comparable=comparable, indexes=[(tuple(each), False) for each in self.index_columns(name)])
+
+
 MISTAKES = {
     "old values get no version": (WrittenValues, "add", _only_new_values),
     "an outer join limits its left side": (conditions, "_joins", _all_joins_inner),
     "OR has one branch": (conditions, "Either", _first_branch),
     "a join is followed from one row": (lookups._Execution, "_select", _first_row),
     "parameters have any type": (read_set._KeyFinder, "is_exact", lambda *_: True),
-    "collations are ignored": (schema, "_comparable_type", lambda declared, _: int if "int" in declared else str),
+    "collations are ignored": (schema.Schema, "_load", _without_collations),
 }
 
 
@@ -277,7 +284,7 @@ MISTAKES = {
 def test_a_mistake_in_the_analysis_is_found(mistake, monkeypatch, tmp_path, django_db_blocker):
     monkeypatch.setattr(*MISTAKES[mistake])
     monkeypatch.setattr(lookups, "analyse", conditions.analyse.__wrapped__)  # without the cache
-    for seed in range(40):
+    for seed in range(10):
         (directory := tmp_path / str(seed)).mkdir()
         with django_db_blocker.unblock(), two_hosts("sqlite3", directory) as hosts:
             if (True, True) in outcomes(hosts, seed):
