@@ -87,31 +87,34 @@ class GuardedCursor(sqlite3.Cursor):
                 super().fetchone()
             self._loss = loss
 
-    def _fetch(self, fetch: Callable[..., Any], *arguments: Any) -> Any:
-        with self.connection.transaction.lock:
-            if self._loss is not None:
-                raise self._loss
-            return fetch(*arguments)
+    def _fetch(self, from_sqlite: Callable[..., Any], from_rows: Callable[..., Any], *arguments: Any) -> Any:
+        if self._rows is None:
+            with self.connection.transaction.lock:
+                if self._loss is not None:
+                    raise self._loss
+                if self._rows is None:  # the watchdog may have read ahead while this thread waited for the lock
+                    return from_sqlite(*arguments)
+        return from_rows(self._rows, *arguments)
 
     def close(self) -> None:
         with self.connection.transaction.lock:
             super().close()
 
     def fetchone(self) -> Any:
-        return self._fetch(super().fetchone) if self._rows is None else next(self._rows, None)
+        return self._fetch(super().fetchone, lambda rows: next(rows, None))
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
         size = self.arraysize if size is None else size
-        rows = list(self._fetch(super().fetchmany, size) if self._rows is None else islice(self._rows, size))
+        rows = list(self._fetch(super().fetchmany, islice, size))
         if len(rows) < size:  # the result has ended, so Django's next call needs no lock
             self._rows = iter(())
         return rows
 
     def fetchall(self) -> list[Any]:
-        return list(self._fetch(super().fetchall) if self._rows is None else self._rows)
+        return list(self._fetch(super().fetchall, iter))
 
     def __next__(self) -> Any:
-        return self._fetch(super().__next__) if self._rows is None else next(self._rows)
+        return self._fetch(super().__next__, next)
 
 
 class Cursor(SQLiteCursorWrapper, GuardedCursor):  # type: ignore[misc]  # GuardedCursor returns itself

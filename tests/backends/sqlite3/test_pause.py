@@ -187,3 +187,23 @@ def test_a_long_statement_is_interrupted_only_without_the_clusters_write_lock(cl
     host.run(f"INSERT INTO plain {COUNT}", 1_000_000)  # the backend runs it again, with the lock
     assert host.run("SELECT a FROM plain") == [(1_000_000,)]
     cluster.assert_equal()
+
+
+@pytest.mark.parametrize("fetch", ["fetchone", "fetchmany", "fetchall", "__next__"])
+def test_a_fetch_that_has_waited_for_a_pause_gets_the_rows_that_the_pause_read_ahead(cluster, fetch):
+    host = cluster.hosts[0]
+    local = host.connection.local_transaction
+
+    def pause_first():
+        local.lock.__enter__ = local.lock.acquire
+        with local.lock:
+            if local.state is State.WRITING:
+                local.pausing.pause()
+        return local.lock.acquire()
+
+    with Effects(), transaction.atomic(host.name), local.lock:  # the lock keeps the watchdog from coming first
+        things(host).create(name="row")
+        cursor = host.connection.connection.execute("SELECT name FROM thing")
+        local.lock.__enter__ = pause_first
+        assert getattr(cursor, fetch)() in (("row",), [("row",)])
+        assert local.state is State.PAUSED
