@@ -83,7 +83,7 @@ class GuardedCursor(sqlite3.Cursor):
     def lose(self, loss: Exception) -> None:
         """Make further fetches raise `loss`, so that an interrupted result is not mistaken for a complete one."""
         if self._rows is None:
-            with contextlib.suppress(sqlite3.Error):  # the interrupt, which ends the statement
+            with contextlib.suppress(Exception):  # the same error. An interrupt also ends the statement
                 super().fetchone()
             self._loss = loss
 

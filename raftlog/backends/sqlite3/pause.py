@@ -123,7 +123,12 @@ class Pausing:
     def pause(self) -> None:
         transaction = self._transaction
         sink = transaction.capture.sink
-        transaction.read_ahead()
+        for cursor in transaction.connection.given_cursors():
+            try:
+                cursor.read_ahead()
+            except Exception as error:  # noqa: BLE001  (also of a converter. It must not end the watchdog's thread)
+                self.raise_if_interrupted(error)
+                cursor.lose(error)
         with transaction.internal():
             inserted = (
                 (table.name, new[table.positions[table.autoincrement]])

@@ -3,6 +3,7 @@
 Rule: host's write lock.
 """
 
+import sqlite3
 from math import inf
 
 import pytest
@@ -57,6 +58,17 @@ def test_an_idle_transaction_lets_others_on_its_host_commit_and_goes_on_without_
         assert not local.cluster.is_settled
     assert one.run("SELECT count(*) FROM worded") == [(6,)]
     cluster.assert_equal()
+
+
+def test_an_error_in_a_result_that_a_pause_reads_ahead_is_raised_by_the_next_fetch(cluster):
+    host = cluster.hosts[0]
+    with Effects(), transaction.atomic(host.name):
+        host.run("INSERT INTO plain VALUES (1, 0), (2, 0), (%s, 0)", -(2**63))
+        cursor = host.connection.connection.execute("SELECT abs(a) FROM plain")
+        be_paused(host)
+        with pytest.raises(sqlite3.OperationalError, match="integer overflow"):
+            cursor.fetchall()
+    assert host.run("SELECT count(*) FROM plain") == [(3,)]
 
 
 def test_foreign_keys_stay_deferred_although_sqlite_ends_that_at_each_rollback(cluster):
