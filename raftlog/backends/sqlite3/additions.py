@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from raftlog.backends.sqlite3.capture import Capture, changed_rows, table_schema_of
 from raftlog.state_machine.sqlite.schema import Schema, Table, affinity
 from raftlog.state_machine.tokens import Kind, sqlite_tokens
+from raftlog.state_machine.transactions.table_schema import is_replicated
 from raftlog.state_machine.transactions.write_set import Addition
 
 MAX_ROWS: Final = 100  # of one statement. Every host searches for them again
@@ -142,7 +143,7 @@ class Additions:
         self.tables: set[str] = set()  # those that the open transaction has added to
 
     def columns(self, name: str) -> Columns:
-        if (table := table_schema_of(self._capture.schema, name)) is None:
+        if not is_replicated(name) or (table := table_schema_of(self._capture.schema, name)) is None:
             return Columns()
         if name not in self._known or self._known[name][0] is not table:  # the schema has been read again
             self._known[name] = table, _columns_of(self._capture.schema, table)

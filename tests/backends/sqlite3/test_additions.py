@@ -11,7 +11,7 @@ from django.db.models import F, Value
 from django.db.models.functions import Now
 
 from raftlog.client.effects import Effects
-from raftlog.client.exceptions import TransactionConflict
+from raftlog.client.exceptions import NotReplicable, TransactionConflict
 from raftlog.state_machine.sqlite.config import can_switch_triggers_off
 from raftlog.state_machine.transactions.write_set import UPDATE, Addition, decode_write_set
 from tests.backends.cluster import Cluster
@@ -239,6 +239,18 @@ def test_other_statements_and_tables_keep_their_captured_rows(cluster, columns, 
         host.run(sql, 1, 1)
     assert is_addition(cluster) == commutes
     assert float(host.run("SELECT n FROM t")[0][0]) == 2
+    assert_whole(cluster)
+
+
+@pytest.mark.parametrize("in_atomic", [False, True])
+def test_raftlogs_and_sqlites_own_tables_take_no_additions(cluster, in_atomic):
+    host = cluster.hosts[0]
+    with Effects(), transaction.atomic(host.name) if in_atomic else nullcontext():
+        with pytest.raises(NotReplicable, match="belongs to raftlog"):
+            host.run('UPDATE "raftlog_appliedindex" SET "feature_version" = ("feature_version" + %s)', 1)
+        host.run('UPDATE "sqlite_sequence" SET "seq" = ("seq" + %s)', 10)
+    assert not is_addition(cluster)
+    assert Tally.objects.using(host.name).create(name="d", shelf=0, stock=0, rank=0).pk == 14
     assert_whole(cluster)
 
 
