@@ -279,6 +279,23 @@ def test_what_a_trigger_searched_counts_although_its_table_was_also_read_by_key(
     assert not race(hosts, work, grow_older)[0]
 
 
+@on_postgresql
+def test_what_a_policy_searched_counts_although_its_table_was_also_read_by_key(hosts):
+    hosts[0].run(
+        "ALTER TABLE desk_tag ENABLE ROW LEVEL SECURITY;"
+        "CREATE POLICY while_young ON desk_tag USING (NOT EXISTS (SELECT FROM desk_person WHERE age > 0))"
+    )
+
+    def work(db):
+        Person.objects.using(db).get(pk=2)
+        connections[db].cursor().execute("SET LOCAL ROLE pg_read_all_data")
+        seen = Tag.objects.using(db).count()
+        connections[db].cursor().execute("SET LOCAL ROLE NONE")
+        return seen
+
+    assert race(hosts, work, grow_older) == (False, True)
+
+
 def test_under_snapshot_isolation_a_lock_by_value_conflicts_with_one_by_key(engine, tmp_path, django_db_blocker):
     with django_db_blocker.unblock(), two_hosts(engine, tmp_path, isolation="snapshot") as (one, two):
         fill(one.name)

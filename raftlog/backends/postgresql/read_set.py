@@ -172,6 +172,7 @@ class ReadSet:
             len(names) < len(locks)
             or not (self._words | self._inserting_words).isdisjoint(self._schema.functions())
             or any(self._schema.table(name).is_opaque for lock, name in names.items() if lock.mode not in _READING)
+            or any(self._schema.table(name).has_policies for name in names.values())
         )
         checked = self._only_checked(names) if has_only_rows and not is_opaque else set()
         for lock, name in names.items():

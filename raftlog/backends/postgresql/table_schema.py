@@ -34,7 +34,7 @@ _BUILT_IN_VALUE: Final = re.compile(r"pg_catalog\.(?!_?reg)")
 _TABLE: Final = """
 SELECT c.oid, n.nspname, c.relname, coalesce(root.relname, ''), c.relrowsecurity OR EXISTS (
         SELECT 1 FROM pg_trigger t WHERE t.tgrelid = c.oid AND NOT t.tgisinternal AND t.tgname NOT LIKE 'raftlog\\_%%')
-    OR EXISTS (SELECT 1 FROM pg_rewrite r WHERE r.ev_class = c.oid), c.relkind = 'm'
+    OR EXISTS (SELECT 1 FROM pg_rewrite r WHERE r.ev_class = c.oid), c.relrowsecurity, c.relkind = 'm'
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 LEFT JOIN pg_class root ON c.relispartition AND root.oid = pg_partition_root(c.oid)
 WHERE c.relkind IN ('r', 'm') AND """
@@ -159,6 +159,7 @@ class Table(TableSchema):
     referring: list[ForeignKey]
     # It has the project's own triggers, rules or policies, so a statement on it may read anything.
     is_opaque: bool
+    has_policies: bool  # so even a query on it may
     # Whether an explicit value may be given for the auto-increment key.
     takes_keys: bool
     # The auto-increment key's sequence, quoted and schema-qualified, or "".
@@ -399,7 +400,7 @@ class Schema:
         found = self._rows(_TABLE + where, *parameters)
         if not found:
             raise KeyError(parameters[-1])
-        oid, schema, table, root, is_opaque, is_view = found[0]
+        oid, schema, table, root, is_opaque, has_policies, is_view = found[0]
         rows = [_Column(*row) for row in self._rows(_COLUMNS, oid)]
         stored = [row for row in rows if not row.is_generated]
         positions = {row.name: position for position, row in enumerate(stored)}
@@ -438,6 +439,7 @@ class Schema:
             is_stored=tuple(not row.is_generated for row in rows),
             referring=[one for parent in parents for one in references if one.parent == parent],
             is_opaque=is_opaque,
+            has_policies=has_policies,
             takes_keys=bool(automatic) and automatic[0].identity != "a",
             sequence=automatic[0].sequence if automatic else "",
             is_view=is_view,
