@@ -35,8 +35,8 @@ class HoldLimit:
         self._is_exempt = is_exempt
         self._give_way = give_way
         self._idle_limit = IDLE_LIMIT
-        self._used_at = clock.monotonic()  # when the last statement began
-        self._ends_at = self._used_at + HOLD_LIMIT
+        self._began_at = self._used_at = clock.monotonic()  # `_used_at` is when the last statement began
+        self._ends_at = self._began_at + HOLD_LIMIT
         # `_is_on` changes only with both locks held, so either is enough to read it. The guard is held during an
         # interrupt, so that none can arrive after end().
         self._guard = threading.Lock()
@@ -71,9 +71,11 @@ class HoldLimit:
         if self._is_exempt():
             return REPEAT_INTERVAL
         now = clock.monotonic()
-        if (remaining := min(self._used_at + self._idle_limit, self._ends_at) - now) > 0:
-            return remaining
-        if now >= self._ends_at:
+        # Each check interrupts a busy transaction, so they become rarer the longer it has been busy.
+        delay = min(max(self._idle_limit, now - self._began_at), self._ends_at - now)
+        if delay > 0 and now < self._used_at + self._idle_limit:
+            return delay
+        if delay <= 0:
             self.passed_at = self.passed_at or now
         if self._lock.acquire(blocking=False):
             try:
@@ -86,4 +88,4 @@ class HoldLimit:
             if self._is_on and self.passed_at and now >= self.passed_at + INTERRUPT_AFTER:
                 self.has_interrupted = True
                 self._interrupt()
-        return min(self._idle_limit, REPEAT_INTERVAL)
+        return REPEAT_INTERVAL if self.passed_at else delay

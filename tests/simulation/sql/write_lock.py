@@ -116,7 +116,7 @@ class Watchdog:
 
         def look() -> None:
             if claim.times_released == times_released and (delay := on_expired()) is not None:
-                looks_again = delay if delay <= hold_limit.IDLE_LIMIT else WATCHED_EVERY
+                looks_again = WATCHED_EVERY if delay == hold_limit.REPEAT_INTERVAL else delay
                 process.simulation.after(looks_again, partial(process.call, look))
 
         process.simulation.after(limit, partial(process.call, look))
