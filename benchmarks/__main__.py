@@ -48,7 +48,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     add("--clients", type=comma_separated(int), default="4", help="application processes on each host (default: 4)")
     add("--repeats", type=int, default=1, help="run all systems in turn this often, and report medians")
     add("--seconds", type=float, default=4.0, help="duration of one measurement (default: 4)")
-    add("--warm", type=float, default=1.2, help="seconds of load before each measurement (default: 1.2)")
+    add("--warm", type=float, default=3.0, help="seconds of load before each measurement (default: 3)")
     add("--wait", type=float, default=50.0, help="ms of other work in the workload wait (default: 50)")
     add("--warehouses", type=int, default=3, help="of the workload tpcc (default: 3)")
     add("--why", action="store_true", help="print the most frequent reasons for retries")
