@@ -12,7 +12,6 @@ from django.db.models import Count, Exists, Max, OuterRef, Q
 
 from raftlog.backends.lookups import MAX_FOLLOWED
 from raftlog.client.exceptions import TransactionConflict
-from raftlog.state_machine.computed import UNFINISHED_INDEX
 from tests.backends.tickets import ENGINES, Doc, Link, Note, Person, Seat, Tag, Team, Ticket, race, two_hosts
 
 fresh = count(100)
@@ -143,7 +142,7 @@ def test_a_join_is_followed_before_the_transaction_changes_its_rows(hosts):
 
 def test_an_open_join_does_not_return_rows_that_were_not_followed(hosts):
     def work(db):
-        ages = Ticket.objects.using(db).filter(status="open").values_list("user__age").iterator(1)
+        ages = Ticket.objects.using(db).filter(team=1).values_list("user__age").iterator(1)
         first = next(ages)
         Ticket.objects.using(db).create(id=3, user_id=3, team_id=1, number=3)
         return [first, *ages]
@@ -169,12 +168,12 @@ def test_a_join_of_rows_that_were_rolled_back_still_counts(hosts):
 
 
 def test_a_join_from_many_rows_reads_the_whole_other_table(hosts):
-    many = [Ticket(id=n, team_id=1, number=n, status="many") for n in range(10, 12 + MAX_FOLLOWED)]
+    many = [Ticket(id=n, team_id=1, number=n) for n in range(10, 12 + MAX_FOLLOWED)]
     many[-1].user_id = 1
     Ticket.objects.using(hosts[0].name).bulk_create(many)
 
     def work(db):
-        return Ticket.objects.using(db).filter(status="many").aggregate(Max("user__age"))
+        return Ticket.objects.using(db).filter(team=1).aggregate(Max("user__age"))
 
     assert race(hosts, work, grow_older) == (False, True)
 
@@ -225,7 +224,7 @@ def test_many_keys_do_not_conflict_by_chance(hosts):
 
 def test_a_lookup_conflicts_with_the_removal_of_its_index(hosts):
     """From then on, writes no longer update its versions."""
-    hosts[0].run("CREATE INDEX by_age ON desk_person (age)")
+    hosts[0].run("CREATE UNIQUE INDEX by_age ON desk_person (age, id)")
 
     def work(db):
         return Person.objects.using(db).filter(age=7).count()
@@ -242,13 +241,30 @@ on_postgresql = pytest.mark.parametrize("engine", ["postgresql"])
 
 
 @on_postgresql
-def test_an_index_that_is_built_ahead_of_the_log_writes_no_versions(hosts):
+def test_a_lookup_conflicts_with_the_removal_of_its_foreign_key(hosts):
+    hosts[0].run("CREATE TABLE ages (age integer PRIMARY KEY)")
+    hosts[0].run("INSERT INTO ages SELECT generate_series(0, 99)")
+    hosts[0].run("ALTER TABLE desk_person ADD FOREIGN KEY (age) REFERENCES ages")
+
+    def work(db):
+        return Person.objects.using(db).filter(age=7).count()
+
+    def write(db):
+        hosts[1].run("DROP TABLE ages CASCADE")
+        Person.objects.using(db).filter(pk=1).update(age=7)
+
+    assert race(hosts, work, lambda db: Person.objects.using(db).filter(pk=1).update(age=3)) == (True, False)
+    assert race(hosts, work, write) == (False, True)
+
+
+@on_postgresql
+def test_an_index_that_only_one_host_has_writes_no_versions(hosts):
     """The fixture compares the hosts' versions. The index is there when the applier reads the table's schema again."""
     node = hosts[0].replica
-    node.connection.execute(f"CREATE INDEX {UNFINISHED_INDEX}1 ON desk_person (age)")
+    node.connection.execute("CREATE INDEX by_hand ON desk_person (age)")
     node.applier.schema.forget()
     grow_older(hosts[0].name)
-    node.connection.execute(f"DROP INDEX {UNFINISHED_INDEX}1")
+    node.connection.execute("DROP INDEX by_hand")
 
 
 @on_postgresql

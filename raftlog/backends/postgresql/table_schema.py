@@ -24,7 +24,6 @@ import psycopg
 from psycopg.pq import TransactionStatus
 
 from raftlog.backends.postgresql.row_text import Image, fields, record
-from raftlog.state_machine.computed import UNFINISHED_INDEX
 from raftlog.state_machine.transactions.table_schema import OWN_TABLES_SQL, Definition, ForeignKey, TableSchema, quoted
 
 # In these types, equal values have equal texts, so that a parameter names a row.
@@ -59,13 +58,12 @@ _INDEXES: Final = """
 SELECT i.indisprimary, i.indimmediate, i.indpred IS NOT NULL OR i.indexprs IS NOT NULL,
     (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[], i.indisexclusion
 FROM pg_index i WHERE i.indrelid = %s AND (i.indisunique OR i.indisexclusion) ORDER BY i.indexrelid"""
-# An index that is built ahead of the log must not change the versions that a host writes (rule: concurrent indexes).
-_SEARCHABLE: Final = f"""
-SELECT CASE WHEN i.indpred IS NULL AND i.indisvalid AND NOT i.indisexclusion AND m.amname IN ('btree', 'hash')
+# Only constraints give lookups, because a host may have other indexes of its own (rule: reads by condition).
+_SEARCHABLE: Final = """
+SELECT CASE WHEN i.indpred IS NULL AND i.indisvalid AND NOT i.indisexclusion
         AND NOT EXISTS (SELECT FROM pg_collation WHERE oid = ANY(i.indcollation) AND NOT collisdeterministic)
-    THEN (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[] ELSE ARRAY[0] END, i.indisunique OR i.indisexclusion
-FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid JOIN pg_am m ON m.oid = c.relam
-WHERE i.indrelid = %s AND NOT starts_with(c.relname, '{UNFINISHED_INDEX}')"""
+    THEN (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[] ELSE ARRAY[0] END
+FROM pg_index i WHERE i.indrelid = %s AND (i.indisunique OR i.indisexclusion)"""
 _FOREIGN_KEYS: Final = """
 SELECT cn.nspname, cc.relname, pn.nspname, pc.relname,
     ARRAY(SELECT a.attname::text FROM unnest(c.conkey) WITH ORDINALITY k(n, i)
@@ -413,6 +411,8 @@ class Schema:
         name, references = self.name(schema, table), self._foreign_keys()
         parents = (name, self.name(schema, root)) if root else (name,)
         names = {row.number: row.name for row in stored}
+        foreign_keys = tuple(one for one in references if one.table == name and positions.keys() >= set(one.columns))
+        constraints = [(tuple(names.get(at, "") for at in each), True) for (each,) in self._rows(_SEARCHABLE, oid)]
         automatic = [row for row in stored if row.is_automatic]
         described = [name, [row.name for row in rows], [row.declared for row in rows], list(key)]
         table_schema = Table(
@@ -421,7 +421,7 @@ class Schema:
             key=key or tuple(range(len(stored))),
             hidden_key=not key,
             unique=unique,
-            foreign_keys=tuple(one for one in references if one.table == name and positions.keys() >= set(one.columns)),
+            foreign_keys=foreign_keys,
             autoincrement=automatic[0].name if automatic else "",
             comparable={
                 row.name: _COMPARABLE[row.type_name]
@@ -430,10 +430,7 @@ class Schema:
             },
             digest=hashlib.blake2b(msgspec.msgpack.encode(described), digest_size=8).digest(),
             positions=positions,
-            indexes=[
-                (tuple(names.get(number, "") for number in numbers), is_unique)
-                for numbers, is_unique in self._rows(_SEARCHABLE, oid)
-            ],
+            indexes=[*constraints, *((tuple(one.columns), False) for one in foreign_keys)],
             sql_name=f"{quoted(schema)}.{quoted(table)}",
             types=tuple(row.cast for row in stored),
             is_stored=tuple(not row.is_generated for row in rows),
