@@ -94,8 +94,11 @@ class Pausing:
         assert self._limit is not None
         if self._transaction.cluster.is_settled or self._limit.has_interrupted:
             self._transaction.die(self._interruption())
-        else:
+            return
+        try:
             self.pause()
+        except Exception as error:  # noqa: BLE001  (it would end the watchdog, which all connections share)
+            self._transaction.die(retry_error(f"it could not be paused ({type(error).__name__}: {error})"))
 
     def _interruption(self) -> TransactionConflict:
         if (held := self._transaction.cluster.held) is not None and held.loss:

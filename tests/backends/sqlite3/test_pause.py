@@ -71,6 +71,18 @@ def test_an_error_in_a_result_that_a_pause_reads_ahead_is_raised_by_the_next_fet
     assert host.run("SELECT count(*) FROM plain") == [(3,)]
 
 
+def test_a_transaction_that_cannot_be_paused_is_aborted_and_frees_its_host(cluster, monkeypatch):
+    host = cluster.hosts[0]
+    local = host.connection.local_transaction
+    with Effects(), pytest.raises(TransactionConflict, match="ZeroDivision"), transaction.atomic(host.name):  # noqa: PT012
+        host.run("INSERT INTO worded VALUES ('a', 1)")
+        monkeypatch.setattr(local.read_set, "settle", lambda: 1 / 0)
+        local.pausing._limit._used_at = -inf
+        local.pausing._limit.check()
+        assert not host.holds_locks
+    assert host.run("SELECT * FROM worded") == []
+
+
 def test_foreign_keys_stay_deferred_although_sqlite_ends_that_at_each_rollback(cluster):
     host = cluster.hosts[0]
     host.run("CREATE TABLE node (id integer PRIMARY KEY, parent integer REFERENCES node (id))")
