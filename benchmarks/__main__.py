@@ -43,7 +43,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     )
     add = parser.add_argument
     add("--systems", type=comma_separated(str), default=SYSTEMS, help="default: %(default)s")
-    add("--workloads", type=comma_separated(str), default=",".join(list(WORKLOADS)[:-1]), help="default: %(default)s")
+    add("--workloads", type=comma_separated(str), default=",".join(list(WORKLOADS)[:-2]), help="default: %(default)s")
     add("--rtt", type=comma_separated(float), default="1", help="round trips between hosts, in ms (default: 1)")
     add("--clients", type=comma_separated(int), default="4", help="application processes on each host (default: 4)")
     add("--repeats", type=int, default=1, help="run all systems in turn this often, and report medians")

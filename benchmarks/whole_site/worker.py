@@ -8,17 +8,20 @@ from __future__ import annotations
 import io
 import json
 import logging
+import math
 import random
 import re
 import sys
 import time
 from collections import Counter
+from contextlib import nullcontext
 from typing import Any, Final, NamedTuple
 
 from django.conf import settings
 from django.core.wsgi import get_wsgi_application
 from django.db import OperationalError
 
+import raftlog
 from benchmarks.whole_site.store.middleware import CountingMiddleware
 from benchmarks.whole_site.workloads import USERS_EACH, next_request, session_key
 
@@ -100,7 +103,8 @@ class Worker:
         raised = CountingMiddleware.raised
         for attempt in range(1, MAX_ATTEMPTS + 1):
             raised.clear()
-            response = self._application({**environ, "wsgi.input": io.BytesIO()}, lambda *_: None)
+            with raftlog.max_staleness(math.inf) if self._is_raftlog and "stale" in query else nullcontext():
+                response = self._application({**environ, "wsgi.input": io.BytesIO()}, lambda *_: None)
             response.close()
             self._reasons.update(re.sub(r"\d+", "N", f"{type(error).__name__}: {error}")[:110] for error in raised)
             # Galera reports a failed certification as a deadlock, and expects the application to retry.

@@ -14,6 +14,7 @@ WORKLOADS: Final = {
     "tpcc": "the same on --warehouses shared warehouses",
     "counter": 'update(n=F("n") + 1) of one row, outside a transaction',
     "mixed": "shop, but one request in ten is that of counter",
+    "stale": "browse, but raftlog skips the round trip that makes reads fresh",
 }
 USERS_EACH: Final = 30  # for each application process
 PRODUCTS: Final = 300
@@ -37,6 +38,6 @@ def next_request(rng: random.Random, process: int, workload: str, warehouses: in
             return "POST", "payment", query
         items = rng.sample(range(1, ITEMS + 1), rng.randint(5, 15))
         return "POST", "new_order", f"{query}&items={','.join(map(str, items))}"
-    more = {"join": "&join=1", "browse": "&join=1", "wait": f"&wait={wait}"}.get(workload, "")
-    method = "GET" if workload == "browse" and rng.random() < 0.95 else "POST"
-    return method, "shop", f"product=p{rng.randint(1, PRODUCTS)}{more}"
+    more = {"join": "&join=1", "browse": "&join=1", "stale": "&join=1&stale=1", "wait": f"&wait={wait}"}
+    method = "GET" if workload in ("browse", "stale") and rng.random() < 0.95 else "POST"
+    return method, "shop", f"product=p{rng.randint(1, PRODUCTS)}{more.get(workload, '')}"
