@@ -43,7 +43,7 @@ from raftlog.state_machine.commands.context import is_applying
 from raftlog.state_machine.commands.registry import Registry, registry
 from raftlog.state_machine.connection import ApplyConnection
 from raftlog.state_machine.dispatch import REBUILD_ADVICE, Dispatcher, Rejection
-from raftlog.state_machine.failures import is_infrastructure, is_refusal, lacks_schema
+from raftlog.state_machine.failures import is_deadlock, is_infrastructure, is_refusal, lacks_schema
 from raftlog.state_machine.held import Held, Watch
 from raftlog.state_machine.metadata.applied import NOT_ALONE, Applied, read_applied
 from raftlog.state_machine.metadata.changes import FeedWriter
@@ -246,7 +246,13 @@ class DatabaseStateMachine:
             batch = batch.slice(batch.first_index, batch.first_index)
         try:
             run = self._transact(database, batch, mode, None)
+        except RetryBatch:
+            self._committing = None  # PostgreSQL gets the statements of a batch together with its commit
+            raise
         except DjangoDatabaseError as error:
+            if is_deadlock(error):  # with an application's transaction, which can now continue
+                self._committing = None
+                raise RetryBatch(mode) from error
             if not isinstance(error, IntegrityError) and not is_refusal(error):
                 raise
             if lacks_schema(error) and not database.port.captures:

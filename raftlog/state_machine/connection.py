@@ -109,13 +109,15 @@ class ApplyConnection:
         """
         self.failure = None
         kinds = {payload[0] for payload in payloads}
-        short = self.transactions.short_transaction() if mode is not Mode.ALONE and kinds <= SHORT else None
+        short = self.transactions.short_transaction(mode) if mode is not Mode.ALONE and kinds <= SHORT else None
         self._is_short = short is not None
         if short is not None:
             with self.connection.wrap_database_errors, short as cursor:
                 self._begin(mode, kinds)
                 yield cursor
             return
+        with self.connection.wrap_database_errors:
+            self.transactions.end_short_transactions()
         around: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
         if mode is Mode.ALONE and payloads[0][0] in WRITE_SET_KINDS:
             around = self.transactions.foreign_keys_for(payloads[0][HEADER_BYTES:])

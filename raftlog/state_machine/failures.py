@@ -114,6 +114,11 @@ def lacks_schema(error: BaseException) -> bool:
     return code in POSTGRESQL_LACKS if code else bool(SQLITE_LACKS.match(str(cause)))
 
 
+def is_deadlock(error: Exception) -> bool:
+    """Whether PostgreSQL ended a deadlock by failing this transaction."""
+    return getattr(error.__cause__, "sqlstate", None) == "40P01"
+
+
 def is_damage(error: Exception) -> bool:
     """Whether the database's files are corrupt, in which case it must be rebuilt because retrying won't help."""
     cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error

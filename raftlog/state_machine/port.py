@@ -50,12 +50,15 @@ class TransactionPort:
         """Describe the program that blocks this connection, or return "" if there is none. Thread-safe."""
         return ""
 
-    def short_transaction(self) -> AbstractContextManager[Any] | None:
+    def short_transaction(self, mode: Mode) -> AbstractContextManager[Any] | None:
         """Return a transaction for entries that run no project code and change no schema, or None if unsupported.
 
         It yields a cursor for raftlog's own tables that accepts Django's placeholders.
         """
         return None
+
+    def end_short_transactions(self) -> None:
+        """Undo what short transactions have left in the session. Called before a transaction of any other kind."""
 
     def foreign_keys_for(self, body: bytes) -> AbstractContextManager[None]:
         """Configure foreign key enforcement around the transaction of an entry that is applied alone."""

@@ -10,13 +10,16 @@ This runs in the connection's thread, without a lock.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 import psycopg
 from psycopg import errors
 
+from raftlog.backends.postgresql.pipeline import CHANGES_A_ROW, Pipeline
 from raftlog.backends.postgresql.proof import run_proved
+from raftlog.backends.postgresql.references import References
+from raftlog.backends.postgresql.row_text import record
 from raftlog.backends.postgresql.rows import TableRows
 from raftlog.backends.postgresql.settings import set_all
 from raftlog.backends.postgresql.setup import CANONICAL, make_tables
@@ -24,10 +27,10 @@ from raftlog.backends.postgresql.table_schema import Schema, Table
 from raftlog.backends.postgresql.versions import Versions
 from raftlog.state_machine.failures import describe_refusal, is_refusal
 from raftlog.state_machine.transactions.applier import BaseApplier
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, ForeignKeyCheck, Refused
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, Refused
 from raftlog.state_machine.transactions.entry import TransactionEntry
 from raftlog.state_machine.transactions.fingerprint import row_number, sum_of
-from raftlog.state_machine.transactions.table_schema import ForeignKey, TableSchema, quoted
+from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
 from raftlog.state_machine.transactions.write_set import (
     DELETE,
     INSERT,
@@ -47,6 +50,18 @@ _AS_WHEN_IT_RAN: Final = "SET LOCAL session_replication_role = origin; SELECT se
 _ENTER: Final = "SET LOCAL role = none; SET LOCAL session_replication_role = replica; " + "; ".join(
     f"SET LOCAL {name} = '{value}'" for name, value in CANONICAL.items() if name != "search_path"
 )
+# The session's settings between batches that are sent as one message. Setting session_replication_role for each would
+# discard all query plans. A plan that is kept must also suit its table after that has grown.
+_PIPELINED: Final = CANONICAL | {
+    "role": "none",
+    "session_replication_role": "replica",
+    "raftlog.rows": "+",
+    "enable_seqscan": "off",
+    "jit": "off",
+}
+_SWAP_SETTINGS: Final = """
+SELECT name, coalesce(current_setting(name, true), ''), set_config(name, value, false)
+FROM unnest(%s::text[], %s::text[]) AS given (name, value)"""
 _SET_PATH: Final = """
 SELECT set_config('search_path', array_to_string(ARRAY(SELECT quote_ident(unnest(%s::text[]))), ','), true)"""
 
@@ -54,11 +69,12 @@ SELECT set_config('search_path', array_to_string(ARRAY(SELECT quote_ident(unnest
 class TransactionApplier(BaseApplier):
     """The BaseApplier for PostgreSQL."""
 
-    cursor: psycopg.Cursor
+    cursor: Pipeline
     schema: Schema
     versions: Versions
 
     def __init__(self, cursor: psycopg.Cursor, project_schema: str) -> None:
+        cursor = Pipeline(cursor.connection)
         schema = Schema(cursor, project_schema)
         super().__init__(cursor, schema, TableRows(cursor, schema), Versions(cursor, project_schema), binary=True)
         self.entry_class = _Entry
@@ -68,6 +84,8 @@ class TransactionApplier(BaseApplier):
         self.path: str | None = None
         # Called with each error before it becomes a result. ApplyPort.cancel_blockers() sets it.
         self.on_error: Callable[[psycopg.Error], None] = lambda error: None
+        # The settings that pipelined() has replaced in the session, until end_pipelining().
+        self._replaced: dict[str, str] = {}
 
     def make_tables(self) -> None:
         """Create raftlog's own tables, with fingerprints of any existing rows. Call this outside a transaction."""
@@ -80,6 +98,37 @@ class TransactionApplier(BaseApplier):
         return {name: sum_of(self.rows.images(self.schema.table(name))) for name in self.schema.table_names()}
 
     # Called by the owner of the transaction
+
+    @contextmanager
+    def pipelined(self) -> Iterator[None]:
+        """Open a transaction that defers its statements. Call end_pipelining() before any other kind of transaction.
+
+        The settings, prepared statements and versions are kept from one such transaction to the next.
+        """
+        if self.cursor.is_full:
+            self.end_pipelining()
+        if not self._replaced:
+            self.versions.forget()
+            self._replaced = self._swap_settings(_PIPELINED | {"search_path": quoted(self.schema.project_schema)})
+        self.is_entered, self.path = True, self.schema.default_path
+        try:
+            with self.cursor.transaction():
+                yield
+        except BaseException:
+            with suppress(psycopg.OperationalError):  # the connection is lost
+                self.end_pipelining()
+            raise
+
+    def end_pipelining(self) -> None:
+        if self._replaced:
+            self.begun()
+            self.cursor.deallocate()
+            self._swap_settings(dict(reversed(self._replaced.items())))
+            self._replaced = {}
+
+    def _swap_settings(self, settings: Mapping[str, str]) -> dict[str, str]:
+        rows = self.cursor.execute(_SWAP_SETTINGS, (list(settings), list(settings.values()))).fetchall()
+        return {name: before for name, before, _ in rows}
 
     def begun(self) -> None:
         self.versions.forget()
@@ -94,7 +143,7 @@ class TransactionApplier(BaseApplier):
     def use_path(self, schemas: str) -> None:
         """Use the origin's search path, because indexes and constraints may call functions by name."""
         if schemas != self.path:
-            self.cursor.execute(_SET_PATH, (schemas,))
+            self.cursor.defer(_SET_PATH, (schemas,))
             self.path = schemas
 
     def leave(self, settings: Mapping[str, str]) -> None:
@@ -155,45 +204,14 @@ class TransactionApplier(BaseApplier):
         return max(self.versions.counter(table_schema.name), row[0] if row and row[0] is not None else 0) + 1
 
 
-class _References(ForeignKeyCheck):
-    """Checks all values of a foreign key in one query."""
-
-    _schema: Schema
-
-    def _find_dangling(self) -> Iterator[tuple[ForeignKey, tuple[Any, ...]]]:
-        by_key: dict[ForeignKey, list[tuple[Any, ...]]] = {}
-        for key, values in self._suspects:
-            by_key.setdefault(key, []).append(values)
-        for key, found in by_key.items():
-            yield from ((key, values) for values in self._dangling(key, found))
-
-    def _dangling(self, key: ForeignKey, found: Sequence[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
-        try:
-            child = self._schema.table(key.table)
-        except KeyError:  # this entry has dropped the table
-            return []
-        types = [child.types[child.positions[column]] for column in key.columns]
-        arrays = ", ".join(f"%s::text[]::{kind}[]" for kind in types)
-        names = ", ".join(f"k{number}" for number in range(len(types)))
-        is_parent = " AND ".join(f"p.{quoted(name)} = given.k{n}" for n, name in enumerate(key.parent_columns))
-        is_child = " AND ".join(f"c.{quoted(name)} = given.k{n}" for n, name in enumerate(key.columns))
-        sql = (
-            f"SELECT number FROM unnest({arrays}) WITH ORDINALITY AS given ({names}, number) "
-            f"WHERE NOT EXISTS (SELECT 1 FROM {self._schema.sql_name(key.parent)} p WHERE {is_parent}) "
-            f"AND EXISTS (SELECT 1 FROM ONLY {child.sql_name} c WHERE {is_child}) ORDER BY number"
-        )
-        columns = [list(column) for column in zip(*found, strict=True)]
-        return [found[number - 1] for (number,) in self._cursor.execute(sql, columns).fetchall()]
-
-
 class _Entry(TransactionEntry):
     """One entry that is being applied to a PostgreSQL database."""
 
     applier: TransactionApplier
     schema: Schema
     versions: Versions
-    cursor: psycopg.Cursor
-    reference_check = _References
+    cursor: Pipeline
+    reference_check = References
 
     def run(self) -> ApplyResult:
         # PostgreSQL checked a schema entry's foreign keys on the origin, and nothing has changed since its base.
@@ -209,7 +227,11 @@ class _Entry(TransactionEntry):
     # Steps
 
     def insert_rows(self, table_schema: Table, rows: list[list[Any]]) -> None:
-        self.cursor.execute(table_schema.insert().encode(), ([table_schema.literal(image) for image in rows],))
+        literals = [table_schema.literal(image) for image in rows]
+        if len(rows) == 1:
+            self.cursor.defer(table_schema.insert_one, literals)
+        else:
+            self.cursor.defer(table_schema.insert(), [literals])
         self.moves_counter(table_schema, rows)
 
     def moves_counter(self, table_schema: TableSchema, images: Iterable[Sequence[Any]]) -> None:
@@ -223,13 +245,15 @@ class _Entry(TransactionEntry):
         width, changed = len(table_schema.key), step.columns
         keys = self.written.setdefault(name, set())
         refers = self.checks_references and not set(changed).isdisjoint(self._positions_in_references(table_schema))
-        if table_schema.unique.isdisjoint(changed) and len({tuple(row[:width]) for row in step.rows}) == len(step.rows):
+        predicted = self._predicted(table_schema, step) if changed else []
+        keeps_unique = table_schema.unique.isdisjoint(changed)
+        if predicted or (keeps_unique and len({tuple(row[:width]) for row in step.rows}) == len(step.rows)):
             batches = [step.rows]
         else:  # row by row, in the order that succeeded on the origin
             batches = [[row] for row in step.rows]
         difference = 0
         for rows in batches:
-            before = self._old_images(table_schema, rows)
+            before = predicted or self._old_images(table_schema, rows)
             keys.update(tuple(row[:width]) for row in rows)
             if not changed:
                 continue
@@ -243,7 +267,12 @@ class _Entry(TransactionEntry):
                 if refers:
                     self.references.removed(table_schema, old, changed)
                     self.references.written(table_schema, new, changed)
-            self._write(table_schema, changed, rows, after)
+            if predicted:
+                sql = table_schema.update_if_unchanged(changed)
+                for row, old, new in zip(rows, before, after, strict=True):
+                    self.cursor.defer(sql, [table_schema.literal(new), *row[:width], record(old)], CHANGES_A_ROW)
+            else:
+                self._write(table_schema, changed, rows, after)
             self.values.add(table_schema, [*before, *after])
         if changed:
             self._fold(name, difference)
@@ -264,13 +293,16 @@ class _Entry(TransactionEntry):
 
     def delete(self, step: Deletes) -> None:
         name, table_schema = self.table_schema(step.table)
-        before = []
-        for rows in [[row] for row in step.rows] if table_schema.hidden_key else [step.rows]:
-            before += self._old_images(table_schema, rows)
-            parameters = (
-                [table_schema.key_literal(rows[0])] if table_schema.hidden_key else table_schema.key_arrays(rows)
-            )
-            self.cursor.execute(table_schema.delete_by_key().encode(), parameters)
+        if before := self._predicted(table_schema, step):
+            for row, old in zip(step.rows, before, strict=True):
+                self.cursor.defer(table_schema.delete_if_unchanged, [*row[:-1], record(old)], CHANGES_A_ROW)
+        else:
+            for rows in [[row] for row in step.rows] if table_schema.hidden_key else [step.rows]:
+                before += self._old_images(table_schema, rows)
+                parameters = (
+                    [table_schema.key_literal(rows[0])] if table_schema.hidden_key else table_schema.key_arrays(rows)
+                )
+                self.cursor.defer(table_schema.delete_by_key(), parameters)
         written = [tuple(row[: len(table_schema.key)]) for row in step.rows]
         self.written.setdefault(name, set()).update(written)
         self.changes.add(DELETE, table_schema, written)
@@ -279,6 +311,14 @@ class _Entry(TransactionEntry):
         if self.checks_references and self.references.referring_to(name):
             for old in before:
                 self.references.removed(table_schema, old)
+
+    def _predicted(self, table_schema: Table, step: Updates | Deletes) -> list[tuple[Any, ...]]:
+        """Return what _old_images() should find, or [] if the rows must be read (rule: predicted results)."""
+        if not self.cursor.defers or table_schema.hidden_key or len(step.old) != len(step.rows):
+            return []
+        hashes = (row[len(table_schema.key)] for row in step.rows)
+        is_seen = all(not seen or seen == row_hash(old) for seen, old in zip(hashes, step.old, strict=True))
+        return list(step.old) if is_seen else []
 
     def _old_images(self, table_schema: Table, rows: list[list[Any]]) -> list[tuple[Any, ...]]:
         """Return the current images in the order of `rows`. Raises Refused if one is missing or has changed."""

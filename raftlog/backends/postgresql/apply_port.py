@@ -5,6 +5,8 @@ Runs in the connection's thread, which owns all fields.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from itertools import chain
 
@@ -13,6 +15,7 @@ import psycopg
 from raftlog.backends.apply_port import BaseApplyPort
 from raftlog.backends.postgresql.concurrent_index import rule_out_unfinished
 from raftlog.backends.postgresql.interceptor import StatementInterceptor
+from raftlog.backends.postgresql.pipeline import MetadataCursor
 from raftlog.backends.postgresql.setup import READ_ONLY
 from raftlog.backends.postgresql.unblocker import Unblocker
 from raftlog.exceptions import ApplyStopped
@@ -57,9 +60,33 @@ class ApplyPort(BaseApplyPort):
 
     def leave(self) -> None:
         """Return the connection to application use."""
+        self.end_short_transactions()
         self._transaction.applies = False
         self._transaction.applier.versions.forget()
         self._transaction.execute_internally(READ_ONLY)
+
+    def short_transaction(self, mode: Mode) -> AbstractContextManager[MetadataCursor] | None:
+        return self._pipelined() if mode is Mode.TOGETHER else None
+
+    @contextmanager
+    def _pipelined(self) -> Iterator[MetadataCursor]:
+        interceptor, unblocker = self._transaction, self._transaction.unblocker
+        if unblocker is not None:
+            unblocker.begun()
+        try:
+            with interceptor.internal(), interceptor.applier.pipelined():
+                yield MetadataCursor(interceptor.applier.cursor)
+        finally:
+            if unblocker is not None:
+                unblocker.ended()
+
+    def end_short_transactions(self) -> None:
+        with self._transaction.internal():
+            self._transaction.applier.end_pipelining()
+
+    def _ensure_open(self) -> None:
+        if not self._transaction.applier.cursor.defers:
+            self._transaction.ensure_open()
 
     def apply(self, index: int, body: bytes, mode: Mode, log_time: int = 0) -> ApplyResult:
         interceptor, write_set = self._transaction, decode_write_set(body)
@@ -67,7 +94,7 @@ class ApplyPort(BaseApplyPort):
         if write_set.is_applied_alone and mode is not Mode.ALONE:
             raise RetryBatch(Mode.ALONE)  # a failed batch is retried from the start
         with interceptor.internal():
-            interceptor.ensure_open()
+            self._ensure_open()
             return interceptor.applier.apply(index, write_set, mode)
 
     def record(self, index: int) -> None:
@@ -90,5 +117,5 @@ class ApplyPort(BaseApplyPort):
         return bool(edits != before)
 
     def close_versions(self, index: int) -> bytes:
-        self._transaction.ensure_open()
+        self._ensure_open()
         return super().close_versions(index)

@@ -12,6 +12,7 @@ from typing import Any, Final
 import psycopg
 from psycopg.rows import tuple_row
 
+from raftlog.backends.postgresql.pipeline import Pipeline
 from raftlog.backends.postgresql.row_text import Image, fields
 from raftlog.backends.postgresql.setup import CANONICAL, own_schema
 from raftlog.backends.postgresql.table_schema import Schema, Table
@@ -60,7 +61,7 @@ class Snapshot(BaseSnapshot):
     _versions: Versions
 
     def __init__(self, cursor: psycopg.Cursor[Any], schema: Schema) -> None:
-        super().__init__(schema, Versions(cursor, schema.project_schema))
+        super().__init__(schema, Versions(Pipeline(cursor.connection), schema.project_schema))
         self._cursor = cursor
         self._has_versions = self._value(f"SELECT to_regclass('{self._versions.own}raftlog_tables') IS NOT NULL")
         if self._has_versions:

@@ -137,6 +137,13 @@ BEGIN
     RETURN NULL;
 END $$"""
 
+# Fails a statement whose result is not the predicted one (pipeline.py).
+_MISPREDICTED: Final = """
+CREATE OR REPLACE FUNCTION raftlog.mispredicted() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE EXCEPTION 'an entry may conflict, so raftlog applies this batch again, one statement at a time';
+END $$"""
+
 # Called after each schema statement: new tables get their triggers. A project's own triggers and rules must fire only
 # where a transaction runs. So ENABLE ALWAYS becomes ENABLE, and ENABLE REPLICA becomes DISABLE.
 _INSTALL: Final = f"""
@@ -226,6 +233,7 @@ def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> No
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.edits")
         for statement in (_ADD, _CAPTURE, _CAPTURE_TRUNCATE, _ROW_TEXT, _COUNT_DOWN, _WATCH, _INSTALL, _COUNTERS):
             cursor.execute(statement.encode())
+        cursor.execute(_MISPREDICTED)
         cursor.execute("SELECT raftlog.install()")
         make_versions()
         cursor.execute(*in_own_schema)

@@ -170,6 +170,8 @@ class Table(TableSchema):
     # A column may hold names of database objects (regclass, regconfig), whose text depends on the search_path.
     may_name_objects: bool
 
+    sends_old_rows = True
+
     def as_text(self, row: str = "raftlog_row") -> str:
         """SQL for the text of a row, as the capture trigger writes it."""
         return f"raftlog.row_text({row})" if self.may_name_objects else f"{row}::text"
@@ -209,6 +211,25 @@ class Table(TableSchema):
         values = ", ".join(f"given.{quoted(name)}" for name in self.columns)
         return f"INSERT INTO {self.sql_name} ({listed}) OVERRIDING SYSTEM VALUE SELECT {values} FROM {self._rows_given}"
 
+    @cached_property
+    def insert_one(self) -> str:
+        """Like insert(), for the text of one row."""
+        return self.insert().replace(self._rows_given, self._row_given)
+
+    def update_if_unchanged(self, changed: Sequence[int]) -> str:
+        """Parameters: the new text of the row, its old key, and the text of its old image."""
+        return f"{self._update(changed, 'raftlog_row')} FROM {self._row_given} WHERE {self._is_unchanged}"
+
+    @cached_property
+    def delete_if_unchanged(self) -> str:
+        """Parameters: the key, and the text of the image."""
+        return f"DELETE FROM ONLY {self.sql_name} AS raftlog_row WHERE {self._is_unchanged}"
+
+    @cached_property
+    def _is_unchanged(self) -> str:
+        key = (f"raftlog_row.{quoted(self.columns[at])} = %s::text::{self.types[at]}" for at in self.key)
+        return f"{' AND '.join(key)} AND {self.image_text} = %s"
+
     def update_from_rows(self, changed: Sequence[int]) -> str:
         """SQL that updates rows whose keys don't change."""
         key = " AND ".join(f"target.{name} = given.{name}" for name in self.names(self.key))
@@ -246,9 +267,9 @@ class Table(TableSchema):
     def names(self, positions: Sequence[int], prefix: str = "") -> list[str]:
         return [prefix + quoted(self.columns[position]) for position in positions]
 
-    def _update(self, changed: Sequence[int]) -> str:
+    def _update(self, changed: Sequence[int], alias: str = "target") -> str:
         assignments = ", ".join(f"{name} = given.{name}" for name in self.names(changed))
-        return f"UPDATE ONLY {self.sql_name} AS target SET {assignments}"
+        return f"UPDATE ONLY {self.sql_name} AS {alias} SET {assignments}"
 
     @cached_property
     def _keys_given(self) -> str:
@@ -263,6 +284,10 @@ class Table(TableSchema):
     def _rows_given(self) -> str:
         """The array is sent in binary, because escaping a large value would hold the GIL for seconds."""
         return f"unnest(%b::text[]::{self.sql_name}[]) AS given"
+
+    @cached_property
+    def _row_given(self) -> str:
+        return f"(SELECT (%s::{self.sql_name}).*) AS given"
 
     @cached_property
     def image_text(self) -> str:

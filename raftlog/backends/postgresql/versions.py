@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-import psycopg
 from psycopg.sql import SQL
 
+from raftlog.backends.postgresql.pipeline import Pipeline
 from raftlog.state_machine.transactions import versions
 from raftlog.state_machine.transactions.table_schema import quoted
 
@@ -40,15 +40,27 @@ class Versions(versions.BaseVersions):
 
     vendor = "postgresql"
     placeholder = "%s"
+    _cursor: Pipeline
 
-    def __init__(self, cursor: psycopg.Cursor, schema: str) -> None:
+    def __init__(self, cursor: Pipeline, schema: str) -> None:
         super().__init__(cursor)
         self.own = f"{quoted(schema)}."
 
     def forget(self) -> None:
         super().forget()
+        self._checkpoint: dict[str, versions.TableVersions] | None = None  # raftlog_tables, once a pipeline has read it
         # Sequence -> the key that it must have passed at the commit. Changes: move_sequence(), forget().
         self._sequences: dict[str, int] = {}
+
+    def _stored_table(self, name: str) -> versions.TableVersions:
+        if not self._cursor.defers:
+            return super()._stored_table(name)
+        if self._checkpoint is None:
+            self._checkpoint = self._stored_tables()
+        return self._checkpoint.get(name, versions.NO_VERSIONS)
+
+    def may_have_changed(self, names: set[str], base: int) -> set[str]:
+        return names if self._cursor.defers else super().may_have_changed(names, base)
 
     def counter(self, name: str) -> int:
         """Return the last auto-increment key allocated for table `name`, or 0."""
@@ -67,8 +79,17 @@ class Versions(versions.BaseVersions):
         recent = self.open()
         newest = max(recent.last_data, recent.last_schema)
         sql = f"SELECT ARRAY({_MOVE_SEQUENCES}), setval('raftlog.newest', %s)"
-        self._cursor.execute(sql, (list(self._sequences), list(self._sequences.values()), newest))
-        return super().close(index)
+        self._cursor.defer(sql, (list(self._sequences), list(self._sequences.values()), newest))
+        checkpoint, due = self._checkpoint, self._due.tables
+        encoded = super().close(index)
+        if self._cursor.defers:  # the next transaction continues from here, unless this one fails
+            self._open, self._checkpoint = recent, checkpoint
+            if checkpoint is not None:
+                checkpoint.update(due)
+        return encoded
+
+    def _write(self, sql: str, parameters: Sequence[object]) -> None:
+        self._cursor.defer(sql, parameters)
 
     def _stored_row(self, name: str, ids: Sequence[int]) -> Any:
         # The subquery forces one index lookup per ID, whatever the planner believes about the table's size.
@@ -82,4 +103,4 @@ class Versions(versions.BaseVersions):
             arrays = ", ".join(f"%s::{kind}[]" for kind in _COLUMNS[table].values())
             sql = f"INSERT INTO {self.own}{table} SELECT * FROM unnest({arrays}) ON CONFLICT ({key}) DO UPDATE SET "
             sql += ", ".join(f"{column} = excluded.{column}" for column in others)
-            self._cursor.execute(sql, [list(column) for column in zip(*rows, strict=True)])
+            self._cursor.defer(sql, [list(column) for column in zip(*rows, strict=True)])

@@ -70,7 +70,7 @@ class ApplyPort(BaseApplyPort):
         return self._transaction.write_lock.waits_for()
 
     @contextlib.contextmanager
-    def short_transaction(self) -> Iterator[Any]:
+    def short_transaction(self, mode: Mode) -> Iterator[Any]:
         """See TransactionPort."""
         transaction = self._transaction
         transaction.read_ahead()

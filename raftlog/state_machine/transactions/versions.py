@@ -132,17 +132,11 @@ class BaseVersions(ABC):
         return int(self._rows("SELECT feature_version FROM {}raftlog_appliedindex")[0][0])
 
     def table(self, name: str) -> TableVersions:
-        found = self.positions().tables.get(name) or self._due.tables.get(name)
-        if found is None:
-            rows = self._rows(f"SELECT * FROM {{}}raftlog_tables WHERE name = {self.placeholder}", name)
-            found = TableVersions._make(rows[0][1:]) if rows else NO_VERSIONS
-        return found
+        return self.positions().tables.get(name) or self._due.tables.get(name) or self._stored_table(name)
 
     def tables(self) -> dict[str, TableVersions]:
         newer = self._due.tables | self.positions().tables
-        return {
-            name: TableVersions._make(versions) for name, *versions in self._rows("SELECT * FROM {}raftlog_tables")
-        } | newer
+        return self._stored_tables() | newer
 
     def may_have_changed(self, names: set[str], base: int) -> set[str]:
         """Return those of the tables that may have a version above `base`. A request reads many that have none."""
@@ -239,7 +233,7 @@ class BaseVersions(ABC):
             self._store("raftlog_rows", sorted((name, *row) for name, rows in due.rows.items() for row in rows.items()))
             prune = f"DELETE FROM {self.own}raftlog_rows WHERE name = {self.placeholder} AND changed <= "
             for name, floor in self._pruned.items():
-                self._cursor.execute(prune + self.placeholder, (name, floor))
+                self._write(prune + self.placeholder, (name, floor))
         self.forget()
         recent.applied = index
         recent.tables, recent.rows = dict(sorted(recent.tables.items())), dict(sorted(recent.rows.items()))
@@ -253,6 +247,16 @@ class BaseVersions(ABC):
 
     def _rows(self, sql: str, *parameters: object) -> Any:
         return self._cursor.execute(sql.format(self.own), parameters).fetchall()
+
+    def _write(self, sql: str, parameters: Sequence[object]) -> None:
+        self._cursor.execute(sql, parameters)
+
+    def _stored_table(self, name: str) -> TableVersions:
+        rows = self._rows(f"SELECT * FROM {{}}raftlog_tables WHERE name = {self.placeholder}", name)
+        return TableVersions._make(rows[0][1:]) if rows else NO_VERSIONS
+
+    def _stored_tables(self) -> dict[str, TableVersions]:
+        return {name: TableVersions._make(found) for name, *found in self._rows("SELECT * FROM {}raftlog_tables")}
 
     @abstractmethod
     def _stored_row(self, name: str, ids: Sequence[int]) -> Any:

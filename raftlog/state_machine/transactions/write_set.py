@@ -177,6 +177,8 @@ class Updates(msgspec.Struct, array_like=True, tag=1):
     table: int
     columns: list[int]
     rows: list[list[Any]]
+    # PostgreSQL: the old images of the first rows. They only save a query (rule: predicted results).
+    old: list[tuple[Any, ...]] = []
 
 
 class Deletes(msgspec.Struct, array_like=True, tag=2):
@@ -184,6 +186,7 @@ class Deletes(msgspec.Struct, array_like=True, tag=2):
 
     table: int
     rows: list[list[Any]]
+    old: list[tuple[Any, ...]] = []  # as in Updates
 
 
 class Fragment(msgspec.Struct, array_like=True, frozen=True, tag=9):

@@ -14,6 +14,7 @@ from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata import running_hash
 from raftlog.state_machine.metadata.applied import read_applied
 from raftlog.state_machine.metadata.running_hash import History, Link, decode_differences, extend, first_difference
+from raftlog.state_machine.port import Mode
 from raftlog.state_machine.sqlite.schema import Schema
 from raftlog.state_machine.transactions.fingerprint import EMPTY
 from raftlog.state_machine.transactions.write_set import (
@@ -257,7 +258,7 @@ def test_a_short_transaction_that_fails_leaves_nothing_and_gives_the_write_lock_
         port = connection.apply_port()
 
         def failing():
-            with port.short_transaction() as cursor:
+            with port.short_transaction(Mode.TOGETHER) as cursor:
                 assert port._transaction.write_lock.held
                 cursor.execute("UPDATE raftlog_appliedindex SET applied_index = %s", [77])
                 raise ZeroDivisionError
@@ -267,7 +268,7 @@ def test_a_short_transaction_that_fails_leaves_nothing_and_gives_the_write_lock_
         assert not port._transaction.write_lock.held
         assert not connection.connection.in_transaction
         assert read_applied(connection).index == 3
-        with port.short_transaction() as cursor:
+        with port.short_transaction(Mode.TOGETHER) as cursor:
             cursor.execute("UPDATE raftlog_appliedindex SET log_time = %s", [77])
         assert (read_applied(connection).index, read_applied(connection).log_time) == (3, 77)
 

@@ -1,0 +1,147 @@
+"""Sends the statements of an apply transaction to PostgreSQL in one message (rule: predicted results).
+
+A statement is *deferred* if apply can predict its result. It is then written so that it fails if the prediction is
+wrong, and the batch is applied again one statement at a time. Any other statement first sends the deferred ones.
+
+The message is a string of EXECUTE statements, because libpq sends it and skips its results in a single call. The
+pipeline mode of the protocol would release the GIL several times for each statement.
+
+This runs in the connection's thread, without a lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any, Final, Self
+
+import psycopg
+from psycopg.errors import error_from_result
+from psycopg.pq import ExecStatus, TransactionStatus
+from psycopg.rows import tuple_row
+
+from raftlog.state_machine.failures import is_refusal
+from raftlog.state_machine.port import Mode, RetryBatch
+
+MAX_MESSAGE: Final = 1 << 20  # characters, beyond which the deferred statements are sent
+MAX_PREPARED: Final = 1_000  # each takes some tens of kilobytes in the server
+
+# What precedes and follows a statement, so that it fails unless it has the predicted result.
+_Prediction = tuple[str, str]
+SUCCEEDS: Final = "", ""
+CHANGES_A_ROW: Final = "WITH done AS (", " RETURNING 1) SELECT raftlog.mispredicted() WHERE NOT EXISTS (TABLE done)"
+IS_FALSE: Final = "SELECT raftlog.mispredicted() WHERE ", ""
+
+_PREPARED: Final = r"SELECT name FROM pg_prepared_statements WHERE name LIKE 'raftlog\_%'"
+
+
+def _literal(value: Any) -> str:
+    if value is None:
+        return "NULL"
+    text = value if type(value) is str else _text(value)
+    return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
+
+
+def _text(value: Any) -> str:
+    if isinstance(value, bytes):
+        return "\\x" + value.hex()
+    return f"{{{','.join(map(_element, value))}}}" if isinstance(value, list) else str(value)
+
+
+def _element(value: Any) -> str:
+    if type(value) is int:
+        return str(value)
+    return "NULL" if value is None else '"' + _text(value).replace("\\", "\\\\").replace('"', '\\"') + '"'
+
+
+class Pipeline(psycopg.Cursor[Any]):
+    """The applier's cursor. Outside transaction(), it defers nothing."""
+
+    def __init__(self, connection: psycopg.Connection[Any]) -> None:
+        super().__init__(connection, row_factory=tuple_row)
+        self.defers = False  # whether transaction() is open
+        self._deferred: list[str] = []
+        self._size = 0
+        self._names: dict[tuple[str, _Prediction], str] = {}  # of the prepared statements, until deallocate()
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        """Raises RetryBatch if a prediction was wrong. Call deallocate() after any exception."""
+        self.defers, self._deferred, self._size = True, ["BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"], 0
+        try:
+            yield
+            self._deferred.append("COMMIT")
+            self._send()
+        finally:
+            self.defers, self._deferred = False, []
+            if self.connection.pgconn.transaction_status in (TransactionStatus.INTRANS, TransactionStatus.INERROR):
+                with suppress(psycopg.OperationalError):  # the next statement reports a lost connection
+                    self.execute("ROLLBACK")
+
+    def defer(self, sql: str, parameters: Sequence[Any], prediction: _Prediction = SUCCEEDS) -> None:
+        """Run a statement whose result is not needed. Only inside transaction() may it have a `prediction`."""
+        if not self.defers:
+            assert prediction is SUCCEEDS
+            self.execute(sql.encode(), parameters)
+            return
+        name = self._names.get((sql, prediction)) or self._prepare(sql, len(parameters), prediction)
+        call = f"EXECUTE {name}({','.join(map(_literal, parameters))})" if parameters else f"EXECUTE {name}"
+        self._deferred.append(call)
+        self._size += len(call)
+        if self._size > MAX_MESSAGE:
+            self._send()
+
+    def _prepare(self, sql: str, count: int, prediction: _Prediction) -> str:
+        try:
+            numbered = sql.replace("%b::", "%s::") % tuple(f"${number + 1}" for number in range(count))
+        except (TypeError, ValueError) as error:  # the entry's result is whatever psycopg makes of this statement
+            raise RetryBatch(Mode.GUARDED) from error
+        name = self._names[sql, prediction] = f"raftlog_{len(self._names)}"
+        self._deferred.append(f"PREPARE {name} AS {numbered.join(prediction)}")
+        return name
+
+    @property
+    def is_full(self) -> bool:
+        return len(self._names) > MAX_PREPARED
+
+    def deallocate(self) -> None:
+        """Drop the prepared statements, before the schema may change or psycopg may drop them unnoticed."""
+        if self._names:
+            self._names = {}
+            if names := self.execute(_PREPARED).fetchall():
+                self.execute("; ".join(f"DEALLOCATE {name}" for (name,) in names).encode())
+
+    def execute(self, *arguments: Any, **options: Any) -> Self:
+        if self._deferred:
+            self._send()
+        return super().execute(*arguments, **options)
+
+    def _send(self) -> None:
+        message, self._deferred, self._size = ";".join(self._deferred), [], 0
+        encoding = self.connection.info.encoding
+        result = self.connection.pgconn.exec_(message.encode(encoding))
+        if result.status not in (ExecStatus.COMMAND_OK, ExecStatus.TUPLES_OK):
+            error = error_from_result(result, encoding)
+            if is_refusal(error):  # by any of the entries so far
+                raise RetryBatch(Mode.GUARDED) from error
+            raise error if error.sqlstate else psycopg.OperationalError(str(error))
+
+
+class MetadataCursor:
+    """The cursor for raftlog's own tables. It defers all writes, and predicts that a single UPDATE finds its row."""
+
+    rowcount = 1
+
+    def __init__(self, pipeline: Pipeline) -> None:
+        self._pipeline = pipeline
+        self.fetchone, self.fetchall = pipeline.fetchone, pipeline.fetchall
+
+    def execute(self, sql: str, parameters: Sequence[Any] = ()) -> None:
+        if sql.startswith("SELECT"):
+            self._pipeline.execute(sql, parameters)
+        else:
+            self._pipeline.defer(sql, parameters, CHANGES_A_ROW if sql.startswith("UPDATE") else SUCCEEDS)
+
+    def executemany(self, sql: str, rows: Iterable[Sequence[Any]]) -> None:
+        for parameters in rows:
+            self._pipeline.defer(sql, parameters)

@@ -1,0 +1,193 @@
+"""A batch is applied in one round trip, with the same results as when its statements are sent one at a time."""
+
+import random
+import threading
+from contextlib import closing, contextmanager
+
+import pytest
+from django.db import connection
+
+from raftlog.backends.postgresql import unblocker
+from raftlog.client.node_log import log_replaced
+from raftlog.client.transaction_log import InlineLog
+from raftlog.consensus.entries import TRANSACTION, client_payload
+from raftlog.runtime.ports import APPLIED
+from raftlog.state_machine.apply import DatabaseStateMachine
+from raftlog.state_machine.port import Mode
+from raftlog.state_machine.transactions.certify import ApplyStatus, decode_apply_result
+from raftlog.state_machine.transactions.step_builder import OLD_ROW_BYTES, StepBuilder
+from raftlog.state_machine.transactions.write_set import DELETE, FORMAT, INSERT, UPDATE, WriteSet, encode_write_set
+from tests.backends import postgresql
+from tests.state_machine.conftest import default_database
+from tests.state_machine.log import SESSION, apply_all, opened, value_or_failure
+from tests.state_machine.warehouse import commands
+from tests.waiting import wait_until
+
+PARENT, CHILD = range(2)
+TEXTS = ["plain", "", None, "it's", 'a "b", (c)', "back\\slash\\", "%s $1 {x}", "NULL", "é\n☃"]
+
+
+class Node:
+    def __init__(self, machine, other):
+        self.machine, self.other, self.sequence = machine, other, 0
+        apply_all(machine, opened().payloads)
+        with connection.local_transaction.internal():
+            self.tables = dict(enumerate(map(connection.local_transaction.schema.table, ["parent", "child"])))
+
+    def entry(self, *changes, base):
+        builder = StepBuilder(self.tables)
+        builder.add_all(changes)
+        self.sequence += 1
+        body = encode_write_set(WriteSet(FORMAT, base, 0, builder.tables, builder.steps, [], []))
+        return client_payload(TRANSACTION, SESSION, self.sequence, self.sequence, body)
+
+    def batch(self, *entries):
+        """Each entry is based on the one before it."""
+        return [self.entry(*changes, base=base) for base, changes in enumerate(entries, self.machine.last_applied)]
+
+    def apply(self, *entries):
+        assert {outcome.status for outcome in apply_all(self.machine, self.batch(*entries))} == {APPLIED}
+
+
+@contextmanager
+def started(**options):
+    database = postgresql.settings(0, postgresql.SCHEMA, **options)
+    with (
+        log_replaced("default", InlineLog()),
+        default_database(database),
+        postgresql.connect(database) as other,
+        closing(DatabaseStateMachine()) as machine,
+    ):
+        yield Node(machine, other)
+
+
+@pytest.fixture(autouse=True)
+def unblocked(django_db_blocker):
+    with django_db_blocker.unblock():
+        yield
+
+
+def round_trips(path, run):
+    """Count the answers of the server in libpq's own trace."""
+    pgconn = connection.connection.pgconn
+    with path.open("w") as trace:
+        pgconn.trace(trace.fileno())
+        run()
+        pgconn.untrace()
+    return path.read_text(errors="replace").count("\tReadyForQuery\t")
+
+
+def order(number, name=None):
+    """Insert, update and delete rows that foreign keys connect."""
+    key, name = str(number), name or f"n{number}"
+    changes = [(INSERT, PARENT, (key, name, "0")), (INSERT, CHILD, (key, key, TEXTS[number % len(TEXTS)]))]
+    if number > 2:
+        last, gone = str(number - 1), str(number - 2)
+        changes.append((UPDATE, PARENT, (last, f"n{last}", "0", last, f"n{last}", "1")))
+        changes.append((DELETE, CHILD, (gone, gone, TEXTS[(number - 2) % len(TEXTS)])))
+        changes.append((DELETE, PARENT, (gone, f"n{gone}", "0" if gone == "1" else "1")))
+    return changes
+
+
+@pytest.mark.parametrize("size", [1, 100])
+def test_a_batch_takes_one_round_trip(tmp_path, size):
+    with started() as node:
+        node.apply(order(1), order(2))
+        entries = map(order, range(3, 3 + size))
+        assert round_trips(tmp_path / "trace", lambda: node.apply(*entries)) == 1
+        assert node.other.execute("SELECT id, rank FROM parent ORDER BY id").fetchall() == [
+            (size + 1, 1),
+            (size + 2, 0),
+        ]
+
+
+def test_a_large_old_row_is_read_instead_of_sent():
+    with started() as node:
+        row = ("1", None, "x" * OLD_ROW_BYTES)
+        node.apply([(INSERT, CHILD, row)])
+        (payload,) = node.batch([(UPDATE, CHILD, (*row, "1", None, "short"))])
+        assert len(payload) < 200
+        assert apply_all(node.machine, [payload])[0].status == APPLIED
+        assert node.other.execute("SELECT note FROM child").fetchall() == [("short",)]
+
+
+def guesses(source):
+    """Changes to a few rows, whose old images are often wrong."""
+
+    def image(table):
+        key, other = source.choice("123"), source.choice("123")
+        return (key, source.choice([key, key, other]), None) if table == PARENT else (key, other, TEXTS[int(key) + 2])
+
+    for _ in range(source.choice([1, 1, 2])):
+        operation, table = source.choice([INSERT, UPDATE, DELETE]), source.choice([PARENT, CHILD])
+        yield operation, table, image(table) + (image(table) if operation == UPDATE else ())
+
+
+def test_results_and_rows_do_not_depend_on_the_mode():
+    found = []
+    for mode, sizes in ((Mode.GUARDED, []), (Mode.TOGETHER, [1] * 90), (Mode.TOGETHER, [3] * 30)):
+        with started() as node:
+            node.machine.first_mode = lambda mode=mode: mode
+            source = random.Random(1)
+            outcomes = apply_all(node.machine, node.batch(*(list(guesses(source)) for _ in range(90))), sizes)
+            found.append((outcomes, postgresql.contents(node.other)))
+    assert found[0] == found[1] == found[2]
+    reasons = " ".join(decode_apply_result(outcome.result).reason for outcome in outcomes)
+    assert all(text in reasons for text in ("no longer exists", "differs from", "which is not in", "duplicate key"))
+    assert sum(outcome.status == APPLIED for outcome in outcomes) > 10
+
+
+def test_a_later_entry_of_the_batch_does_not_repair_a_foreign_key():
+    with started() as node:
+        batch = node.batch([(INSERT, CHILD, ("1", "1", None))], [(INSERT, PARENT, ("1", None, None))])
+        results = [decode_apply_result(outcome.result).kind for outcome in apply_all(node.machine, batch)]
+        assert results == [ApplyStatus.CONFLICT, ApplyStatus.APPLIED]
+
+
+def test_a_command_has_the_settings_of_the_connection_after_a_batch_of_rows():
+    names = ("session_replication_role", "enable_seqscan", "search_path", "extra_float_digits")
+    with started(options="-c extra_float_digits=2") as node:
+        node.apply(order(1))
+        sql = "SELECT " + ", ".join(f"current_setting('{name}')" for name in names)
+        (outcome,) = apply_all(node.machine, [opened().add(commands.run_sql, sequence=2, sql=sql)])
+        assert value_or_failure(outcome) == ["origin", "on", '"$user", public', "2"]
+
+
+def test_a_batch_that_is_the_victim_of_a_deadlock_is_applied_again(monkeypatch, caplog):
+    monkeypatch.setattr(unblocker, "PATIENCE", 60)
+    with started(options="-c deadlock_timeout=100ms") as node:
+        node.apply(order(1), order(2))
+        other = node.other
+        other.execute("SET deadlock_timeout = '10min'; BEGIN; SELECT FROM parent WHERE id = 2 FOR UPDATE")
+        waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid))"
+
+        def application():
+            """Apply holds row 1 and waits for row 3. It then gets to row 2, while this waits for row 1."""
+            wait_until(lambda: gate.execute(waiting).fetchone()[0])
+            second = threading.Thread(
+                target=other.execute, args=["SELECT FROM parent WHERE id = 1 FOR UPDATE; ROLLBACK"]
+            )
+            second.start()
+            wait_until(lambda: gate.execute("SELECT pg_blocking_pids(%s)", [pid]).fetchone()[0])
+            gate.execute("ROLLBACK")
+            second.join()
+
+        node.apply([(INSERT, PARENT, ("3", "n3", "0"))])
+        with postgresql.connect(connection.settings_dict) as gate:
+            pid = other.info.backend_pid
+            gate.execute("BEGIN; SELECT FROM parent WHERE id = 3 FOR UPDATE")
+            thread = threading.Thread(target=application)
+            thread.start()
+            node.apply(*([(UPDATE, PARENT, (key, f"n{key}", "0", key, f"n{key}", "7"))] for key in "132"))
+            thread.join()
+        assert other.execute("SELECT sum(rank) FROM parent").fetchone() == (21,)
+        assert "cannot apply" not in caplog.text
+
+
+def test_a_transaction_that_blocks_a_batch_is_cancelled(caplog):
+    with started() as node:
+        node.apply(order(1), order(2))
+        node.other.execute("BEGIN; SELECT FROM parent FOR UPDATE")
+        node.apply(order(3))
+        wait_until(lambda: "blocked the log" in caplog.text)
+        node.other.close()
