@@ -21,6 +21,7 @@ __all__ = [
     "IdempotencyKeyReused",
     "InsideTransaction",
     "InvalidArguments",
+    "LocksLost",
     "NoLeader",
     "NodeUnavailable",
     "NotMigrated",
@@ -59,6 +60,7 @@ if TYPE_CHECKING:
     from raftlog.client.command import command
     from raftlog.client.exceptions import (
         DatabaseLocked,
+        LocksLost,
         NotReplicable,
         ReadNotConfirmed,
         TooStale,
@@ -115,6 +117,7 @@ _EXPORTS = {
         "TransactionOutcomeUnknown",
         "UniqueConflict",
         "DatabaseLocked",
+        "LocksLost",
         "WriteLockLost",
     ),
     "client.follow": ("follow_changes",),

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 from raftlog.client import effects, propose
 from raftlog.client.exceptions import DatabaseMissing, TransactionNotProposed, TransactionOutcomeUnknown
+from raftlog.client.lock_owner import LockOwner, LockService
 from raftlog.client.read_rounds import confirm
 from raftlog.client.session import ClientSession
 from raftlog.client.transaction_log import Applier, InlineLog, TransactionLog
@@ -74,6 +75,9 @@ class NodeLog:
     def lock_rows(self, user: object, rows: tuple[tuple[RowName, bool], ...], timeout: float) -> HeldWriteLock | None:
         return self._write_locks.lock_rows(user, rows, min(timeout, self.timeout))
 
+    def lock_owner(self) -> LockOwner:
+        return LockOwner(_lock_service, self.timeout)
+
     @forks.using_node
     def draw_keys(self, draw: Draw) -> DrawnKeys:
         reason = f"no leader has answered after {self.timeout:g} s"
@@ -126,6 +130,11 @@ class NodeLog:
             refusal = TransactionNotProposed(f"nothing was done: {error}")
             effects.note_failure(refusal)
             raise refusal from error
+
+
+def _lock_service() -> tuple[LockService, bytes]:
+    session = propose.lasting_session()
+    return getattr(session.proposer, "of_this_thread", session.proposer), session.session_id
 
 
 def _no_keys(table: str, reason: str) -> TransactionNotProposed:

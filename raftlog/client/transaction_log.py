@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Protocol
 
+from raftlog.client.inline_locks import InlineLocks
+from raftlog.client.lock_owner import LockOwner
 from raftlog.client.write_lock import HeldWriteLock
 from raftlog.runtime.ports import Draw, DrawnKeys, RowName
 from raftlog.state_machine.transactions.certify import ApplyResult
@@ -55,6 +58,9 @@ class TransactionLog(Protocol):
     def lock_rows(self, user: object, rows: tuple[tuple[RowName, bool], ...], timeout: float) -> HeldWriteLock | None:
         """Like take_write_lock(), for Claim.rows. Returns None if they cannot be locked in time (rule: row locks)."""
 
+    def lock_owner(self) -> LockOwner:
+        """Return a new owner of locks in the leader's table, for one connection (rule: lock table)."""
+
     def draw_keys(self, draw: Draw) -> DrawnKeys:
         """Return keys from the leader's sequence. Raises TransactionNotProposed."""
 
@@ -88,10 +94,12 @@ class InlineLog:
 
     def __init__(self) -> None:
         self.observers: list[Callable[[int, bytes, ApplyResult], None]] = []
+        self._locks = InlineLocks()
 
     def commit(self, write_set: WriteSet, body: bytes, applier: Applier, lock: HeldWriteLock | None) -> ApplyResult:
         index = applier.applied_index + 1
-        apply_result = applier.apply_alone(index, body)
+        with nullcontext() if write_set.locking is None else self._locks.applying(write_set.locking, index):
+            apply_result = applier.apply_alone(index, body)
         for observer in self.observers:
             observer(index, body, apply_result)
         return apply_result
@@ -101,6 +109,9 @@ class InlineLog:
 
     def lock_rows(self, user: object, rows: object, timeout: float) -> None:
         """Likewise."""
+
+    def lock_owner(self) -> LockOwner:
+        return LockOwner(lambda: (self._locks, b"inline"), math.inf)
 
     def draw_keys(self, draw: Draw) -> DrawnKeys:
         raise NotImplementedError("an inline log has no leader: this call is a bug in raftlog")

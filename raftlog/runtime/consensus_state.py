@@ -29,7 +29,7 @@ from typing import TypeVar
 
 from raftlog.consensus.entries import KEY
 from raftlog.consensus.events import Event
-from raftlog.consensus.messages import Heartbeat, RaftMessage
+from raftlog.consensus.messages import RaftMessage
 from raftlog.consensus.raft import Raft, Ready
 from raftlog.consensus.state import Role
 from raftlog.exceptions import InvalidEntry, NodeDiverged, NodeUnavailable, NotProposed, ProtocolViolation
@@ -38,6 +38,9 @@ from raftlog.runtime import clock, ports
 from raftlog.runtime.apply_pace import ApplyPace
 from raftlog.runtime.deferred import DeferredCalls, run
 from raftlog.runtime.files import FileProgress
+from raftlog.runtime.lock_messages import LockGrants, LockReport, LockRequest
+from raftlog.runtime.lock_modes import LockStatus
+from raftlog.runtime.lock_node import LockDone, NodeLocks
 from raftlog.runtime.log_writer import LogWriter
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.ports import PeerMessage
@@ -73,11 +76,6 @@ class ConsensusState(LogWriter):
         self._not_serving_error: type[NotProposed] = NodeDiverged
         # The number of messages dropped as protocol violations. Changes: step().
         self.violations = 0
-        # When the last message of each peer arrived (rule: one disk writer). Changes: arrived(), without the monitor.
-        self.arrivals: dict[str, float] = {}
-        # The same, for messages that only a leader sends. A deposed leader still requests votes and answers reads,
-        # which must not prevent its former followers from starting an election.
-        self.leader_arrivals: dict[str, float] = {}
         # Every other member. Changes: RaftServer, inside the monitor.
         self.peers: Mapping[str, ports.Sender] = {}
         # Peer -> a function that replies over its newest inbound connection. Changes: handle_requests().
@@ -95,20 +93,15 @@ class ConsensusState(LogWriter):
         self.reads = Reads(raft, self.measures.reads, self.files.has)
         self.apply_pace = ApplyPace()
         self.write_locks = WriteLocks(raft, self.proposals.write_locks)
+        self.locks = NodeLocks(
+            raft, self.proposals.locks, self.proposals.ending_owners, wall_clock(), monitor.monotonic()
+        )
         self.sequences = Sequences(raft, wall_clock())
         self._hard_state_store = hard_state_store
         self._on_event = on_event
         # The newest finite Ready.deadline, by which a delayed commit index or delayed entries must be sent. The
         # step-down timer wakes then, and ignores a time in the past. Changes: _hand_out_work().
         self.commit_notice_at = -inf
-
-    def arrived(self, message: PeerMessage, at: float) -> None:
-        """Record when a message arrived (rule: one disk writer). Monitor: not needed."""
-        # The event loop may have reported newer messages than those that a service thread is handling.
-        if at > self.arrivals.get(message.sender, -inf):
-            self.arrivals[message.sender] = at
-        if isinstance(message, Heartbeat) and at > self.leader_arrivals.get(message.sender, -inf):
-            self.leader_arrivals[message.sender] = at
 
     # Messages from peers
 
@@ -126,6 +119,8 @@ class ConsensusState(LogWriter):
                     self.step(message, now)
                 elif isinstance(message, ports.ForwardProposals):
                     deferred += self._route(self.proposals.propose_forwarded(message, now))
+                elif isinstance(message, LockReport):
+                    self.proposals.locks.receive(message, now)
                 elif isinstance(message, ports.ClaimsReport):
                     self.write_locks.receive_report(message, now)
                 elif isinstance(message, ports.DrawRequest):
@@ -145,6 +140,8 @@ class ConsensusState(LogWriter):
             for message in messages:
                 if isinstance(message, ports.ForwardResponse):
                     deferred += self.proposals.forward_answered(message, now)
+                elif isinstance(message, LockGrants):
+                    deferred += self.locks.receive(message, now)
                 elif isinstance(message, ports.WriteLockHolder):
                     self.write_locks.receive_holder(message, now)
                 elif isinstance(message, ports.DrawResponse):
@@ -178,7 +175,7 @@ class ConsensusState(LogWriter):
 
     # Callers
 
-    def propose(self, proposals: list[ports.Proposal]) -> None:
+    def propose(self, proposals: list[ports.Proposal], resent: Sequence[bytes] = ()) -> None:
         """Submit proposals, each with a deadline instead of a timeout. Monitor: takes it."""
         deferred: DeferredCalls = []
         with self.monitor:
@@ -188,7 +185,7 @@ class ConsensusState(LogWriter):
                 for payloads, _, done in proposals:
                     deferred.append((done, [ports.not_proposed(payload[KEY], error, text) for payload in payloads]))
             else:
-                deferred += self.proposals.submit(proposals, now)
+                deferred += self.proposals.submit(proposals, now, resent)
             deferred += self.settle(now)
         run(deferred)
 
@@ -216,6 +213,13 @@ class ConsensusState(LogWriter):
             deferred = self.write_locks.release(key) + self.settle(self.monitor.monotonic())
         run(deferred)
 
+    def request_locks(self, request: LockRequest, done: LockDone, client: object = None) -> None:
+        """Pass on the request of a lock owner in the process `client`. Monitor: takes it."""
+        with self.monitor:
+            now = self.monitor.monotonic()
+            deferred = self.locks.request(request, done, client, now) + self.settle(now)
+        run(deferred)
+
     def draw_keys(self, draw: ports.Draw, timeout: float, done: DrawDone) -> None:
         """Ask the leader for auto-increment keys. Monitor: takes it."""
         with self.monitor:
@@ -226,7 +230,8 @@ class ConsensusState(LogWriter):
 
     def requests_for(self, peer: str, now: float) -> list[PeerMessage]:
         """Return the claims and draws that are due, if `peer` leads. Send them before proposals. Monitor: held."""
-        return [*self.write_locks.take_report(peer, now), *self.sequences.take_requests(peer)]
+        reports: list[PeerMessage] = [*self.locks.take_report(peer, now), *self.write_locks.take_report(peer, now)]
+        return [*reports, *self.sequences.take_requests(peer)]
 
     def connection_lost(self, peer: str, now: float) -> None:
         """Resend what may have been lost with the connection to `peer`. Monitor: held."""
@@ -234,6 +239,7 @@ class ConsensusState(LogWriter):
         if peer == self.raft.leader_id:
             self.sequences.ask_again()
             self.write_locks.report_at = -inf
+            self.locks.start_over()
 
     def call_locked(self, action: Callable[[Raft, float], T]) -> T:
         """Call `action(raft, now)` inside the monitor, and return what it returns. Monitor: takes it.
@@ -270,18 +276,13 @@ class ConsensusState(LogWriter):
         answers = self._route(*ready.replies) if ready.replies else []
         for event in ready.events:
             answers.append((self._on_event, event))
+            proposals.locks.note_members(now)
         if ready.is_new_leadership:
-            reporting = [peer for peer, each in self.peers.items() if each.connected and raft.role is Role.LEADER]
-            proposals.write_locks.start_over(reporting, now + raft.settings.election_timeout / 2)
-            self.write_locks.leadership_changed(now)
-            self.write_locks.report_to_itself(now)  # before its own proposals can overtake a holder
-            self.sequences.leadership_changed()
-            proposals.leadership_changed(now)
-            self.role_changed.notify()
-            self.step_down_timer_work.notify()
+            self._leadership_changed(now)
             wake = self.peers
         if not self.write_locks.is_idle:
             answers += self._move_write_locks(now)
+        answers += self._move_locks(ready, now)
         if self.sequences.unsent:
             answers += self.sequences.ask_itself()
         answers += proposals.refused
@@ -291,12 +292,29 @@ class ConsensusState(LogWriter):
         if ready.reads:
             answers += self.reads.confirmed(ready.reads, now)
         if raft.role is Role.FOLLOWER:  # a follower sends requests only to its leader
-            is_due = proposals.to_forward or self.sequences.unsent or self.write_locks.report_at <= now
+            report_at = min(self.write_locks.report_at, self.locks.report_at)
+            is_due = proposals.to_forward or self.sequences.unsent or report_at <= now
             wake = (raft.leader_id,) if is_due else ()
         deferred = self._hand_out_work(ready, wake, now) + answers
-        if raft.log.last_index > last_index:  # waiting proposals were just appended, which is new input
-            deferred += self.settle(now)
+        has_asked, proposals.locks.check.has_asked = proposals.locks.check.has_asked, False
+        if has_asked or raft.log.last_index > last_index:  # a read or waiting proposals are new input for the core
+            deferred += self.settle(now, wake=self.peers if has_asked else ())
         return deferred
+
+    def _leadership_changed(self, now: float) -> None:
+        """Monitor: held."""
+        raft, proposals = self.raft, self.proposals
+        reporting = [peer for peer, each in self.peers.items() if each.connected and raft.role is Role.LEADER]
+        proposals.write_locks.start_over(reporting, now + raft.settings.election_timeout / 2)
+        proposals.locks.start_over(reporting, now)
+        self.locks.start_over()
+        self.locks.report_to_itself(now)
+        self.write_locks.leadership_changed(now)
+        self.write_locks.report_to_itself(now)  # before its own proposals can overtake a holder
+        self.sequences.leadership_changed()
+        proposals.leadership_changed(now)
+        self.role_changed.notify()
+        self.step_down_timer_work.notify()
 
     def _hand_out_work(self, ready: Ready, wake: Container[str], now: float) -> DeferredCalls:
         """Notify each thread that has work, and return the sends for this thread to do. Monitor: held."""
@@ -327,7 +345,21 @@ class ConsensusState(LogWriter):
         if count <= 0:
             return inf
         is_awaited = bool(self.proposals.waiters or self.reads.waiting_for_apply or self.write_locks.is_waiting)
-        return self.apply_pace.due_at(count, is_awaited=is_awaited)
+        return self.apply_pace.due_at(count, is_awaited=is_awaited or self.locks.is_waiting)
+
+    def _move_locks(self, ready: Ready, now: float) -> DeferredCalls:
+        """Monitor: held."""
+        if ready.reads:
+            self.proposals.locks.check.answered(ready.reads, now)
+        if not self.locks.has_work(now):
+            return []
+        answers, deferred = self.locks.move(now)
+        for answer in answers:  # it may be owed the commit index
+            if answer.grants and (sender := self.peers.get(answer.recipient)) is not None:
+                deferred += sender.take(now)
+        if self.locks.next_deadline < self.step_down_timer_work.deadline:
+            self.step_down_timer_work.notify()
+        return self._route(*answers) + deferred
 
     def _move_write_locks(self, now: float) -> DeferredCalls:
         """Append the entries that are no longer held back, and grant the lock to the next waiter. Monitor: held."""
@@ -359,6 +391,7 @@ class ConsensusState(LogWriter):
             self.proposals.write_locks.deadline,
             self.reads.next_deadline,
             self.write_locks.next_deadline,
+            self.locks.next_deadline,
             self.sequences.next_deadline,
             *[sender.next_deadline() for sender in self.peers.values()],
         )
@@ -379,8 +412,12 @@ class ConsensusState(LogWriter):
             self.apply_pace.ended(now)
             self.raft.applied_to(index)
             self.measures.apply.passed(index, now)
+            has_owners = bool(self.locks.owners)
+            for outcome in outcomes if has_owners else ():
+                if (waiter := self.proposals.waiters.get(outcome.key)) and waiter.locking is not None:
+                    self.locks.entry_applied(waiter.locking)
             deferred = self.proposals.resolve(outcomes, now, self.measures.total) + self.reads.applied()
-            if self.write_locks.claims:
+            if self.write_locks.claims or (has_owners and self.locks.has_work(now)):
                 self.write_locks.applied(outcomes)
                 deferred += self.settle(now)
         run(deferred)
@@ -442,6 +479,7 @@ class ConsensusState(LogWriter):
         """Monitor: held."""
         ended = self.proposals.end_all(error, text) + self.reads.end_all(text) + self.sequences.expire(inf)
         status = ports.ClaimStatus.STOPPING if self.stopping else ports.ClaimStatus.UNAVAILABLE
+        ended += self.locks.stop(LockStatus[status.name], text, self.monitor.monotonic())
         return ended + self.write_locks.stop(ports.ClaimAnswer(status, reason=text))
 
     # Internals

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from math import inf
 
 from raftlog.consensus.log import UnstableEntries
-from raftlog.consensus.messages import AppendEntries
+from raftlog.consensus.messages import AppendEntries, Heartbeat
 from raftlog.consensus.raft import Raft
 from raftlog.exceptions import DiskFull, StorageFailed
 from raftlog.log_fields import log_fields
@@ -56,8 +56,21 @@ class LogWriter:
         self.busy = ""
         # Set while the host is out of service (note_drained()). It has the same effect.
         self.drained = ""
+        # When the last message of each peer arrived (rule: one disk writer). Changes: arrived(), without the monitor.
+        self.arrivals: dict[str, float] = {}
+        # The same, for messages that only a leader sends. A deposed leader still requests votes and answers reads,
+        # which must not prevent its former followers from starting an election.
+        self.leader_arrivals: dict[str, float] = {}
         self.measures = Measures()
         self._election_timeout = raft.settings.election_timeout
+
+    def arrived(self, message: PeerMessage, at: float) -> None:
+        """Record when a message arrived (rule: one disk writer). Monitor: not needed."""
+        # The event loop may have reported newer messages than those that a service thread is handling.
+        if at > self.arrivals.get(message.sender, -inf):
+            self.arrivals[message.sender] = at
+        if isinstance(message, Heartbeat) and at > self.leader_arrivals.get(message.sender, -inf):
+            self.leader_arrivals[message.sender] = at
 
     def must_wait(self, messages: Iterable[PeerMessage]) -> bool:
         """Whether these messages must wait until the log's writer has finished. Monitor: held.

@@ -16,6 +16,7 @@ from raftlog.consensus.entries import EntryBatch
 from raftlog.consensus.messages import Message, RaftMessage
 from raftlog.exceptions import DatabaseReplaced
 from raftlog.runtime.deferred import DeferredCalls
+from raftlog.runtime.lock_messages import LockGrants, LockReply, LockReport, LockRequest
 
 # Peer messages that are not part of Raft: forwarding proposals to the leader
 
@@ -25,6 +26,8 @@ class ForwardProposals(Message, frozen=True, tag="fp"):
 
     request_id: int
     payloads: list[bytes]
+    # The keys of those that may be in a log already (rule: lock table).
+    resent: list[bytes] = []
 
 
 class ForwardResponse(Message, frozen=True, tag="fpr"):
@@ -38,6 +41,8 @@ class ForwardResponse(Message, frozen=True, tag="fpr"):
     keys: list[bytes] = []  # msgspec copies it
     # The error message for the callers, if the reason is "unsupported", "leader_busy" or "locked".
     text: str = ""
+    # The keys that the lock table has refused, and why. The other fields describe the remaining payloads.
+    refused: dict[bytes, str] = {}
 
 
 # The cluster's write lock (write_lock.py)
@@ -145,7 +150,15 @@ class DrawResponse(Message, frozen=True, tag="dr"):
 
 
 PeerMessage = (
-    RaftMessage | ForwardProposals | ForwardResponse | ClaimsReport | WriteLockHolder | DrawRequest | DrawResponse
+    RaftMessage
+    | LockReport
+    | LockGrants
+    | ForwardProposals
+    | ForwardResponse
+    | ClaimsReport
+    | WriteLockHolder
+    | DrawRequest
+    | DrawResponse
 )
 
 # Outcomes of proposals
@@ -325,6 +338,12 @@ class Proposer(Protocol):
         """Wait until the cluster's write lock is granted and this host has applied all earlier rows, or renew it.
 
         Raises NodeUnavailable.
+        """
+
+    def request_locks(self, request: LockRequest) -> LockReply:
+        """Pass on the request of a LockOwner, and wait about a second at most. Raises NodeUnavailable.
+
+        A proposer may also have an `owner_ended(owner)` method, which is called once that owner holds nothing.
         """
 
     def release_write_lock(self, key: bytes) -> None:

@@ -30,6 +30,7 @@ from raftlog.consensus.entries import KEY
 from raftlog.exceptions import FrameRefused, NodeUnavailable, Overloaded, PayloadTooLarge, TransportError
 from raftlog.runtime import clock, forks
 from raftlog.runtime.backoff import Backoff
+from raftlog.runtime.lock_messages import LEASE, LockReply, LockRequest
 from raftlog.runtime.ports import (
     LONG_ENTRY,
     NOT_PROPOSED,
@@ -210,6 +211,10 @@ class NodeClient:
         """See ports.Proposer. Raises RequestFailed too."""
         answer = self.request("draw_keys", {"draw": draw, "timeout": timeout}, timeout + GRACE, waits=True)
         return None if answer is None else msgspec.convert(answer, DrawnKeys)
+
+    def request_locks(self, request: LockRequest) -> LockReply:
+        """See ports.Proposer. Raises RequestFailed too."""
+        return msgspec.convert(self.request("locks", {"request": request}, LEASE), LockReply)
 
     def release_write_lock(self, key: bytes) -> None:
         self.tell("release_write_lock", {"key": key})
@@ -440,10 +445,7 @@ class NodeClient:
                 proposal.in_doubt |= proposal.sent
             again = {key: each.again(now) for key, each in self._requests.items() if each.message is not None}
             unsent = [each for each in self._outgoing if type(each) is Request and each.request_id not in again]
-            self._outgoing = [
-                Propose(request_id, max(proposal.deadline - now, 0.0), list(proposal.payloads.values()))
-                for request_id, proposal in self._proposals.items()
-            ]
+            self._outgoing = [proposal.again(request_id, now) for request_id, proposal in self._proposals.items()]
             self._outgoing += [*unsent, *again.values()]
             self._sending = False
             self._use(connection)

@@ -11,7 +11,7 @@ import msgspec
 from raftlog.exceptions import HandshakeRefused, NodeUnavailable
 from raftlog.log_fields import log_fields
 from raftlog.runtime.ports import UNKNOWN, Done, Outcome, not_proposed
-from raftlog.transport.client_messages import Answer, Request
+from raftlog.transport.client_messages import Answer, Propose, Request
 from raftlog.transport.close_codes import GOING_AWAY, TIMEOUT
 
 logger = logging.getLogger("raftlog.transport")
@@ -30,6 +30,10 @@ class Proposal(msgspec.Struct):
     # An earlier copy was sent over a lost connection and may be in the log. "Not proposed" and "refused" then only
     # describe the newer copy, and the proposal's outcome is unknown.
     in_doubt: bool = False
+
+    def again(self, request_id: int, now: float) -> Propose:
+        """Return the message to send over a new connection."""
+        return Propose(request_id, max(self.deadline - now, 0.0), list(self.payloads.values()), self.in_doubt)
 
 
 class PendingRequest(NamedTuple):

@@ -19,8 +19,9 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftlog.consensus.entries import HEADER_BYTES, WRITE_SET_KINDS
+from raftlog.consensus.entries import HEADER_BYTES, SCHEMA, TRANSACTION, WRITE_SET_KINDS
 from raftlog.exceptions import InvalidEntry
+from raftlog.runtime.lock_modes import Locking
 
 FORMAT: Final = 1
 HASH_BYTES: Final = 16
@@ -278,6 +279,8 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
     bases: dict[str, int] | None = None
     # If set, the steps, `read_rows`, `locked_rows` and `altered` are in these fragments instead.
     fragments: Fragments | None = None
+    # PostgreSQL: the locks that it needs and ends. Only the leader uses this (rule: lock table).
+    locking: Locking | None = None
 
     @property
     def is_schema(self) -> bool:
@@ -307,6 +310,10 @@ _write_set_decoder = msgspec.msgpack.Decoder(WriteSet)
 _BEFORE_USES: Final = [(name, msgspec.Raw) for name in takewhile("uses".__ne__, WriteSet.__struct_fields__)]
 _uses_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(
     msgspec.defstruct("Uses", [*_BEFORE_USES, ("uses", list[str] | None)], array_like=True)
+)
+_BEFORE_LOCKING: Final = [(name, msgspec.Raw) for name in takewhile("locking".__ne__, WriteSet.__struct_fields__)]
+_locking_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(
+    msgspec.defstruct("Locks", [*_BEFORE_LOCKING, ("locking", Locking | None)], array_like=True)
 )
 
 
@@ -342,6 +349,17 @@ def tables_used(payload: bytes) -> list[str] | None:
         return _uses_decoder.decode(memoryview(payload)[HEADER_BYTES:]).uses if payload[0] in WRITE_SET_KINDS else None
     except msgspec.MsgspecError:
         return None
+
+
+def locking_of(payload: bytes) -> Locking | None:
+    """Return the `locking` of an entry without decoding its rows."""
+    if payload[0] not in (TRANSACTION, SCHEMA):
+        return None
+    try:
+        locking: Locking | None = _locking_decoder.decode(memoryview(payload)[HEADER_BYTES:]).locking
+    except msgspec.MsgspecError:
+        return None
+    return locking
 
 
 def is_same(left: Value, right: Value) -> bool:
