@@ -54,6 +54,13 @@ def postgresql(schema: str) -> dict:
     }
 
 
+def newest_postgresql() -> tuple[int, str]:
+    """The port of a second server, with the newest major version and PostGIS, and the directory of its programs."""
+    if not (os.environ.get("NEW_PGPORT") and os.environ.get("NEW_PGBIN")):
+        missing("NEW_PGPORT and NEW_PGBIN do not name a server of the newest PostgreSQL (see .ci/run)")
+    return int(os.environ["NEW_PGPORT"]), os.environ["NEW_PGBIN"]
+
+
 def chromium() -> str:
     """Path of a Chromium that playwright can drive."""
     try:

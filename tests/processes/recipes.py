@@ -35,19 +35,19 @@ def steps(name: str) -> list[tuple[str, list[str]]]:
     return [(match[1], shlex.split(match[2] or match[3])) for match in matches]
 
 
-def follow(name: str, cluster: ProcessCluster, instead: Mapping[str, str] = {}) -> list[str]:
+def follow(name: str, cluster: ProcessCluster, instead: Mapping[str, str] = {}, on: str = "") -> list[str]:
     """Carry it out, each line on its node; returns what each printed.
 
-    `instead` has what stands for words of the page.
+    `instead` has what stands for words of the page. `on` replaces the node of each line.
     """
     printed = []
     for node_id, arguments in steps(name):
-        node = cluster[node_id]
+        node = cluster[on or node_id]
         if arguments[0] == "systemctl" and arguments[1] != "start":
             assert node.stop(TIMEOUT) == 0
         if arguments == ["raft", "run"] or (arguments[0] == "systemctl" and arguments[1] != "stop"):
             node.start()
-            cluster.wait_for(lambda found, node_id=node_id: found[node_id], TIMEOUT, f"{node_id} answers")
+            cluster.wait_for(lambda found, node=node: found[node.node_id], TIMEOUT, f"{node.node_id} answers")
             printed.append("")
         elif arguments[0] == "systemctl":
             printed.append("")

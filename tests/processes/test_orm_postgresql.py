@@ -16,9 +16,9 @@ pytestmark = pytest.mark.processes
 
 
 @contextlib.contextmanager
-def node_databases():
+def node_databases(**server):
     """Settings of the server, and the prefix under which the nodes' databases are made and dropped."""
-    found = services.postgresql("public")
+    found = services.postgresql("public") | server
     prefix = f"raftlog_test_{os.getpid()}_node"
     names = [f"{prefix}_{node}" for node in "abc"]
     with connect({**found, "NAME": "postgres"}) as admin:

@@ -18,7 +18,7 @@ from psycopg import errors
 
 from raftlog.backends.postgresql.pipeline import CHANGES_A_ROW, Pipeline
 from raftlog.backends.postgresql.proof import run_proved
-from raftlog.backends.postgresql.references import References
+from raftlog.backends.postgresql.references import References, violated_constraint
 from raftlog.backends.postgresql.row_text import record
 from raftlog.backends.postgresql.rows import TableRows
 from raftlog.backends.postgresql.settings import set_all
@@ -62,6 +62,7 @@ _PIPELINED: Final = CANONICAL | {
 _SWAP_SETTINGS: Final = """
 SELECT name, coalesce(current_setting(name, true), ''), set_config(name, value, false)
 FROM unnest(%s::text[], %s::text[]) AS given (name, value)"""
+_DUPLICATE: Final = 'duplicate key value violates unique constraint "{}"'
 _SET_PATH: Final = """
 SELECT set_config('search_path', array_to_string(ARRAY(SELECT quote_ident(unnest(%s::text[]))), ','), true)"""
 
@@ -168,8 +169,7 @@ class TransactionApplier(BaseApplier):
         # The server's message is localized, but an apply result must be identical on every node.
         diagnostics = error.diag
         if isinstance(error, (errors.UniqueViolation, errors.ExclusionViolation)):
-            reason = f'duplicate key value violates unique constraint "{diagnostics.constraint_name}"'
-            return ApplyResult(ApplyStatus.UNIQUE_CONFLICT, reason)
+            return ApplyResult(ApplyStatus.UNIQUE_CONFLICT, _DUPLICATE.format(diagnostics.constraint_name))
         if isinstance(error, psycopg.IntegrityError):
             violated = diagnostics.constraint_name or f"NOT NULL of column {diagnostics.column_name}"
             return ApplyResult(ApplyStatus.INTEGRITY, f"table {diagnostics.table_name}: {violated} is violated")
@@ -244,7 +244,7 @@ class _Entry(TransactionEntry):
         name, table_schema = self.table_schema(step.table)
         width, changed = len(table_schema.key), step.columns
         keys = self.written.setdefault(name, set())
-        refers = self.checks_references and not set(changed).isdisjoint(self._positions_in_references(table_schema))
+        refers = table_schema.generated_keys or not set(changed).isdisjoint(self._positions_in_references(table_schema))
         predicted = self._predicted(table_schema, step) if changed else []
         keeps_unique = table_schema.unique.isdisjoint(changed)
         if predicted or (keeps_unique and len({tuple(row[:width]) for row in step.rows}) == len(step.rows)):
@@ -264,7 +264,7 @@ class _Entry(TransactionEntry):
                 keys.add(table_schema.key_of(new))
                 difference += row_number(new) - row_number(old)
                 self.changes.update(table_schema, old, new, changed)
-                if refers:
+                if refers and self.checks_references:
                     self.references.removed(table_schema, old, changed)
                     self.references.written(table_schema, new, changed)
             if predicted:
@@ -294,11 +294,13 @@ class _Entry(TransactionEntry):
     def delete(self, step: Deletes) -> None:
         name, table_schema = self.table_schema(step.table)
         if before := self._predicted(table_schema, step):
+            self._note_removed(table_schema, before)
             for row, old in zip(step.rows, before, strict=True):
                 self.cursor.defer(table_schema.delete_if_unchanged, [*row[:-1], record(old)], CHANGES_A_ROW)
         else:
             for rows in [[row] for row in step.rows] if table_schema.hidden_key else [step.rows]:
-                before += self._old_images(table_schema, rows)
+                before += (found := self._old_images(table_schema, rows))
+                self._note_removed(table_schema, found)
                 parameters = (
                     [table_schema.key_literal(rows[0])] if table_schema.hidden_key else table_schema.key_arrays(rows)
                 )
@@ -308,13 +310,16 @@ class _Entry(TransactionEntry):
         self.changes.add(DELETE, table_schema, written)
         self.values.add(table_schema, before)
         self._fold(name, -sum(map(row_number, before)))
-        if self.checks_references and self.references.referring_to(name):
-            for old in before:
+
+    def _note_removed(self, table_schema: Table, images: list[tuple[Any, ...]]) -> None:
+        if self.checks_references and table_schema.referring:
+            for old in images:
                 self.references.removed(table_schema, old)
 
     def _predicted(self, table_schema: Table, step: Updates | Deletes) -> list[tuple[Any, ...]]:
         """Return what _old_images() should find, or [] if the rows must be read (rule: predicted results)."""
-        if not self.cursor.defers or table_schema.hidden_key or len(step.old) != len(step.rows):
+        must_read = table_schema.hidden_key or table_schema.generated_keys or len(step.old) != len(step.rows)
+        if must_read or not self.cursor.defers:
             return []
         hashes = (row[len(table_schema.key)] for row in step.rows)
         is_seen = all(not seen or seen == row_hash(old) for seen, old in zip(hashes, step.old, strict=True))
@@ -417,15 +422,8 @@ class _Entry(TransactionEntry):
                 table_schema = self.schema.table(name)
             except KeyError:  # this entry has dropped the table
                 continue
-            for positions in table_schema.deferrable:
-                self._check_unique(table_schema, positions, keys)
+            if table_schema.has_deferrable:
+                written = None if table_schema.hidden_key or name in self.many else sorted(keys)
+                if violated := violated_constraint(self.cursor, table_schema, written):
+                    raise Refused(ApplyStatus.UNIQUE_CONFLICT, _DUPLICATE.format(violated))
         super().record()
-
-    def _check_unique(self, table_schema: Table, positions: tuple[int, ...], keys: set[tuple[Any, ...]]) -> None:
-        """Check a deferrable unique constraint, which PostgreSQL enforces with a trigger that does not fire here."""
-        of_all = table_schema.hidden_key or table_schema.name in self.many
-        sql = table_schema.duplicates(positions, of_all=of_all)
-        parameters = [] if of_all else table_schema.key_arrays([list(key) for key in sorted(keys)])
-        if self.cursor.execute(sql.encode(), parameters).fetchone():
-            columns = ", ".join(table_schema.columns[position] for position in positions)
-            raise Refused(ApplyStatus.UNIQUE_CONFLICT, f"{table_schema.name}({columns}) would not be unique")

@@ -22,7 +22,7 @@ from raftlog.state_machine.transactions.table_schema import quoted
 # A NOT VALID constraint applies only to new rows, and PostgreSQL treats a rewritten row as new.
 _NOT_VALID: Final = b"""
 SELECT conname, pg_get_constraintdef(oid), obj_description(oid, 'pg_constraint') FROM pg_constraint
-WHERE conrelid = to_regclass(%s) AND contype = 'c' AND NOT convalidated AND coninhcount = 0"""
+WHERE conrelid = to_regclass(%s) AND contype IN ('c', 'n') AND NOT convalidated AND coninhcount = 0"""
 
 
 class TableRows:

@@ -23,6 +23,7 @@ import msgspec
 import psycopg
 from psycopg.pq import TransactionStatus
 
+from raftlog.backends.postgresql.foreign_keys import FOREIGN_KEYS, Reference, both_sides
 from raftlog.backends.postgresql.row_text import Image, fields, record
 from raftlog.state_machine.transactions.table_schema import OWN_TABLES_SQL, Definition, ForeignKey, TableSchema, quoted
 
@@ -64,19 +65,6 @@ SELECT CASE WHEN i.indpred IS NULL AND i.indisvalid AND NOT i.indisexclusion
         AND NOT EXISTS (SELECT FROM pg_collation WHERE oid = ANY(i.indcollation) AND NOT collisdeterministic)
     THEN (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[] ELSE ARRAY[0] END
 FROM pg_index i WHERE i.indrelid = %s AND (i.indisunique OR i.indisexclusion)"""
-_FOREIGN_KEYS: Final = """
-SELECT cn.nspname, cc.relname, pn.nspname, pc.relname,
-    ARRAY(SELECT a.attname::text FROM unnest(c.conkey) WITH ORDINALITY k(n, i)
-          JOIN pg_attribute a ON a.attrelid = c.conrelid AND a.attnum = k.n ORDER BY k.i),
-    ARRAY(SELECT a.attname::text FROM unnest(c.confkey) WITH ORDINALITY k(n, i)
-          JOIN pg_attribute a ON a.attrelid = c.confrelid AND a.attnum = k.n ORDER BY k.i)
-FROM pg_constraint c
-JOIN pg_class cc ON cc.oid = c.conrelid JOIN pg_namespace cn ON cn.oid = cc.relnamespace
-JOIN pg_class pc ON pc.oid = c.confrelid JOIN pg_namespace pn ON pn.oid = pc.relnamespace
-WHERE c.contype = 'f' AND cc.relkind = 'r'
-    -- A key to a partitioned table has a copy for each partition. No row has to satisfy such a copy.
-    AND NOT EXISTS (SELECT FROM pg_constraint w WHERE w.oid = c.conparentid AND w.confrelid <> c.confrelid)
-ORDER BY c.oid"""
 REPLICATED: Final = f"""c.relkind = 'r' AND c.relpersistence = 'p' AND c.relname NOT IN ({OWN_TABLES_SQL})
     AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')"""
 WITH_ROWS: Final = REPLICATED.replace("= 'r'", "IN ('r', 'm')")  # including materialized views
@@ -155,6 +143,8 @@ class Table(TableSchema):
     is_stored: tuple[bool, ...]
     # Foreign keys that refer to it, or to the partitioned table that it is a part of.
     referring: list[ForeignKey]
+    # The foreign keys, in either direction, that use a generated column of this table.
+    generated_keys: list[Reference]
     # It has the project's own triggers, rules or policies, so a statement on it may read anything.
     is_opaque: bool
     has_policies: bool  # so even a query on it may
@@ -164,9 +154,8 @@ class Table(TableSchema):
     sequence: str
     # A materialized view: its rows come from a query.
     is_view: bool
-    # The column positions of each deferrable unique constraint. PostgreSQL enforces these with triggers, which don't
-    # fire while an entry is applied, so apply.py checks them.
-    deferrable: tuple[tuple[int, ...], ...]
+    # It has a deferrable unique or exclusion constraint, which apply must check itself (references.py).
+    has_deferrable: bool
     # A column may hold names of database objects (regclass, regconfig), whose text depends on the search_path.
     may_name_objects: bool
 
@@ -227,8 +216,12 @@ class Table(TableSchema):
 
     @cached_property
     def _is_unchanged(self) -> str:
+        return f"{self._has_key} AND {self.image_text} = %s"
+
+    @cached_property
+    def _has_key(self) -> str:
         key = (f"raftlog_row.{quoted(self.columns[at])} = %s::text::{self.types[at]}" for at in self.key)
-        return f"{' AND '.join(key)} AND {self.image_text} = %s"
+        return " AND ".join(key)
 
     def update_from_rows(self, changed: Sequence[int]) -> str:
         """SQL that updates rows whose keys don't change."""
@@ -252,17 +245,16 @@ class Table(TableSchema):
             f"DELETE FROM ONLY {self.sql_name} AS target USING {self._keys_given} WHERE {self._key_matches('target')}"
         )
 
-    def duplicates(self, positions: Sequence[int], *, of_all: bool) -> str:
-        """SQL that returns a row if any row, or any with the given keys, duplicates another row in these columns."""
-        columns = ", ".join(self.names(positions))
-        written = f"SELECT {columns} FROM {self.sql_name}"
-        if not of_all:
-            listed = ", ".join(self.names(positions, "r."))
-            written = f"SELECT {listed} FROM {self.sql_name} AS r JOIN {self._keys_given} ON {self._key_matches('r')}"
-        return (
-            f"SELECT 1 FROM {self.sql_name} AS a JOIN (SELECT DISTINCT * FROM ({written}) AS w) AS b USING ({columns}) "
-            f"GROUP BY {columns} HAVING count(*) > 1 LIMIT 1"
-        )
+    def select_row(self, values: Sequence[str], image: Sequence[Any]) -> tuple[str, Sequence[Any]]:
+        """SQL that returns these values of the row with this image's key, and its parameters."""
+        where, parameters = (f"{self.image_text} = %s", [record(image)]) if self.hidden_key else (self._has_key, None)
+        sql = f"SELECT {', '.join(values)} FROM ONLY {self.sql_name} AS raftlog_row WHERE {where} LIMIT 1"
+        return sql, parameters or self.key_of(image)
+
+    @cached_property
+    def has_given_key(self) -> str:
+        """The condition that raftlog_row has one of the keys in key_arrays()."""
+        return f"EXISTS (SELECT FROM {self._keys_given} WHERE {self._key_matches('raftlog_row')})"
 
     def names(self, positions: Sequence[int], prefix: str = "") -> list[str]:
         return [prefix + quoted(self.columns[position]) for position in positions]
@@ -307,7 +299,7 @@ class Catalog:
 
     by_oid: dict[int, Table] = field(default_factory=dict)
     by_name: dict[str, Table] = field(default_factory=dict)
-    foreign_keys: list[ForeignKey] | None = None
+    foreign_keys: list[Reference] | None = None
     names: dict[str, frozenset[str]] = field(default_factory=dict)  # query -> the names that it returned
 
 
@@ -408,12 +400,9 @@ class Schema:
     def referring_to(self, parent: str) -> list[ForeignKey]:
         return self.table(parent).referring
 
-    def _foreign_keys(self) -> list[ForeignKey]:
+    def _foreign_keys(self) -> list[Reference]:
         if self._catalog.foreign_keys is None:
-            self._catalog.foreign_keys = [
-                ForeignKey(self.name(*names[:2]), tuple(columns), self.name(*names[2:]), tuple(to), is_plain=True)
-                for *names, columns, to in self._rows(_FOREIGN_KEYS)
-            ]
+            self._catalog.foreign_keys = [key for row in self._rows(FOREIGN_KEYS) for key in both_sides(row, self.name)]
         return self._catalog.foreign_keys
 
     def _rows(self, sql: str, *parameters: object) -> list[Any]:
@@ -428,15 +417,17 @@ class Schema:
         stored = [row for row in rows if not row.is_generated]
         positions = {row.name: position for position, row in enumerate(stored)}
         by_number = {row.number: position for position, row in enumerate(stored)}
-        key, unique, deferrable = self._indexes(oid, by_number, len(stored))
+        key, unique, has_deferrable = self._indexes(oid, by_number, len(stored))
         if any(stored[position].type_name.startswith("_") for position in key):  # an array has no array type of its own
             key = ()
         if not key:
             unique = frozenset(positions.values())
-        name, references = self.name(schema, table), self._foreign_keys()
+        name = self.name(schema, table)
         parents = (name, self.name(schema, root)) if root else (name,)
         names = {row.number: row.name for row in stored}
-        foreign_keys = tuple(one for one in references if one.table == name and positions.keys() >= set(one.columns))
+        own = [one for one in self._foreign_keys() if one.table == name and not one.is_from_parent]
+        referring = [one for one in self._foreign_keys() if one.parent in parents and one.is_from_parent]
+        foreign_keys = tuple(one for one in own if not one.is_generated)
         constraints = [(tuple(names.get(at, "") for at in each), True) for (each,) in self._rows(_SEARCHABLE, oid)]
         automatic = [row for row in stored if row.is_automatic]
         described = [name, [row.name for row in rows], [row.declared for row in rows], list(key)]
@@ -459,13 +450,14 @@ class Schema:
             sql_name=f"{quoted(schema)}.{quoted(table)}",
             types=tuple(row.cast for row in stored),
             is_stored=tuple(not row.is_generated for row in rows),
-            referring=[one for parent in parents for one in references if one.parent == parent],
+            referring=list(referring),
+            generated_keys=[one for one in own + referring if one.is_generated],
             is_opaque=is_opaque,
             has_policies=has_policies,
             takes_keys=bool(automatic) and automatic[0].identity != "a",
             sequence=automatic[0].sequence if automatic else "",
             is_view=is_view,
-            deferrable=deferrable,
+            has_deferrable=has_deferrable,
             may_name_objects=not all(_BUILT_IN_VALUE.match(row.cast) for row in stored),
         )
         if self._cursor.connection.pgconn.transaction_status == TransactionStatus.IDLE:
@@ -474,21 +466,15 @@ class Schema:
         self._catalog.by_name[name] = table_schema
         return table_schema
 
-    def _indexes(
-        self, oid: int, by_number: dict[int, int], width: int
-    ) -> tuple[tuple[int, ...], frozenset[int], tuple[tuple[int, ...], ...]]:
-        """Positions of the key, of all columns that make a row unique, and of the deferrable constraints."""
+    def _indexes(self, oid: int, by_number: dict[int, int], width: int) -> tuple[tuple[int, ...], frozenset[int], bool]:
+        """Positions of the key and of all columns that make a row unique, and whether a constraint is deferrable."""
         key: tuple[int, ...] = ()
         unique: set[int] = set()
-        deferrable = []
-        for is_primary, is_immediate, is_partial, numbers, is_exclusion in self._rows(_INDEXES, oid):
+        indexes = self._rows(_INDEXES, oid)
+        for is_primary, _, is_partial, numbers, is_exclusion in indexes:
             positions = tuple(by_number[number] for number in numbers if number in by_number)
-            if is_partial or is_exclusion or len(positions) < len(numbers):
-                unique.update(range(width))
-                continue
-            unique.update(positions)
-            if is_primary:
+            is_stored = len(positions) == len(numbers)
+            unique.update(positions if is_stored and not (is_partial or is_exclusion) else range(width))
+            if is_primary and is_stored:  # also WITHOUT OVERLAPS, since equal periods overlap
                 key = positions
-            if not is_immediate:
-                deferrable.append(positions)
-        return key, frozenset(unique), tuple(deferrable)
+        return key, frozenset(unique), not all(is_immediate for _, is_immediate, *_ in indexes)

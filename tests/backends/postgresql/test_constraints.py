@@ -1,0 +1,171 @@
+"""Apply checks constraints as PostgreSQL does, although the server's own triggers don't fire."""
+
+from contextlib import closing, suppress
+from itertools import product
+
+import psycopg
+import pytest
+from msgspec.structs import replace
+
+from raftlog.state_machine.port import Mode, RetryBatch
+from raftlog.state_machine.transactions.certify import APPLIED
+from raftlog.state_machine.transactions.write_set import decode_write_set
+from tests.backends import postgresql
+
+PERIODS = """CREATE EXTENSION btree_gist;
+CREATE TABLE p (id int, during int4range, note text, PRIMARY KEY (id, during WITHOUT OVERLAPS));
+CREATE TABLE c (id int PRIMARY KEY, p int, during int4range, FOREIGN KEY (p, PERIOD during) REFERENCES p);
+INSERT INTO p VALUES (1, '[0,10)'), (1, '[10,20)'), (1, '[20,30)')"""
+ONE_PARENT = "CREATE TABLE p (id int PRIMARY KEY); INSERT INTO p VALUES (1); "
+BOOKINGS = "CREATE TABLE b (id int PRIMARY KEY, n int, during int4range, {} DEFERRABLE INITIALLY DEFERRED)"
+
+# The oldest major version, the schema, and two statements that are each valid alone. The server decides the rest.
+CASES = {
+    "period, a part is removed": (
+        18,
+        PERIODS,
+        "INSERT INTO c VALUES (1, 1, '[5,15)')",
+        "DELETE FROM p WHERE during @> 12",
+    ),
+    "period, another is removed": (
+        18,
+        PERIODS,
+        "INSERT INTO c VALUES (1, 1, '[5,15)')",
+        "DELETE FROM p WHERE during @> 22",
+    ),
+    "period, shortened": (
+        *(18, PERIODS, "INSERT INTO c VALUES (1, 1, '[15,25)')"),
+        "UPDATE p SET during = '[20,24)' WHERE during @> 22",
+    ),
+    "period, shortened but enough": (
+        *(18, PERIODS, "INSERT INTO c VALUES (1, 1, '[15,25)')"),
+        "UPDATE p SET during = '[20,25)', note = 'x' WHERE during @> 22",
+    ),
+    "without overlaps": (18, PERIODS, "INSERT INTO p VALUES (2, '[0,5)')", "INSERT INTO p VALUES (2, '[4,9)')"),
+    "not enforced": (
+        *(18, ONE_PARENT + "CREATE TABLE c (id int PRIMARY KEY, p int REFERENCES p NOT ENFORCED)"),
+        *("INSERT INTO c VALUES (1, 1), (2, 99)", "DELETE FROM p"),
+    ),
+    "virtual column": (
+        18,
+        ONE_PARENT + "CREATE TABLE c (id int PRIMARY KEY, twice int GENERATED ALWAYS AS (2 * p) NOT NULL, "
+        "p int REFERENCES p); INSERT INTO p VALUES (2); INSERT INTO c (id, p) VALUES (1, 2)",
+        *("UPDATE c SET p = 1", "DELETE FROM p WHERE id = 1"),
+    ),
+    "match full": (
+        15,
+        "CREATE TABLE p (a int, b int, PRIMARY KEY (a, b)); INSERT INTO p VALUES (1, 1), (1, 2); "
+        "CREATE TABLE c (id int PRIMARY KEY, a int, b int, FOREIGN KEY (a, b) REFERENCES p MATCH FULL)",
+        *("INSERT INTO c VALUES (1, NULL, NULL), (2, 1, 2)", "DELETE FROM p WHERE b = 2"),
+    ),
+    "not valid": (
+        15,
+        ONE_PARENT + "CREATE TABLE c (id int PRIMARY KEY, p int, n int); INSERT INTO c VALUES (1, 99, 0); "
+        "ALTER TABLE c ADD FOREIGN KEY (p) REFERENCES p NOT VALID",
+        *("UPDATE c SET n = 1", "DELETE FROM p"),
+    ),
+    "a narrower child": (
+        15,
+        "CREATE TABLE p (id bigint PRIMARY KEY); INSERT INTO p VALUES (1), (5e9); CREATE TABLE c (p int REFERENCES p)",
+        *("INSERT INTO c VALUES (1)", "DELETE FROM p WHERE id > 1"),
+    ),
+    "an operator outside the search path": (
+        15,
+        "CREATE SCHEMA hidden; CREATE EXTENSION citext SCHEMA hidden; CREATE TABLE p (id hidden.citext PRIMARY KEY); "
+        "INSERT INTO p VALUES ('ada'); CREATE TABLE c (id int PRIMARY KEY, p hidden.citext REFERENCES p)",
+        *("INSERT INTO c VALUES (1, 'ADA')", "DELETE FROM p"),
+    ),
+    "an inheriting table is no parent": (
+        15,
+        ONE_PARENT
+        + "CREATE TABLE heir () INHERITS (p); INSERT INTO heir VALUES (1); CREATE TABLE c (p int REFERENCES p)",
+        *("INSERT INTO c VALUES (1)", "DELETE FROM ONLY p"),
+    ),
+    "a generated child column": (
+        15,
+        ONE_PARENT
+        + "CREATE TABLE c (id int PRIMARY KEY, n int, p int GENERATED ALWAYS AS (n - 1) STORED REFERENCES p);"
+        "INSERT INTO c VALUES (1, NULL)",
+        *("UPDATE c SET n = 2", "DELETE FROM p"),
+    ),
+    "a generated parent column": (
+        15,
+        "CREATE TABLE p (n int, id int GENERATED ALWAYS AS (n + 1) STORED UNIQUE); INSERT INTO p VALUES (0); "
+        "CREATE TABLE c (p int REFERENCES p (id))",
+        *("INSERT INTO c VALUES (1)", "UPDATE p SET n = 5"),
+    ),
+    "deferrable unique": (
+        15,
+        BOOKINGS.format("UNIQUE (n)"),
+        "INSERT INTO b VALUES (1, 7)",
+        "INSERT INTO b VALUES (2, 7)",
+    ),
+    "distinct nulls": (15, BOOKINGS.format("UNIQUE (n)"), "INSERT INTO b VALUES (1)", "INSERT INTO b VALUES (2)"),
+    "nulls not distinct": (
+        *(15, BOOKINGS.format("UNIQUE NULLS NOT DISTINCT (n)")),
+        *("INSERT INTO b VALUES (1)", "INSERT INTO b VALUES (2)"),
+    ),
+    "deferrable exclusion": (
+        *(15, BOOKINGS.format("EXCLUDE USING gist ((during * '[0,99)') WITH &&) WHERE (n % 2 = 1)")),
+        *("INSERT INTO b VALUES (1, 1, '[0,5)')", "INSERT INTO b VALUES (2, 3, '[4,9)')"),
+    ),
+    "outside the condition of an exclusion": (
+        *(15, BOOKINGS.format("EXCLUDE USING gist (during WITH &&) WHERE (n % 2 = 1)")),
+        *("INSERT INTO b VALUES (1, 1, '[0,5)')", "INSERT INTO b VALUES (2, 2, '[4,9)')"),
+    ),
+}
+
+
+@pytest.fixture(autouse=True)
+def unblocked(django_db_blocker):
+    with django_db_blocker.unblock():
+        yield
+
+
+def require(major):
+    with postgresql.connect(postgresql.settings(2)) as raw:
+        if raw.info.server_version < major * 10_000:
+            pytest.skip(f"needs PostgreSQL {major}")
+
+
+def server_accepts(raw, statements):
+    with suppress(psycopg.IntegrityError), raw.transaction(force_rollback=True):
+        return bool(
+            raw.execute(f"SET LOCAL raftlog.rows = '-'; {'; '.join(statements)}; SET CONSTRAINTS ALL IMMEDIATE")
+        )
+    return False
+
+
+def apply_accepts(applier, entries, mode):
+    """Each entry passes certification, so that only its rows decide."""
+    found = False
+    with suppress(RetryBatch), applier.pipelined() if mode is Mode.TOGETHER else applier.transaction_for(None):
+        write_sets = [replace(decode_write_set(body), base=base) for base, body in enumerate(entries)]
+        results = [applier.apply(each.base + 1, each, mode) for each in write_sets]
+        applier.cursor.execute("SELECT")  # sends what is deferred
+        found = results == [APPLIED, APPLIED]
+        raise RetryBatch(mode)  # rolls back
+    return found
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_concurrent_changes_are_applied_only_if_the_server_accepts_them_in_that_order(name):
+    major, schema, *statements = CASES[name]
+    require(major)
+    with closing(postgresql.Cluster(2, schema)) as cluster:
+        for host, sql in zip(cluster.hosts, statements, strict=True):
+            host.catch_up = lambda upto=None: APPLIED  # so that neither sees the other's change
+            host.run(sql)
+        replica = cluster.hosts[0].replica
+        for order, mode in product((1, -1), (Mode.TOGETHER, Mode.GUARDED)):
+            expected = server_accepts(replica.connection, statements[::order])
+            assert apply_accepts(replica.applier, cluster.entries[::order], mode) == expected, (order, mode)
+
+
+def test_rows_that_violate_an_unvalidated_not_null_get_the_values_of_the_origin():
+    require(18)
+    with closing(postgresql.Database()) as database:
+        database.run("INSERT INTO worded VALUES ('a', NULL)")
+        database.run("ALTER TABLE worded ADD NOT NULL n NOT VALID")
+        database.run("ALTER TABLE worded ADD COLUMN at timestamptz DEFAULT clock_timestamp()")
+        database.assert_equal()
