@@ -220,6 +220,7 @@ def summarize(answers: dict[str, Answer], here: str, known: Status, first_member
         "commit_index": leader.get("commit_index") if leader else None,
         "log_time_ahead": leader.get("log_time_ahead", 0.0) if leader else None,
         "write_lock": leader.get("write_lock") if leader else None,
+        "lock_table": leader.get("lock_table") if leader else None,
         "configuration": newest.get("configuration"),
         "members": rows,
         "feature_version": max(filter(None, (row["feature_version"] for row in rows)), default=None),
@@ -366,6 +367,23 @@ def role_word(role: Any) -> str:
     return str(role).replace("_", "-")
 
 
+def _lock_table_sentence(report: dict[str, Any]) -> str:
+    """Name the holders of table locks and advisory locks on PostgreSQL, and those who wait for any lock."""
+    table = report.get("lock_table") or {"holders": [], "waiting": []}
+    holders = [f"{each['owner']} holds {_some(each['locks'])}." for each in table["holders"]]
+    waiters = [
+        f"{each['owner']} waits for {each['lock']}{' behind ' if each['behind'] else ''}{_some(each['behind'])}."
+        for each in table["waiting"]
+    ]
+    more = max(len(holders) - WAITERS_SHOWN, 0) + max(len(waiters) - WAITERS_SHOWN, 0)
+    rest = [f"{more} more hold locks or wait."] if more else []
+    return " ".join(holders[:WAITERS_SHOWN] + waiters[:WAITERS_SHOWN] + rest)
+
+
+def _some(names: list[str]) -> str:
+    return ", ".join(names[:WAITERS_SHOWN]) + (" and others" if len(names) > WAITERS_SHOWN else "")
+
+
 def write_lock_sentence(report: dict[str, Any]) -> str:
     """Name the holders of locks and those who wait, or return "" if there is none or it is unknown."""
     write_lock = report["write_lock"] or {}
@@ -375,7 +393,7 @@ def write_lock_sentence(report: dict[str, Any]) -> str:
         for each in filter(None, [*write_lock.get("table_locks", ()), write_lock.get("holder")])
     ]
     if not sentences:
-        return ""
+        return _lock_table_sentence(report)
     waiting = [f"{each['program']} (node {each['node']}, {each['seconds']:.1f} s)" for each in write_lock["waiting"]]
     more = f" and {len(waiting) - WAITERS_SHOWN} more" if len(waiting) > WAITERS_SHOWN else ""
     queue = f" Waiting: {', '.join(waiting[:WAITERS_SHOWN])}{more}." if waiting else ""

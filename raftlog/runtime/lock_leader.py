@@ -80,6 +80,7 @@ class LockLeader:
         self.table = LockTable()
         self._streams: dict[Source, _Stream] = {}
         self._to_answer: dict[Source, None] = {}
+        self._handed_over_by = 0  # the entry that has freed locks for waiters since the last answers, if any
         # The nodes that a new leader waits for before it grants row locks and advisory locks, and until when.
         self._rows_await: set[str] = set()
         self._advisory_awaits: set[str] = set()
@@ -102,7 +103,7 @@ class LockLeader:
         """Begin a term. Certification protects rows, so their locks wait only briefly, and only for connected nodes."""
         raft = self._raft
         self.check.start_over()
-        self.table, self._streams, self._to_answer = LockTable(raft.log.last_index), {}, {}
+        self.table, self._streams, self._to_answer, self._handed_over_by = LockTable(raft.log.last_index), {}, {}, 0
         self._rows_await, self._advisory_awaits, self.deadline = set(), set(), inf
         if raft.role is Role.LEADER:
             self.note_members(now)
@@ -171,9 +172,10 @@ class LockLeader:
                 raft.expect_commit(report.sender, max(each.index for each in grants))
             header = raft.current_term, raft.node_id, report.sender, report.run, report.epoch
             number, is_confirmed = 0 if stream.is_broken else stream.answers, stream.is_proven or has_lease(raft, now)
-            answers.append(LockGrants(*header, number, report.number, report.sent_at, grants, is_confirmed))
+            body = number, report.number, report.sent_at, grants, is_confirmed, self._handed_over_by
+            answers.append(LockGrants(*header, *body))
             stream.grants, stream.is_proven = [], False
-        self._to_answer.clear()
+        self._to_answer, self._handed_over_by = {}, 0
         return answers
 
     def expire(self, now: float) -> None:
@@ -236,3 +238,4 @@ class LockLeader:
         for index, locking in enumerate(lockings, first_index):
             if locking is not None:
                 self.table.appended(locking, index)
+                self._handed_over_by = index if self.table.grants else 0

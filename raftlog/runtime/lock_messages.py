@@ -140,3 +140,4 @@ class LockGrants(Message, frozen=True, tag="kr"):
     sent_at: float
     grants: list[Grant]
     is_confirmed: bool  # whether the sender was sure to lead
+    confirmed_by: int = 0  # otherwise, an entry that it has just appended, whose commit shows that

@@ -262,9 +262,14 @@ class NodeLocks:
         if answer.is_confirmed:
             self._unconfirmed.clear()
             self._confirm(answer)
-        elif self.owners:
+        elif answer.grants or self._renews(answer):
             self._unconfirmed.append((now, answer))
         return calls
+
+    def _renews(self, answer: LockGrants) -> bool:
+        """Whether an answer without grants is worth a round of heartbeats. One that acknowledges a release is not."""
+        is_due = answer.sent_at >= self._confirmed_at + REPORT_INTERVAL / 2
+        return any(is_due or owner.claimed_in > self._confirmed_report for owner in self.owners.values())
 
     def _note_grant(self, owner: _Owner, grant: Grant) -> DeferredCalls:
         if grant.status is LockStatus.LOST:
@@ -292,11 +297,8 @@ class NodeLocks:
         for answer in answers:
             if answer.recipient == node_id:
                 calls += self.receive(answer, now)
-        while self._unconfirmed and self._unconfirmed[0][0] <= leader.check.led_at:
-            self._confirm(self._unconfirmed.popleft()[1])
         if self._unconfirmed:
-            leader.check.ask(now)
-            self._expires_at = min(self._expires_at, now + RETRY_INTERVAL)
+            self._check_leadership(now)
         while self._releases and (self._releases[0][0] <= self._acknowledged or self._releases[0][1] <= now):
             calls.append((self._releases.popleft()[2], LockReply(LockStatus.GRANTED)))
         for owner in list(self._active):
@@ -304,6 +306,17 @@ class NodeLocks:
         if self.report_at == -inf and self._raft.leader_id == node_id:
             leader.check.has_asked = True  # which makes ConsensusState.settle() call this again
         return [answer for answer in answers if answer.recipient != node_id], calls
+
+    def _check_leadership(self, now: float) -> None:
+        """Confirm answers by a read that began after they arrived, or by the commit of their entry."""
+        check, unconfirmed = self._leader.check, self._unconfirmed
+        while unconfirmed and (
+            unconfirmed[0][0] <= check.led_at or 0 < unconfirmed[0][1].confirmed_by <= self._raft.commit_index
+        ):
+            self._confirm(unconfirmed.popleft()[1])
+        if not all(answer.confirmed_by for _, answer in unconfirmed):
+            check.ask(now)
+            self._expires_at = min(self._expires_at, now + RETRY_INTERVAL)
 
     def _complete(self, owner: _Owner, now: float) -> DeferredCalls:
         raft = self._raft

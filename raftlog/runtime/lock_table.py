@@ -100,6 +100,11 @@ class LockTable:
         else:
             self._detect(owner, operation)
 
+    def blocked(self) -> list[tuple[Owner, Lock, list[Owner]]]:
+        """Return each waiter, the lock that it waits for, and the holders in its way."""
+        waiters = [(owner, owner.awaited) for owner in self.owners.values() if owner.awaited is not None]
+        return [(owner, lock, list(self._holders_against(owner, lock))) for owner, lock in waiters]
+
     def open(self, *, rows: bool, advisory: bool) -> None:
         self.grants_rows, self.grants_advisory = rows, advisory
         postponed, self._postponed = self._postponed, {}

@@ -2,6 +2,7 @@
 
 import gc
 import math
+import re
 from concurrent.futures import Future, ThreadPoolExecutor
 from types import SimpleNamespace
 
@@ -10,8 +11,10 @@ import pytest
 from raftlog.client.exceptions import LocksLost, TransactionNotProposed
 from raftlog.client.lock_owner import LockOwner
 from raftlog.client.transaction_log import InlineLog
+from raftlog.cluster.status import write_lock_sentence
 from raftlog.consensus.entries import COMMAND, KEY, TRANSACTION, client_payload
 from raftlog.exceptions import WriteLockHeld
+from raftlog.node.status import node_status
 from raftlog.runtime.lock_modes import Lock, LockMode, LockStatus
 from raftlog.runtime.ports import APPLIED, NOT_PROPOSED
 from raftlog.state_machine.transactions.write_set import FORMAT, WriteSet, encode_write_set, locking_of
@@ -25,6 +28,11 @@ LATEST = 1 << 60  # a base after every change
 
 
 class Nodes(Cluster):
+    def __exit__(self, *exc_info):
+        for server in self.servers.values():  # or it would wait for its holders
+            server.state.call_locked(lambda raft, now, server=server: server.state.locks.owners.clear())
+        super().__exit__(*exc_info)
+
     def make(self, node_id):
         super().make(node_id)
         self.servers[node_id].state.proposals.locks.locking_of = locking_of
@@ -235,6 +243,24 @@ def test_the_owner_that_looks_for_a_deadlock_across_hosts_is_its_victim(nodes):
     assert "(node a) waits for EXCLUSIVE on 2 of item" in answer.reason
     second.forget()
     assert first.wait([OTHER_ROW], 20.0).status is GRANTED
+
+
+def test_the_status_names_holders_and_waiters(nodes):
+    holder, waiter = nodes.holder("a", ROW, ADVISORY), nodes.owner("b")
+    assert waiter.wait([ROW], 0.0).status is BUSY
+    sentence = write_lock_sentence(node_status(nodes.servers[nodes.leader()]))
+    assert "(node a) holds EXCLUSIVE on key 7. " in sentence
+    assert re.search(r"\(node b\) waits for EXCLUSIVE on 1 of item behind .* \(node a\)\.$", sentence)
+    holder.forget(), waiter.forget()
+    assert not write_lock_sentence(node_status(nodes.servers[nodes.leader()]))
+
+
+def test_a_forked_child_leaves_its_parents_locks_alone(nodes, monkeypatch):
+    holder = nodes.holder("a", ROW)
+    monkeypatch.setattr("raftlog.client.lock_owner._keeper.process", b"another process.")
+    assert not holder.held
+    holder.forget()
+    assert holder.try_lock([ROW], LATEST, queue=False).status is BUSY
 
 
 def test_an_inline_log_has_the_same_locks(pool):
