@@ -40,6 +40,7 @@ nav:
       - Reads: howto/reads.md
       - Change feed: howto/changes.md
       - Replicating some models: howto/routing.md
+      - howto/pooling.md
       - Multiple regions: howto/wide-area.md
       - Uploaded files: howto/files.md
       - Wagtail: howto/wagtail.md

@@ -26,6 +26,7 @@ from django.db import connections, models, router
 from django.db.utils import load_backend
 
 from raftlog import conf
+from raftlog.aliases import is_second_alias
 from raftlog.backends import ENGINES, RETRY_CONFLICTS
 from raftlog.backends.base import ReplicatedWrapper
 from raftlog.backends.creation import is_test_database
@@ -212,12 +213,21 @@ def check_database_mode(settings: Settings) -> Iterator[CheckMessage]:
 
 @check()
 def check_engine(settings: Settings) -> Iterator[CheckMessage]:
-    """W004, E015: which aliases have a raftlog ENGINE, and whether that is the replicated one."""
+    """W004, W016, E015: which aliases have a raftlog ENGINE, and whether that is the replicated one."""
     replicated = settings.database
     for alias in connections.settings:
-        if alias != replicated and _has_raftlog_engine(alias):
+        if is_second_alias(alias, replicated):
+            if _has_raftlog_engine(replicated) and not _has_raftlog_engine(alias):
+                message = f"DATABASES[{alias!r}] is the replicated database, but its writes are not replicated."
+                yield warning("W016", message, f"Give it the ENGINE of DATABASES[{replicated!r}].")
+            if _has_raftlog_engine(replicated) or not _has_raftlog_engine(alias):
+                continue
+        if alias != replicated and _has_raftlog_engine(alias) and not is_test_database(alias):
             message = f"DATABASES[{alias!r}] has a raftlog ENGINE, but RAFTLOG['DATABASE'] is {replicated!r}."
-            hint = "Only one alias is replicated. Give this one a stock ENGINE, or set RAFTLOG['DATABASE'] to it."
+            hint = (
+                "Only one database is replicated. If this alias means the same one, give both the same ENGINE, NAME, "
+                "HOST and PORT. Otherwise give it a stock ENGINE, or set RAFTLOG['DATABASE'] to it."
+            )
             yield error("E015", message, hint)
     if replicated in connections.settings and not _has_raftlog_engine(replicated) and len(settings.members) > 1:
         connection = connections[replicated]
@@ -255,7 +265,8 @@ def check_references(settings: Settings) -> Iterator[CheckMessage]:
     """E018: relations between the replicated alias and another one, which no database can enforce."""
 
     def is_replicated(model: type[models.Model]) -> bool:
-        return router.db_for_write(model) == settings.database
+        alias = router.db_for_write(model)
+        return alias == settings.database or is_second_alias(alias, settings.database)
 
     if len(connections.settings) < 2:
         return

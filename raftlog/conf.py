@@ -88,6 +88,8 @@ class Settings:
     cluster: str = _option("raftlog")
     # Alias of the database that holds the replicated state.
     database: str = _option("default")
+    # PostgreSQL behind a pooler: the libpq parameters with which the node reaches the server itself.
+    direct_connection: str = _option("", is_secret=True)
     # A follower that hears nothing from a leader for a random time in [t, 2t) starts an election.
     election_timeout: float = _option(0.5, 0.05, 600, "seconds")
     # Time between two heartbeats; at most a third of election_timeout (default: a fifth, at most 0.1).

@@ -16,6 +16,7 @@ from django.conf import global_settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db.utils import load_backend
 
+from raftlog.aliases import same_database
 from raftlog.backends import ENGINES, RETRY_CONFLICTS
 
 _LOCAL_STORAGE = "django.core.files.storage.FileSystemStorage"
@@ -39,7 +40,12 @@ def _wrap(name: str) -> dict[str, Any]:
     if alias not in databases:
         raise ImproperlyConfigured(f"{name} has no DATABASES[{alias!r}]. Set RAFTLOG_DATABASE to one of its aliases.")
     found["RAFTLOG_WRAPPED_ENGINE"] = engine = databases[alias].get("ENGINE", "")
-    found["DATABASES"] = {**databases, alias: {**databases[alias], "ENGINE": _replicated(engine)}}
+    found["DATABASES"] = {
+        name: {**each, "ENGINE": _replicated(engine)}
+        if name == alias or (each.get("ENGINE") == engine and same_database(each, databases[alias]))
+        else each
+        for name, each in databases.items()
+    }
     storages = found.get("STORAGES", global_settings.STORAGES)
     if found.get("MEDIA_ROOT") and storages.get("default", {}).get("BACKEND") == _LOCAL_STORAGE:
         replicated = {**storages["default"], "BACKEND": "raftlog.files.ReplicatedStorage"}

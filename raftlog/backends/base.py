@@ -10,10 +10,14 @@ from typing import Any, Final
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
 
+from raftlog.aliases import is_second_alias
 from raftlog.backends.derived import combined
 from raftlog.backends.transaction import State
+from raftlog.client.exceptions import NotReplicable
+from raftlog.client.propose import limits
 from raftlog.conf import MIB, load_settings
 from raftlog.runtime import forks, staleness
+from raftlog.state_machine.commands.context import is_applying
 from raftlog.state_machine.port import BackendPort
 
 ISOLATION_LEVELS: Final = ("serializable", "snapshot")
@@ -88,6 +92,8 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
 
     def ensure_connection(self) -> None:
         forks.notice()
+        if is_applying() and is_second_alias(self.alias, limits().alias):  # its commit would wait for this very thread
+            raise NotReplicable(f"a command cannot use the second alias {self.alias!r}: use {limits().alias!r}")
         super().ensure_connection()
 
     def close(self) -> None:

@@ -22,6 +22,7 @@ from raftlog.client.propose import NodeOffLimits, limits, proposing_to, set_prop
 from raftlog.client.transaction_log import InlineLog
 from raftlog.conf import absorb_environment
 
+_OF_THE_REAL_CLUSTER = ("MEMBERS", "DIRECT_CONNECTION")
 # Alias of a test database -> the cleanup that ends its isolation.
 _isolated: dict[str, ExitStack] = {}
 
@@ -72,8 +73,8 @@ class InlineTestDatabases(BaseDatabaseCreation):
         set_proposer_factory(refuse_node)  # for what outlives the test database, such as a lock released at exit
         inline = import_string("raftlog.testing.inline.DefaultInline")(alias)
         stack.enter_context(proposing_to(inline, inline=inline))
-        real = absorb_environment()
-        settings.RAFTLOG = {key: value for key, value in real.items() if key != "MEMBERS"} | {
+        real = {key: value for key, value in absorb_environment().items() if key not in _OF_THE_REAL_CLUSTER}
+        settings.RAFTLOG = real | {
             "ADDRESS": "ws://127.0.0.1:1",  # nothing listens on this port
             "DATA_DIR": Path(tempfile.gettempdir(), f"raftlog-test-{secrets.token_hex(8)}"),
         }

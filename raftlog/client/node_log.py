@@ -6,6 +6,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from raftlog.aliases import is_second_alias
 from raftlog.client import effects, propose
 from raftlog.client.exceptions import DatabaseMissing, TransactionNotProposed, TransactionOutcomeUnknown
 from raftlog.client.lock_owner import LockOwner, LockService
@@ -161,7 +162,12 @@ _logs: dict[str, TransactionLog] = {}
 
 
 def log_for(alias: str) -> TransactionLog:
-    """Return the log set by use_log(). The default is a NodeLog for the replicated alias and otherwise an InlineLog."""
+    """Return the log set by use_log(). The default is a NodeLog for the replicated alias and otherwise an InlineLog.
+
+    A second alias for the replicated database shares its log.
+    """
+    if is_second_alias(alias, replicated := propose.limits().alias):
+        alias = replicated
     log = _logs.get(alias)
     if log is None:
         log = _logs.setdefault(alias, NodeLog() if load_settings().database == alias else InlineLog())

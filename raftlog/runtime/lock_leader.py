@@ -172,8 +172,8 @@ class LockLeader:
                 raft.expect_commit(report.sender, max(each.index for each in grants))
             header = raft.current_term, raft.node_id, report.sender, report.run, report.epoch
             number, is_confirmed = 0 if stream.is_broken else stream.answers, stream.is_proven or has_lease(raft, now)
-            body = number, report.number, report.sent_at, grants, is_confirmed, self._handed_over_by
-            answers.append(LockGrants(*header, *body))
+            answer = LockGrants(*header, number, report.number, report.sent_at, grants, is_confirmed)
+            answers.append(replace(answer, confirmed_by=self._handed_over_by))
             stream.grants, stream.is_proven = [], False
         self._to_answer, self._handed_over_by = {}, 0
         return answers

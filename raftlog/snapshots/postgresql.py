@@ -346,7 +346,12 @@ def _from_to(alias: str, target: Path) -> tuple[str, str]:
 
 
 def _parameters(alias: str) -> dict[str, Any]:
-    parameters = connections[alias].get_connection_params() | {"cursor_factory": psycopg.Cursor}
+    connection = connections[alias]
+    parameters = (
+        connection.get_connection_params()
+        | port_of(connection).direct_parameters()
+        | {"cursor_factory": psycopg.Cursor}
+    )
     return {name: value for name, value in parameters.items() if name not in ("isolation", "pool")}
 
 

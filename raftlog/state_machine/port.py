@@ -141,6 +141,14 @@ class BackendPort:
         """Within this context, application transactions that block the driver connection `raw` are cancelled."""
         return contextlib.nullcontext()
 
+    def direct_parameters(self) -> dict[str, Any]:
+        """Return the connection parameters that replace those of DATABASES to bypass a pooler."""
+        return {}
+
+    def pooler_problem(self) -> str:
+        """Return why the node cannot get sessions of its own with this connection's database, or ""."""
+        return ""
+
     def table_reader(self) -> Any:
         """Return a fingerprints.differences.TableReader with its own connection, or None if unsupported."""
         return None

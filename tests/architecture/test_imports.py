@@ -31,7 +31,7 @@ LAYERS: list[set[str]] = [
     {"runtime"},
     {"storage"},
     {"consensus"},
-    {"conf", "environment", "locations", "program", "signals", "exceptions", "log_fields"},
+    {"aliases", "conf", "environment", "locations", "program", "signals", "exceptions", "log_fields"},
 ]
 ABOVE = {name: depth for depth, names in enumerate(LAYERS) for name in names}
 SIBLINGS_APART = {("snapshots", "fingerprints"), ("fingerprints", "snapshots")}

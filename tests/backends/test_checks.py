@@ -42,7 +42,7 @@ def test_a_stock_engine_is_warned_of_where_there_are_several_nodes(options):
 
 
 def test_an_engine_of_ours_belongs_to_the_replicated_alias(options, monkeypatch):
-    monkeypatch.setitem(connections.settings, "second", dict(connections.settings["default"]))
+    monkeypatch.setitem(connections.settings, "second", {**connections.settings["default"], "NAME": "another.sqlite3"})
     [message] = checks.check_engine(None)
     assert message.id == "raftlog.E015"
     assert "'second'" in message.msg

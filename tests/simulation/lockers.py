@@ -55,12 +55,12 @@ class Locker:
         self.simulation, self.node, self.rng = simulation, simulation.nodes[node_id], rng
         self.id = b""
         self.is_holding = self.must_reclaim = False
-        self.trusted_until = self.valid_until = -inf
+        self.trusted_until = self.valid_until = self._stays_until = -inf
         self._calls = 0
 
     def start(self) -> None:
         self.id, self.is_holding, self.must_reclaim = self.rng.randbytes(24), False, False
-        self.trusted_until = -inf
+        self.trusted_until = self._stays_until = -inf
         if self.simulation.is_ending:
             self.simulation.client_finished()
         else:
@@ -138,10 +138,13 @@ class Locker:
             simulation.last_holder, self._is_first = self.id, False
             simulation.count("locks checked")
         choice = self.rng.random()
-        if choice < 0.03 and not simulation.is_ending:  # for longer than the other faults, so that leases run out
+        if (
+            choice < 0.03 and simulation.now > self._stays_until and not simulation.is_ending
+        ):  # for longer than the other faults, so that leases run out
             simulation.network.partition([[self.node.node_id], self.node.peers])
             simulation.after(self.rng.uniform(2.0, 4.5), simulation.network.heal)
-        if (choice < 0.75 or not self._is_trusted()) and not simulation.is_ending:
+            self._stays_until = simulation.now + 5.0
+        if (choice < 0.75 or simulation.now < self._stays_until) and not simulation.is_ending:
             self._later(partial(self._ask, None, self._checked))
         elif choice < 0.9 and self._is_trusted() and self.node.is_up:
             self._commit()

@@ -18,15 +18,19 @@ from psycopg import IsolationLevel
 from psycopg.pq import Format
 
 from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
+from raftlog.backends.derived import combined
 from raftlog.backends.postgresql import connection as guarded
 from raftlog.backends.postgresql import overrides
 from raftlog.backends.postgresql.apply_port import ApplyPort
 from raftlog.backends.postgresql.interceptor import StatementInterceptor
+from raftlog.backends.postgresql.pooling import NEEDS_DIRECT, direct_parameters, is_node_thread
 from raftlog.backends.postgresql.reading import TableReader
 from raftlog.backends.postgresql.setup import start_session
 from raftlog.backends.postgresql.unblocker import Unblocker
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.node_log import log_for
+from raftlog.exceptions import ApplyStopped
+from raftlog.runtime import staleness
 
 
 class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
@@ -38,16 +42,20 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     ops_class = overrides.DatabaseOperations
     apply_port_class = ApplyPort
 
+    def __init__(self, *arguments: Any, **keywords: Any) -> None:
+        super().__init__(*arguments, **keywords)
+        self._is_direct = is_node_thread()  # whether it bypasses pools (pooling.py)
+
     def get_connection_params(self) -> dict[str, Any]:
         params: dict[str, Any] = super().get_connection_params()
-        for option in ("pool", "isolation_level"):
+        for option in ("isolation_level",):
             if self.settings_dict["OPTIONS"].get(option):
                 raise ImproperlyConfigured(
                     f"settings.DATABASES[{self.alias!r}]['OPTIONS'][{option!r}] is not supported by raftlog: remove it."
                 )
         if self._is_replicated and "cursor_factory" not in self.settings_dict["OPTIONS"]:
             params["cursor_factory"] = guarded.ServerBindingCursor if self._binds_on_server else guarded.Cursor
-        return params
+        return params | direct_parameters() if self._is_direct else params
 
     @property
     def _is_replicated(self) -> bool:
@@ -58,9 +66,13 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         if not self._is_replicated:
             return super().get_new_connection(conn_params)
         self.isolation_level = IsolationLevel.REPEATABLE_READ
-        connection = guarded.Connection.connect(**conn_params, autocommit=True)
+        if self.pool:
+            return super().get_new_connection(conn_params)
+        return self._intercept(guarded.Connection.connect(**conn_params, autocommit=True))
+
+    def _intercept(self, connection: guarded.Connection) -> guarded.Connection:
         with psycopg.Cursor(connection) as cursor:
-            schema, database = start_session(cursor)
+            schema, database, connection.has_pooler = start_session(cursor)
         connection.interceptor = StatementInterceptor(
             connection,
             log_for(self.alias),
@@ -104,4 +116,52 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return Unblocker(raw).watching()
 
     def table_reader(self) -> TableReader:
-        return TableReader({**self.get_connection_params(), "cursor_factory": psycopg.Cursor})
+        return TableReader({**self.get_connection_params(), **direct_parameters(), "cursor_factory": psycopg.Cursor})
+
+    # Pools
+
+    @property
+    def pool(self) -> Any:
+        pool: Any = None if self._is_direct else super().pool
+        if pool is not None and not issubclass(pool.connection_class, guarded.Connection):  # it is not open yet
+            pool.connection_class = combined(pool.connection_class, guarded.Connection)
+        return pool
+
+    def _configure_connection(self, connection: Any) -> Any:
+        """A pool calls this from its own thread for each new connection."""
+        if self._is_replicated and not hasattr(connection, "interceptor"):
+            self._intercept(connection)
+        with staleness.local_reads():
+            return super()._configure_connection(connection)  # type: ignore[misc]
+
+    def _close(self) -> None:
+        if self.connection is not None and self.pool:  # the pool sees only whether the server has a transaction open
+            with contextlib.suppress(psycopg.Error):
+                self.connection.rollback()
+            if self.connection.closed:  # the pool replaces it, without ending raftlog's part of it
+                self.connection.interceptor.close()
+        super()._close()  # type: ignore[misc]
+
+    def open_apply_port(self) -> Any:
+        if not (self._is_direct or log_for(self.alias).holds_write_lock):
+            if self.pool or direct_parameters():
+                self.close()
+            self._is_direct = True
+        self.ensure_connection()
+        if self.connection.has_pooler and not self.local_transaction.log.holds_write_lock:
+            raise ApplyStopped(NEEDS_DIRECT)
+        return super().open_apply_port()
+
+    def direct_parameters(self) -> dict[str, Any]:
+        return direct_parameters()
+
+    def pooler_problem(self) -> str:
+        found = []
+        for own in ({}, direct_parameters()):
+            parameters: dict[str, Any] = self.get_connection_params() | own | {"cursor_factory": psycopg.Cursor}
+            with self.wrap_database_errors, psycopg.Connection.connect(**parameters, autocommit=True) as connection:
+                found.append(start_session(connection.cursor()))
+        (_, database, _), (_, direct_database, has_pooler) = found
+        if database != direct_database:
+            return f"RAFTLOG['DIRECT_CONNECTION'] reaches another database than DATABASES[{self.alias!r}]: correct it"
+        return NEEDS_DIRECT if has_pooler else ""

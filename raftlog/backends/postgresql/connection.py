@@ -73,7 +73,8 @@ def _guard_for(own: type) -> type:
 class Connection(psycopg.Connection):
     """Always in autocommit mode for psycopg. StatementInterceptor sends BEGIN and decides how a transaction ends."""
 
-    interceptor: StatementInterceptor  # set by DatabaseWrapper.get_new_connection(), once
+    interceptor: StatementInterceptor  # set by DatabaseWrapper._intercept(), once
+    has_pooler = False  # likewise: whether it goes through PgBouncer or the like (pooling.py)
 
     @property
     def cursor_factory(self) -> Any:

@@ -8,7 +8,7 @@ Rules: order of changes, keys in order, schema entries, host's write lock.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
@@ -23,6 +23,7 @@ from raftlog.backends.conditions import Equal, analyse
 from raftlog.backends.postgresql import upkeep
 from raftlog.backends.postgresql.concurrent_index import ConcurrentIndex
 from raftlog.backends.postgresql.keys import take_keys
+from raftlog.backends.postgresql.pooling import has_pooler, read_only
 from raftlog.backends.postgresql.proof import run_proved
 from raftlog.backends.postgresql.replayable import as_replay
 from raftlog.backends.postgresql.settings import own_names
@@ -139,8 +140,9 @@ class StatementInterceptor(Transaction):
         if call.info.kind is Kind.READ:
             self.wait_until_fresh()
         try:
-            call.send(call.sql, call.parameters)
-            if call.info.word in ("RESET", "DISCARD"):
+            with read_only(self._cursor) if call.info.kind is Kind.READ and call.info.word != "LOCK" else nullcontext():
+                call.send(call.sql, call.parameters)
+            if call.info.word in ("RESET", "DISCARD") and not has_pooler(self.connection):
                 self._cursor.execute(READ_ONLY)
         except psycopg.errors.ReadOnlySqlTransaction:  # it calls a function that writes
             self._handle(call._replace(info=replace(call.info, kind=Kind.CODE)))
@@ -371,7 +373,8 @@ class StatementInterceptor(Transaction):
             else:
                 self.wait_until_fresh()
             try:
-                yield
+                with nullcontext() if self.state is State.OPEN else read_only(self._cursor):
+                    yield
             except BaseException as error:
                 if is_alone:
                     self.rollback()

@@ -210,12 +210,15 @@ def own_schema(cursor: psycopg.Cursor) -> str:
     return str(cursor.execute(_OWN_SCHEMA).fetchall()[0][0])
 
 
-def start_session(cursor: psycopg.Cursor) -> tuple[str, str]:
-    """Set up a new application connection. Returns own_schema() and a name for the database (known.py)."""
-    cursor.execute(f"{READ_ONLY}; {_OWN_SCHEMA}, {_DATABASE}".encode())
-    cursor.nextset()
-    ((schema, database),) = cursor.fetchall()
-    return schema, database
+def start_session(cursor: psycopg.Cursor) -> tuple[str, str, bool]:
+    """Set up a new connection. Returns own_schema(), a name for the database (known.py), and whether it has a pooler.
+
+    A pooler announces a process ID of its own. Its mode cannot be detected, so no setting may be left in its sessions.
+    """
+    is_own = f"pg_backend_pid() = {cursor.connection.info.backend_pid}"
+    read_only = f"CASE WHEN {is_own} THEN set_config('default_transaction_read_only', 'on', false) END"
+    ((schema, database, is_set),) = cursor.execute(f"{_OWN_SCHEMA}, {_DATABASE}, {read_only}".encode()).fetchall()
+    return schema, database, is_set is None
 
 
 def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> None:

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import psycopg
 
+from raftlog.backends.postgresql.pooling import direct_parameters, has_pooler
 from raftlog.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.apply")
@@ -29,8 +30,12 @@ FROM pg_stat_activity a WHERE a.pid = ANY(pg_blocking_pids(%s))
 
 
 def parameters_of(connection: psycopg.Connection[Any]) -> dict[str, Any]:
-    """Return the parameters for another connection to the same database."""
-    return connection.info.get_parameters() | {"password": connection.info.password}
+    """Return the parameters for another connection to the same database, which bypasses a pooler."""
+    parameters = connection.info.get_parameters() | {"password": connection.info.password}
+    if has_pooler(connection) and (direct := direct_parameters()):
+        parameters.pop("hostaddr", None)
+        parameters |= direct
+    return parameters
 
 
 class Unblocker(threading.Thread):

@@ -1,6 +1,6 @@
 """Check that this host's node can run and reach its peers, without changing anything.
 
-Checks the settings, the data directory, the database's migrations and the port. It also contacts every other member
+Checks the settings, the data directory, the database, its pooler and the port. It also contacts every other member
 using this host's secret key, which reveals a wrong key, cluster name or address. A peer that is down is only a warning,
 because nodes are started one at a time.
 
@@ -24,7 +24,7 @@ from django.db import DatabaseError, connections
 from raftlog.backup.elsewhere import find_member
 from raftlog.checks import TAG
 from raftlog.cluster.ask import fetch_status
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, SettingsError, load_settings
 from raftlog.exceptions import DatabaseNotAdopted, RaftlogError
 from raftlog.management.output import Output, table
 from raftlog.management.raft.run import refuse_unapplied_migrations
@@ -42,7 +42,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     rows = settings_rows()
     if not any(row[1] == FAILED for row in rows):
         settings = load_settings()
-        rows += [directory_row(settings), database_row(settings), port_row(settings)]
+        rows += [directory_row(settings), database_row(settings), *pooler_rows(settings), port_row(settings)]
         rows += peer_rows(settings, lambda address: fetch_status(settings, address, timeout=options["timeout"]))
     output.show(table(["what", "result", "detail"], rows))
     failed = any(row[1] == FAILED for row in rows)
@@ -94,6 +94,20 @@ def database_row(settings: Settings) -> Row:
     is_replicated = port_of(connections[alias]).captures
     state = "all changes go through the log" if is_replicated else "all migrations are applied"
     return ("database", OK, f"{alias}: {state}")
+
+
+def pooler_rows(settings: Settings) -> list[Row]:
+    """Behind a pooler, the node needs a direct connection to the same database."""
+    connection = connections[settings.database]
+    if connection.vendor != "postgresql" or not port_of(connection).captures:
+        return []
+    try:
+        problem = port_of(connection).pooler_problem()
+    except (DatabaseError, SettingsError) as error:
+        problem = str(error).strip()
+    if problem or settings.direct_connection:
+        return [("direct connection", FAILED if problem else OK, problem or "reaches the same database")]
+    return []
 
 
 def port_row(settings: Settings) -> Row:

@@ -1,0 +1,31 @@
+"""Recognizes a second alias for the replicated database, such as one whose writes outlive a rollback on the first."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from typing import Any
+
+from django.db import connections
+
+
+def same_database(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
+    """Return whether two items of DATABASES, for the same vendor, are certain to name the same database."""
+    is_named = bool(one.get("NAME") or one.get("OPTIONS")) and "memory:" not in str(one.get("NAME"))
+    return is_named and _location(one) == _location(other)
+
+
+def _location(database: Mapping[str, Any]) -> tuple[str, ...]:
+    name, options = str(database.get("NAME") or ""), database.get("OPTIONS") or {}
+    parts = [database.get("HOST"), database.get("PORT"), *map(options.get, ("service", "host", "port", "dbname"))]
+    return (os.path.normpath(name), *(str(part or "") for part in parts))
+
+
+def is_second_alias(alias: str, replicated: str) -> bool:
+    """Return whether `alias` is another name for the database of the alias `replicated`."""
+    if alias == replicated or not {alias, replicated} <= connections.settings.keys():
+        return False
+    if not same_database(connections.settings[alias], connections.settings[replicated]):
+        return False
+    own, first = connections[alias], connections[replicated]  # a test may have pointed these elsewhere
+    return own.vendor == first.vendor and same_database(own.settings_dict, first.settings_dict)

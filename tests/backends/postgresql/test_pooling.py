@@ -1,0 +1,180 @@
+"""Django's pool, PgBouncer, and a second alias for the replicated database (rule: direct connections)."""
+
+import os
+import shutil
+import socket
+import subprocess
+from contextlib import ExitStack, closing
+
+import pytest
+from django.db import IntegrityError, transaction
+
+from raftlog import checks
+from raftlog.client.exceptions import NotReplicable
+from raftlog.client.node_log import log_for
+from raftlog.client.transaction_log import InlineLog
+from raftlog.conf import load_settings
+from raftlog.exceptions import ApplyStopped
+from raftlog.management.raft.check import FAILED, OK, pooler_rows
+from raftlog.state_machine.commands.context import applying
+from tests import services
+from tests.backends.postgresql import Database, Running, connect
+from tests.waiting import wait_until
+
+
+class NodeLike(InlineLog):
+    holds_write_lock = False
+
+
+@pytest.fixture
+def stack(django_db_blocker):
+    with django_db_blocker.unblock(), ExitStack() as stack:
+        yield stack
+
+
+@pytest.fixture
+def database(stack, settings):
+    settings.RAFTLOG = {"DATABASE": "replicated"}
+    return stack.enter_context(closing(Database()))
+
+
+def another(stack, database, log=None, **changes):
+    running = Running("another", {**database.connection.settings_dict, **changes}, log or log_for(database.alias))
+    stack.callback(lambda: running.connection.close_pool())
+    return stack.enter_context(closing(running))
+
+
+@pytest.fixture(scope="module")
+def pgbouncer(tmp_path_factory):
+    """The port of a PgBouncer in transaction mode, with a single server connection for each database."""
+    program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
+    if program is None:
+        services.missing("pgbouncer is not installed")
+    server, path = services.postgresql("public"), tmp_path_factory.mktemp("pgbouncer") / "pgbouncer.ini"
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    path.write_text(
+        f"[databases]\n* = host={server['HOST']} port={server['PORT']} user={server['USER']}\n[pgbouncer]\n"
+        f"listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"
+        f"pool_mode = transaction\ndefault_pool_size = 1\n{'user = nobody' if os.getuid() == 0 else ''}\n"
+    )
+
+    def listens():
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    with subprocess.Popen([program, "--quiet", path]) as process:
+        wait_until(listens, "PgBouncer listens")
+        yield port
+        process.kill()
+
+
+# Django's pool
+
+
+def test_a_pooled_connection_is_reused_and_its_writes_are_replicated(stack, database):
+    pooled = another(stack, database, OPTIONS={"pool": {"min_size": 1, "max_size": 1}}, CONN_HEALTH_CHECKS=True)
+    pids = set()
+    for number in range(3):
+        pooled.run("INSERT INTO worded VALUES (%s, 1)", str(number))
+        pids.update(pooled.run("SELECT pg_backend_pid()"))
+        pooled.connection.close()
+    assert len(pids) == 1
+    assert len(database.entries) == 3
+    database.assert_equal()
+
+
+@pytest.mark.parametrize("sql", ["INSERT INTO worded VALUES ('a', 1)", "BEGIN"])
+def test_a_transaction_ends_when_its_connection_returns_to_the_pool(stack, database, sql):
+    pooled = another(stack, database, OPTIONS={"pool": {"min_size": 1, "max_size": 1}})
+    pooled.connection.set_autocommit(sql == "BEGIN")
+    pooled.run(sql)
+    pooled.connection.close()
+    pooled.run("INSERT INTO worded VALUES ('b', 1)")
+    assert database.run("SELECT word FROM worded") == [("b",)]
+
+
+def test_the_connection_that_applies_is_not_from_the_pool(stack, database, settings):
+    settings.RAFTLOG = {"DATABASE": "another"}
+    pooled = another(stack, database, NodeLike(), OPTIONS={"pool": {"min_size": 1, "max_size": 1}})
+    pool = pooled.connection.pool
+    stack.callback(lambda: pooled.connection._connection_pools.pop("another").close())
+    pooled.connection.ensure_connection()
+    with pooled.connection.applying():
+        borrowed = pool.getconn(timeout=20)
+        assert borrowed is not pooled.connection.connection
+        pool.putconn(borrowed)
+
+
+# PgBouncer
+
+
+def test_behind_a_pooler_nothing_is_left_in_the_session_and_no_read_writes_on_its_own(stack, database, pgbouncer):
+    pooled = another(stack, database, PORT=pgbouncer)
+    pooled.run("CREATE FUNCTION make() RETURNS void LANGUAGE sql AS 'CREATE TABLE made (n integer)'")
+    pooled.run("CREATE VIEW making AS SELECT make()::text")
+    pooled.run("RESET ALL")
+    pooled.run("SELECT * FROM making")
+    pooled.run("DROP VIEW making")
+    with pytest.raises(IntegrityError):
+        pooled.run("INSERT INTO worded VALUES ('a', 1), ('a', 1)")
+    with transaction.atomic(pooled.alias):
+        pooled.run("INSERT INTO made VALUES (1)")
+    database.assert_equal()
+    with connect(pooled.connection.settings_dict) as other_program:
+        assert other_program.execute("SHOW default_transaction_read_only").fetchall() == [("off",)]
+
+
+def test_the_node_applies_only_over_a_direct_connection(stack, database, pgbouncer, settings):
+    settings.RAFTLOG = {"DATABASE": "another"}
+    pooled = another(stack, database, NodeLike(), PORT=pgbouncer)
+    with pytest.raises(ApplyStopped, match="DIRECT_CONNECTION"):
+        pooled.connection.open_apply_port()
+    pooled.connection.close()
+    settings.RAFTLOG = {"DATABASE": "another", "DIRECT_CONNECTION": f"port={services.PG_PORT}"}
+    with pooled.connection.applying():
+        assert pooled.connection.connection.info.port == services.PG_PORT
+
+
+@pytest.mark.parametrize(
+    ("direct", "result", "detail"),
+    [
+        ("", FAILED, "Set RAFTLOG['DIRECT_CONNECTION']"),
+        (f"port={services.PG_PORT}", OK, "reaches the same database"),
+        (f"port={services.PG_PORT} dbname=postgres", FAILED, "another database"),
+        ("port=1", FAILED, "port 1 failed"),
+        ("5432", FAILED, "not a libpq connection string"),
+    ],
+)
+def test_raft_check_names_the_setting(stack, database, pgbouncer, settings, direct, result, detail):
+    settings.RAFTLOG = {"DATABASE": "another"} | ({"DIRECT_CONNECTION": direct} if direct else {})
+    another(stack, database, PORT=pgbouncer)
+    [row] = pooler_rows(load_settings())
+    assert row[1] == result
+    assert detail in row[2]
+
+
+# A second alias
+
+
+def test_a_write_through_a_second_alias_is_replicated_and_outlives_a_rollback(stack, database):
+    second = another(stack, database, InlineLog())
+    assert not [message for message in checks.check_engine(None) if "'another'" in message.msg]
+    with transaction.atomic(database.alias):
+        database.run("INSERT INTO worded VALUES ('undone', 1)")
+        second.run("INSERT INTO worded VALUES ('kept', 1)")
+        transaction.set_rollback(True, database.alias)
+    assert database.run("SELECT word FROM worded") == [("kept",)]
+    database.assert_equal()
+
+
+def test_a_command_cannot_use_a_second_alias(stack, database, monkeypatch):
+    second = another(stack, database)
+    monkeypatch.setattr(applying, "command", object(), raising=False)
+    with pytest.raises(NotReplicable, match="second alias 'another'"):
+        second.run("SELECT 1")
+
+
+def test_a_second_alias_with_a_stock_engine_is_reported(stack, database):
+    another(stack, database, ENGINE="django.db.backends.postgresql")
+    assert "raftlog.W016" in [message.id for message in checks.check_engine(None)]
