@@ -9,17 +9,19 @@ It makes the changes that the README describes. See docs/howto/packaged-applicat
 from __future__ import annotations
 
 import os
+import sys
 from importlib import import_module
 from typing import Any
 
 from django.conf import global_settings
-from django.core.exceptions import ImproperlyConfigured
+from django.core.exceptions import AppRegistryNotReady, ImproperlyConfigured
 from django.db.utils import load_backend
 
 from raftlog.aliases import same_database
 from raftlog.backends import ENGINES, RETRY_CONFLICTS
 
 _LOCAL_STORAGE = "django.core.files.storage.FileSystemStorage"
+_POSTGIS = "django.contrib.gis.db.backends.postgis"
 
 
 def _wrap(name: str) -> dict[str, Any]:
@@ -57,7 +59,12 @@ def _replicated(engine: str) -> str:
     """Return the ENGINE that does what `engine` does, and replicates."""
     if engine in ENGINES or engine in ENGINES.values():
         return ENGINES.get(engine, engine)
-    wrapper = load_backend(engine).DatabaseWrapper
+    try:
+        wrapper = load_backend(engine).DatabaseWrapper
+    except AppRegistryNotReady:  # PostGIS's backend defines models, so it cannot be imported yet
+        if _POSTGIS not in sys.modules:
+            raise
+        return f"{ENGINES[_POSTGIS]}.wrapped"
     packages = [base.__module__.removesuffix(".base") for base in wrapper.__mro__]
     if set(packages) & set(ENGINES.values()):
         return engine

@@ -6,6 +6,7 @@ from typing import Final
 ENGINES: Final = {
     "django.db.backends.sqlite3": "raftlog.backends.sqlite3",
     "django.db.backends.postgresql": "raftlog.backends.postgresql",
+    "django.contrib.gis.db.backends.postgis": "raftlog.backends.postgis",
     "django.contrib.gis.db.backends.spatialite": "raftlog.backends.spatialite",
 }
 RETRY_CONFLICTS: Final = "raftlog.middleware.RetryConflictsMiddleware"

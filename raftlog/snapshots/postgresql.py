@@ -27,7 +27,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import IO, Any, Final
 
 import psycopg
 from django.db import connections
@@ -36,6 +36,7 @@ from psycopg.pq import Conninfo
 from psycopg.rows import tuple_row
 
 from raftlog.exceptions import SnapshotError
+from raftlog.snapshots import extension_tables
 from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader, read_position
 from raftlog.snapshots.space import Need, Size
 from raftlog.snapshots.sql_dump import load
@@ -117,12 +118,20 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
         connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
         started(_read_position(connection, alias))
         snapshot, size = _value(connection, "pg_export_snapshot()"), _value(connection, _SIZE)
-        arguments = (*_DUMP, f"--snapshot={snapshot}", *_from_to(alias, path))
-        _pg_dump(connection, *arguments, meanwhile=lambda: on_progress(min(path.stat().st_size, size), size))
+        with path.open("ab") as file:
+            arguments = (
+                *_DUMP,
+                *extension_tables.write_rows(connection, file),
+                f"--snapshot={snapshot}",
+                _source(alias),
+            )
+            _pg_dump(
+                connection, *arguments, to=file, meanwhile=lambda: on_progress(min(path.stat().st_size, size), size)
+            )
         rows = {}
         for schema, name in connection.execute(_TABLES).fetchall():
             count = _value(connection, f"count(*) FROM ONLY {quoted(schema)}.{quoted(name)}")
-            rows[name if schema == "public" else f"{schema}.{name}"] = count
+            rows[extension_tables.counted_as(schema, name)] = count
         return rows, f"PostgreSQL {connection.info.parameter_status('server_version')}"
 
 
@@ -135,6 +144,7 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
         position, renamed = _restore(connection, alias, path, header, on_progress)
         for name in renamed:
             connection.execute(f"DROP SCHEMA {name} CASCADE".encode())
+        extension_tables.drop_others(connection, header.rows)
         connection.execute("SELECT setval('raftlog.newest', %s)", (position.index,))
         connection.execute("COMMIT")
     with port.applying():  # completes the schema `raftlog`, and grants what the new tables need
@@ -182,7 +192,7 @@ def make_durable(alias: str) -> int:
 def dump(alias: str, target: Path) -> None:
     """Write the whole database to a file for pg_restore. The result is not a snapshot. Raises SnapshotError."""
     with _session(alias, f"DATABASES[{alias!r}] could not be dumped") as connection:
-        _pg_dump(connection, "--format=custom", *_from_to(alias, target))
+        _pg_dump(connection, "--format=custom", _source(alias), f"--file={target}")
 
 
 def estimated_size(alias: str) -> Size:
@@ -338,11 +348,11 @@ def _value(connection: psycopg.Connection[Any], selected: str) -> Any:
     return connection.execute(f"SELECT {selected}".encode()).fetchall()[0][0]
 
 
-def _from_to(alias: str, target: Path) -> tuple[str, str]:
-    """Return pg_dump's source and target arguments. The password is passed in the environment instead."""
+def _source(alias: str) -> str:
+    """Return pg_dump's argument for the database. The password is passed in the environment instead."""
     known = {option.keyword.decode() for option in Conninfo.get_defaults()} - {"password"}
     source = {name: value for name, value in _parameters(alias).items() if name in known}
-    return f"--dbname={make_conninfo(**source)}", f"--file={target}"
+    return f"--dbname={make_conninfo(**source)}"
 
 
 def _parameters(alias: str) -> dict[str, Any]:
@@ -356,7 +366,10 @@ def _parameters(alias: str) -> dict[str, Any]:
 
 
 def _pg_dump(
-    connection: psycopg.Connection[Any], *arguments: str, meanwhile: Callable[[], object] = lambda: None
+    connection: psycopg.Connection[Any],
+    *arguments: str,
+    to: IO[bytes] | None = None,
+    meanwhile: Callable[[], object] = lambda: None,
 ) -> None:
     """Run pg_dump to completion, calling `meanwhile` periodically. Raises SnapshotError."""
     if shutil.which("pg_dump") is None:
@@ -366,7 +379,7 @@ def _pg_dump(
         )
     environment = {**os.environ, "PGPASSWORD": connection.info.password or os.environ.get("PGPASSWORD", "")}
     with tempfile.TemporaryFile() as errors:
-        with subprocess.Popen(["pg_dump", *arguments], stderr=errors, env=environment) as process:
+        with subprocess.Popen(["pg_dump", *arguments], stdout=to, stderr=errors, env=environment) as process:
             try:
                 while process.poll() is None:
                     with contextlib.suppress(subprocess.TimeoutExpired):

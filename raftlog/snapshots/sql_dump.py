@@ -23,6 +23,8 @@ from raftlog.state_machine.computed import SEARCH_EVERY_SCHEMA
 from raftlog.state_machine.tokens import Kind, postgresql_tokens
 
 COPY_BYTES: Final = 256 << 10
+PREAMBLE: Final = "PREAMBLE"  # the type of what precedes pg_dump's first object
+EXTENSION_ROWS: Final = "rows of an extension"  # the name of those, which precede all of the project's objects
 
 # The comment that pg_dump prints before each object.
 _HEADING: Final = re.compile(rb"-- (?:Data for )?Name: (?P<name>.*); Type: (?P<type>[A-Z ]+); Schema: .*; Owner: ")
@@ -36,19 +38,25 @@ WHERE n.nspname !~ '^(pg_|information_schema$|raftlog$|raftlog_replaced_)' AND p
     AND NOT EXISTS (SELECT 1 FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e')"""
 
 
+def heading(name: str, kind: str) -> bytes:
+    """Return the comment that begins an object of the dump."""
+    return f"-- Name: {name}; Type: {kind}; Schema: -; Owner: -\n".encode()
+
+
 @contextlib.contextmanager
 def load(connection: psycopg.Connection[Any], path: Path, size: int, on_progress: Progress) -> Iterator[None]:
     """Run the dump in the first `size` bytes of `path`. Functions keep their `search_path` until the block ends."""
     with path.open("rb") as file, gzip.open(cast(IO[bytes], PartReader(file, 0, size))) as dump:
         functions: list[str] | None = None
         for kind, name, sql in _objects(dump):
-            if kind == b"":
+            if kind == PREAMBLE.encode():
                 _run_preamble(connection, sql)
             elif kind == b"SCHEMA":
                 connection.execute(sql.replace(b"CREATE SCHEMA", b"CREATE SCHEMA IF NOT EXISTS", 1))
                 connection.execute(SEARCH_EVERY_SCHEMA)
             elif kind == b"TABLE DATA" and sql.endswith(_COPY_END):
-                if functions is None:  # from PostgreSQL 17 on, CREATE INDEX and ANALYZE ignore the session's path
+                # From PostgreSQL 17 on, CREATE INDEX and ANALYZE ignore the session's path.
+                if functions is None and name != EXTENSION_ROWS.encode():
                     functions = [function for (function,) in connection.execute(_OWN_FUNCTIONS)]
                     _alter(connection, functions, "SET search_path FROM CURRENT")
                 with connection.cursor() as cursor, cursor.copy(sql) as copy:
@@ -65,15 +73,15 @@ def load(connection: psycopg.Connection[Any], path: Path, size: int, on_progress
 
 
 def _objects(dump: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, bytes]]:
-    """Yield each object's type (empty for the preamble), name and SQL. After a COPY, the caller reads the rows."""
-    kind = name = unrestrict = b""
+    """Yield each object's type, name and SQL. After a COPY, the caller reads the rows."""
+    kind, name, unrestrict = PREAMBLE.encode(), b"", b""
     lines: list[bytes] = []
     for line in dump:
         heading = _HEADING.match(line)
         if heading and not _is_in_quotes(sql := b"".join(lines)):  # a function's body may quote such a comment
             yield kind, name, sql
             kind, name, lines = heading["type"], heading["name"], []
-        elif not kind and line.startswith(b"\\restrict "):  # a command for psql, as is its counterpart
+        elif kind == PREAMBLE.encode() and line.startswith(b"\\restrict "):  # a command for psql, as is its counterpart
             unrestrict = line.replace(b"\\", b"\\un", 1)
         elif kind == b"TABLE DATA" and line.endswith(_COPY_END):
             yield kind, name, b"".join([*lines, line])

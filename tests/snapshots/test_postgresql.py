@@ -304,10 +304,9 @@ def pg_dump_that_edits(script, tmp_path, monkeypatch):
     program = tmp_path / "bin" / "pg_dump"
     program.parent.mkdir()
     program.write_text(
-        f'''#!/bin/sh
-        {shutil.which("pg_dump")} "$@" || exit
-        for last; do file=${{last#--file=}}; done
-        zcat < "$file" | sed '{script}' | gzip > "$0.out" && cat "$0.out" > "$file"'''
+        f"""#!/bin/sh
+        {shutil.which("pg_dump")} "$@" > "$0.out" || exit
+        zcat < "$0.out" | sed '{script}' | gzip"""
     )
     program.chmod(0o700)
     monkeypatch.setenv("PATH", f"{program.parent}{os.pathsep}{os.environ['PATH']}")

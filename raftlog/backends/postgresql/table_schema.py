@@ -25,7 +25,14 @@ from psycopg.pq import TransactionStatus
 
 from raftlog.backends.postgresql.foreign_keys import FOREIGN_KEYS, Reference, both_sides
 from raftlog.backends.postgresql.row_text import Image, fields, record
-from raftlog.state_machine.transactions.table_schema import OWN_TABLES_SQL, Definition, ForeignKey, TableSchema, quoted
+from raftlog.state_machine.transactions.table_schema import (
+    OWN_TABLES_SQL,
+    READ_ONLY_EXTENSION_SQL,
+    Definition,
+    ForeignKey,
+    TableSchema,
+    quoted,
+)
 
 # In these types, equal values have equal texts, so that a parameter names a row.
 _COMPARABLE: Final = {"int2": int, "int4": int, "int8": int, "varchar": str, "text": str, "uuid": UUID}
@@ -66,7 +73,7 @@ SELECT CASE WHEN i.indpred IS NULL AND i.indisvalid AND NOT i.indisexclusion
     THEN (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[] ELSE ARRAY[0] END
 FROM pg_index i WHERE i.indrelid = %s AND (i.indisunique OR i.indisexclusion)"""
 REPLICATED: Final = f"""c.relkind = 'r' AND c.relpersistence = 'p' AND c.relname NOT IN ({OWN_TABLES_SQL})
-    AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')"""
+    AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog') AND NOT {READ_ONLY_EXTENSION_SQL}"""
 WITH_ROWS: Final = REPLICATED.replace("= 'r'", "IN ('r', 'm')")  # including materialized views
 _NAMES: Final = f"""
 SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {REPLICATED}"""

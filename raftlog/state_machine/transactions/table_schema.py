@@ -26,6 +26,9 @@ OWN_TABLES: Final = (
     *NODE_LOCAL_TABLES,
 )
 OWN_TABLES_SQL: Final = ", ".join(f"'{name}'" for name in OWN_TABLES)
+# PostgreSQL: pg_class c is an extension's table that the role cannot write, and so cannot give triggers or rows.
+READ_ONLY_EXTENSION_SQL: Final = """(NOT has_table_privilege(session_user, c.oid, 'INSERT, UPDATE, DELETE, TRUNCATE')
+    AND EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e')))"""
 # The prefix for the names of raftlog's own triggers.
 OWN_TRIGGER_PREFIX: Final = "raftlog_"
 

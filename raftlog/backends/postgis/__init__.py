@@ -1,0 +1,1 @@
+"""ENGINE = "raftlog.backends.postgis": GeoDjango's PostGIS backend, with replicated transactions."""

@@ -1,0 +1,31 @@
+"""GeoDjango's PostGIS backend, on top of raftlog's PostgreSQL backend (see derived.py).
+
+PostGIS needs nothing else. CREATE EXTENSION is a schema statement, and spatial_ref_sys is replicated like any table.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.contrib.gis.db.backends.postgis import base as stock
+from psycopg.types import TypeInfo
+
+from raftlog.backends.postgresql import base
+from raftlog.runtime import staleness
+
+_TYPES = "SELECT name, t.oid, t.typarray FROM unnest(%s::text[]) AS name JOIN pg_type t ON t.oid = to_regtype(name)"
+
+
+class DatabaseWrapper(stock.DatabaseWrapper, base.DatabaseWrapper):
+    """One thread's connection to the replicated database of this host."""
+
+    _type_infos: dict[str, dict[str, TypeInfo | None]]  # by type and alias
+
+    def register_geometry_adapters(self, pg_connection: Any, clear_caches: bool = False) -> None:
+        """Look the types up for each connection, because installing a snapshot gives them other OIDs."""
+        names = list(self._type_infos)
+        with staleness.local_reads():
+            rows = pg_connection.execute(_TYPES, [names]).fetchall()
+        found = {name: TypeInfo(name, oid, array_oid, regtype=name, delimiter=":") for name, oid, array_oid in rows}
+        self._type_infos = {name: {self.alias: found.get(name)} for name in names}
+        super().register_geometry_adapters(pg_connection)

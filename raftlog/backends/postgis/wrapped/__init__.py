@@ -1,0 +1,1 @@
+"""The ENGINE that raftlog.settings gives to an application with a backend of its own."""
