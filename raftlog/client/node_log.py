@@ -21,7 +21,7 @@ from raftlog.runtime import forks
 from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Draw, DrawnKeys, Outcome, RowName
 from raftlog.state_machine.failures import proposal_failure, refusal_of
 from raftlog.state_machine.transactions.certify import ApplyResult, decode_apply_result
-from raftlog.state_machine.transactions.write_set import Reserve, WriteSet, reservation
+from raftlog.state_machine.transactions.write_set import SETS_SEQUENCES, Reserve, WriteSet, reservation
 
 TRANSACTION_SUFFIX = ":transaction"  # marks the proposal ID of a transaction, whose stored result is an ApplyResult
 MAX_DRAWING = 8  # concurrent requests for keys per process; further threads wait here
@@ -45,7 +45,8 @@ class NodeLog:
     def commit(self, write_set: WriteSet, body: bytes, applier: Applier, lock: HeldWriteLock | None) -> ApplyResult:
         if write_set.is_fragment:
             return self._send_fragment(body)
-        apply_result = self._propose(SCHEMA if write_set.is_schema else TRANSACTION, body, lock)
+        kind = SCHEMA if write_set.is_schema or write_set.flags & SETS_SEQUENCES else TRANSACTION
+        apply_result = self._propose(kind, body, lock)
         if lock is not None:
             lock.applied()
         return apply_result
@@ -91,12 +92,12 @@ class NodeLog:
             raise _no_keys(draw.table, reason)
         return keys
 
-    def reserve(self, reserve: Reserve, uses: list[str] | None = None) -> ApplyResult:
+    def reserve(self, reserve: Reserve) -> ApplyResult:
         try:
-            return self._propose(RESERVE, reservation(reserve, uses))
+            return self._propose(RESERVE, reservation(reserve))
         except TransactionOutcomeUnknown as error:
             # At most the reservation's outcome is unknown. The transaction itself was not proposed.
-            raise _no_keys(reserve.table, f"no answer after {self.timeout:g} s") from error
+            raise _no_keys(reserve.sequence, f"no answer after {self.timeout:g} s") from error
 
     @forks.using_node
     def make_database(self, path: str) -> None:

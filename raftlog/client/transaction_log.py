@@ -64,11 +64,8 @@ class TransactionLog(Protocol):
     def draw_keys(self, draw: Draw) -> DrawnKeys:
         """Return keys from the leader's sequence. Raises TransactionNotProposed."""
 
-    def reserve(self, reserve: Reserve, uses: list[str] | None = None) -> ApplyResult:
-        """Reserve keys through the log. The result has the first one. For `uses`, see WriteSet.
-
-        Raises TransactionNotProposed, WriteLockHeld.
-        """
+    def reserve(self, reserve: Reserve) -> ApplyResult:
+        """Reserve values of a sequence through the log. No lock holds that back. Raises TransactionNotProposed."""
 
     def make_database(self, path: str) -> None:
         """Have the node create the missing database file. Raises DatabaseMissing."""
@@ -116,7 +113,7 @@ class InlineLog:
     def draw_keys(self, draw: Draw) -> DrawnKeys:
         raise NotImplementedError("an inline log has no leader: this call is a bug in raftlog")
 
-    def reserve(self, reserve: Reserve, uses: list[str] | None = None) -> ApplyResult:
+    def reserve(self, reserve: Reserve) -> ApplyResult:
         raise NotImplementedError("an inline log reserves no keys: this call is a bug in raftlog")
 
     def make_database(self, path: str) -> None:

@@ -29,6 +29,7 @@ from raftlog.state_machine.transactions.write_set import (
     Replay,
     Reserve,
     SequenceSet,
+    SequenceState,
     Statement,
     Statistics,
     Step,
@@ -156,8 +157,10 @@ def _other_changes(step: Step, arguments: bool) -> Iterator[dict[str, Any]]:
         yield {"operation": "fragment", "stream": step.stream.hex(), "bytes": len(step.data)}
     elif isinstance(step, SequenceSet):
         yield {"operation": "counter", "table": step.table, "value": step.value}
+    elif isinstance(step, SequenceState) or (isinstance(step, Reserve) and step.sets):
+        yield {"operation": "counter", "table": step.sequence, "value": step.position and step.position.last}
     elif isinstance(step, Reserve):
-        yield {"operation": "reserve", "table": step.table, "count": step.count}
+        yield {"operation": "reserve", "table": step.sequence, "count": step.count}
     elif isinstance(step, Checksum):
         yield {"operation": "checksum", "table": step.table}
 

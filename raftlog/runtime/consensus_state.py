@@ -97,6 +97,7 @@ class ConsensusState(LogWriter):
             raft, self.proposals.locks, self.proposals.ending_owners, wall_clock(), monitor.monotonic()
         )
         self.sequences = Sequences(raft, wall_clock())
+        self.proposals.on_append = lambda payloads: self.sequences.ranges.appended(payloads, raft.log.last_index)
         self._hard_state_store = hard_state_store
         self._on_event = on_event
         # The newest finite Ready.deadline, by which a delayed commit index or delayed entries must be sent. The
@@ -124,7 +125,7 @@ class ConsensusState(LogWriter):
                 elif isinstance(message, ports.ClaimsReport):
                     self.write_locks.receive_report(message, now)
                 elif isinstance(message, ports.DrawRequest):
-                    deferred += self._route(self.sequences.receive_request(message))
+                    deferred += self._route(self.sequences.receive_request(message, now))
             self.save_hard_state()
             if self.raft.role is not Role.LEADER and not self.log_writer_busy:
                 while not self.disk_full and (work := self.take_log_work()) is not None:
@@ -145,7 +146,7 @@ class ConsensusState(LogWriter):
                 elif isinstance(message, ports.WriteLockHolder):
                     self.write_locks.receive_holder(message, now)
                 elif isinstance(message, ports.DrawResponse):
-                    deferred += self.sequences.receive_response(message)
+                    deferred += self.sequences.receive_response(message, now)
                 elif isinstance(message, RaftMessage):
                     self.step(message, now)
             deferred += self.settle(now, wake=(peer,))
@@ -283,20 +284,22 @@ class ConsensusState(LogWriter):
         if not self.write_locks.is_idle:
             answers += self._move_write_locks(now)
         answers += self._move_locks(ready, now)
+        self.sequences.has_asked_core = False
         if self.sequences.unsent:
-            answers += self.sequences.ask_itself()
+            answers += self.sequences.ask_itself(now)
         answers += proposals.refused
         proposals.refused.clear()
         if self.reads.waiting_for_apply:
             answers += self.reads.applied()
         if ready.reads:
-            answers += self.reads.confirmed(ready.reads, now)
+            answers += self.reads.confirmed(ready.reads, now) + self.sequences.confirmed(ready.reads)
         if raft.role is Role.FOLLOWER:  # a follower sends requests only to its leader
             report_at = min(self.write_locks.report_at, self.locks.report_at)
             is_due = proposals.to_forward or self.sequences.unsent or report_at <= now
             wake = (raft.leader_id,) if is_due else ()
         deferred = self._hand_out_work(ready, wake, now) + answers
         has_asked, proposals.locks.check.has_asked = proposals.locks.check.has_asked, False
+        has_asked |= self.sequences.has_asked_core
         if has_asked or raft.log.last_index > last_index:  # a read or waiting proposals are new input for the core
             deferred += self.settle(now, wake=self.peers if has_asked else ())
         return deferred

@@ -20,7 +20,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.consensus.entries import FILE, KEY, RESERVE, SCHEMA, TRANSACTION
+from raftlog.consensus.entries import FILE, KEY, SCHEMA, TRANSACTION
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
 from raftlog.exceptions import (
@@ -94,6 +94,7 @@ class Proposals:
         self._unfinished: dict[tuple[str, int], tuple[list[bytes], dict[bytes, str]]] = {}
         # The commands that the voters can apply. node/node.py sets it once. None: no command is checked.
         self.known_commands: KnownCommands | None = None
+        self.on_append: Callable[[list[bytes]], None] = lambda payloads: None  # ConsensusState sets it once
         # Calls for proposals that were refused while they were placed. ConsensusState.settle() empties it.
         self.refused: DeferredCalls = []
         # Whether committed proposals outlive their deadlines. node/node.py sets it once, if there is a database.
@@ -203,6 +204,7 @@ class Proposals:
     def _appended(self, payloads: list[bytes], lockings: list[Locking | None], first_index: int) -> None:
         self.locks.appended(payloads, lockings, first_index)
         self.write_locks.appended(payloads)
+        self.on_append(payloads)
         if any(payload[0] == FILE for payload in payloads):  # a web server reads files without asking the leader
             for peer in self._raft.progress:
                 self._raft.expect_commit(peer, self._raft.log.last_index)
@@ -249,7 +251,7 @@ class Proposals:
             for key in keys
             if not (waiter := self.waiters[key]).placements
             and not (waiter.is_resent and waiter.locking)
-            and (waiter.payload[0] in (TRANSACTION, SCHEMA, RESERVE) or waiter.deadline < now + 2 * HOLD_LIMIT)
+            and (waiter.payload[0] in (TRANSACTION, SCHEMA) or waiter.deadline < now + 2 * HOLD_LIMIT)
         }
         self._park([key for key in keys if key not in ended], now)
         return self._end([key for key in keys if key in ended], WriteLockHeld, f"{holder}; try again when it has ended")

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final, NamedTuple
 
-from raftlog.consensus.entries import COMMAND, KEY, RESERVE
+from raftlog.consensus.entries import COMMAND, KEY
 from raftlog.runtime.ports import SCHEMA_CHANGES, Claim
 from raftlog.runtime.row_locks import RowLockTable
 from raftlog.runtime.visibility import CHANGE_ROWS
@@ -212,14 +212,14 @@ class WriteLockQueue:
     def holds_back(self, payload: bytes) -> bool:
         """Whether this payload has to wait until a lock ends."""
         kind = payload[0]
-        if not self.is_closed or (kind not in CHANGE_ROWS and kind != RESERVE):
+        if not self.is_closed or kind not in CHANGE_ROWS:
             return False
         if self.table_holders and self._locker_of(self.tables_of(payload), payload[_SESSION]):
             return True
         if self.holder is None:
             return bool(self._awaited)
         claim = self.holder.claim
-        if claim.is_schema_lock or kind == RESERVE:
+        if claim.is_schema_lock:
             return payload[_SESSION] != claim.key[:16]
         return payload[KEY] != claim.key and not (claim.yields and kind == COMMAND)
 

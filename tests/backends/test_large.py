@@ -137,6 +137,8 @@ def test_rows_are_copied_with_the_keys_that_the_origin_gave_them(cluster):
     cluster.one.run(f"CREATE TABLE copy (id {key}, text text)")
     assert cluster.one.run("INSERT INTO copy (id, text) SELECT id, text FROM thing") == ROWS
     assert was_replayed(cluster)
+    if not cluster.is_sqlite:  # explicit keys do not move a sequence
+        cluster.one.run("SELECT setval('copy_id_seq', %s)", ROWS)
     assert cluster.one.run("INSERT INTO copy (text) SELECT text FROM thing") == ROWS
     assert was_replayed(cluster) == cluster.is_sqlite  # PostgreSQL's sequences differ between hosts
     assert cluster.one.run("SELECT max(id) FROM copy") == [(2 * ROWS,)]

@@ -3,7 +3,6 @@
 from contextlib import nullcontext
 
 import pytest
-from django.core.management.color import no_style
 from django.db import transaction
 
 from raftlog.backends import transaction as transaction_module
@@ -38,27 +37,6 @@ def test_many_changed_rows_do_not_conflict_with_other_rows_or_tables(make_hosts)
         Room.objects.using(second.name).bulk_create([Room(pk=65_536 + key, name="other") for key in keys[:200]])
         second.run("INSERT INTO booking VALUES " + ", ".join(f"('guest {n}', 1)" for n in range(200)))
     assert Room.objects.using(first.name).filter(name="new").count() == len(keys)
-
-
-@pytest.mark.parametrize("make_hosts", ["postgresql"], indirect=True)
-@pytest.mark.parametrize("then", ["", "INSERT INTO booking VALUES ('later', 1)", "SELECT * FROM booking FOR SHARE"])
-def test_the_statements_of_loaddata_do_not_conflict_with_visitors(make_hosts, then):
-    first, second = make_hosts("serializable")
-    first.run("INSERT INTO booking VALUES ('a', 1), ('b', 1)")
-    first.run("ALTER TABLE room ADD who varchar(20) DEFAULT 'a' REFERENCES booking DEFERRABLE INITIALLY DEFERRED")
-    second.catch_up()
-    with pytest.raises(TransactionConflict) if then else nullcontext(), transaction.atomic(first.name):
-        Room(pk=50, name="loaded").save(using=first.name)
-        Room.objects.using(second.name).bulk_create([Room(pk=70, name="visitor")])
-        second.run("UPDATE booking SET room = 2 WHERE who = 'b'")
-        first.connection.check_constraints()
-        if then.startswith("SELECT"):
-            first.run(then)
-        first.run(*first.connection.ops.sequence_reset_sql(no_style(), [Room]))
-        if then.startswith("INSERT"):
-            first.run(then)
-    second.catch_up()
-    assert Room.objects.using(second.name).create().pk == 71
 
 
 def test_the_memory_of_a_read_set_is_bounded(monkeypatch):

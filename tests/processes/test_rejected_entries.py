@@ -20,7 +20,7 @@ pytestmark = pytest.mark.processes
 
 BOUND = 90.0  # seconds
 SETTINGS = "tests.processes.gate_settings"
-KINDS = ["transaction", "command", "schema", "reserve", "session"]
+KINDS = ["transaction", "command", "schema", "session"]
 TABLES = {
     "sqlite": [
         "CREATE TABLE gated (name text PRIMARY KEY CHECK (gate()))",
@@ -44,7 +44,6 @@ TABLES = {
 OWN_TABLES = {
     "sqlite": ["CREATE TRIGGER gated_session BEFORE INSERT ON raftlog_clientsession BEGIN SELECT gate(); END"],
     "postgresql": [
-        "ALTER TABLE raftlog_counters ADD CHECK (gate()) NOT VALID",
         "CREATE FUNCTION gated_session() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM gate(); RETURN NEW; END'",
         "CREATE TRIGGER gated_session BEFORE INSERT ON raftlog_clientsession "
         "FOR EACH ROW EXECUTE FUNCTION gated_session()",
@@ -159,6 +158,7 @@ def test_a_caller_waits_beyond_its_time_limit_while_its_committed_entry_is_appli
     node = site.cluster["b"]
     code = (
         "from tests.processes.gate.views import *\n"
+        "from raftlog.client.node_log import log_for\n"
         "run('UPDATE ungated SET name = %s', 'before')\n"
         "log_for('default').timeout = 1.0\n"
         "print('proposing'), input()\n"

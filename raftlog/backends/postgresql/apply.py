@@ -9,13 +9,14 @@ This runs in the connection's thread, without a lock.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 import psycopg
 from psycopg import errors
 
+from raftlog.backends.postgresql import sequence_marks
 from raftlog.backends.postgresql.pipeline import CHANGES_A_ROW, Pipeline
 from raftlog.backends.postgresql.proof import run_proved
 from raftlog.backends.postgresql.references import References, violated_constraint
@@ -30,15 +31,14 @@ from raftlog.state_machine.transactions.applier import BaseApplier
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, Refused
 from raftlog.state_machine.transactions.entry import TransactionEntry
 from raftlog.state_machine.transactions.fingerprint import row_number, sum_of
-from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
+from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.write_set import (
     DELETE,
-    INSERT,
-    Captured,
     Deletes,
     Replay,
+    Reserve,
     SearchPath,
-    SequenceSet,
+    SequenceState,
     Statement,
     Updates,
     WriteSet,
@@ -189,20 +189,6 @@ class TransactionApplier(BaseApplier):
                 self.cursor.execute("ROLLBACK")
             raise
 
-    def next_keys(self, table: str, count: int) -> list[int]:
-        """Advance the table's counter by `count`, and return those keys."""
-        table_schema = self.schema.table(table)
-        first = self.first_free_key(table_schema)
-        last = first + count - 1
-        self.versions.set_counter(table, last)
-        self.versions.move_sequence(table_schema.sequence, last)
-        return list(range(first, last + 1))
-
-    def first_free_key(self, table_schema: Table) -> int:
-        sql = f"SELECT max({quoted(table_schema.autoincrement)}) FROM {table_schema.sql_name}"
-        row = self.cursor.execute(sql.encode()).fetchone()
-        return max(self.versions.counter(table_schema.name), row[0] if row and row[0] is not None else 0) + 1
-
 
 class _Entry(TransactionEntry):
     """One entry that is being applied to a PostgreSQL database."""
@@ -232,13 +218,6 @@ class _Entry(TransactionEntry):
             self.cursor.defer(table_schema.insert_one, literals)
         else:
             self.cursor.defer(table_schema.insert(), [literals])
-        self.moves_counter(table_schema, rows)
-
-    def moves_counter(self, table_schema: TableSchema, images: Iterable[Sequence[Any]]) -> None:
-        assert isinstance(table_schema, Table)
-        if table_schema.sequence:
-            position = table_schema.positions[table_schema.autoincrement]
-            self.versions.move_sequence(table_schema.sequence, max(int(image[position]) for image in images))
 
     def update(self, step: Updates) -> None:
         name, table_schema = self.table_schema(step.table)
@@ -359,6 +338,7 @@ class _Entry(TransactionEntry):
         # Keep the statement's search path, because rows of the tables that it altered may be rewritten.
         self.applier.is_entered, self.applier.path = True, None
         self.cursor.execute("SELECT raftlog.install(), set_config('raftlog.rows', '+', true)")
+        self.cursor.execute(sequence_marks.FORGET_DROPPED)
         self.schema.forget()
         self.references.forget()
 
@@ -368,53 +348,19 @@ class _Entry(TransactionEntry):
         proof = run_proved(self.cursor, table_schema, step)
         self.cursor.execute(_ENTER.encode())
         self.applier.is_entered, self.applier.path = True, None
-        if step.operation == INSERT and table_schema.sequence:
-            self.versions.move_sequence(table_schema.sequence, self.applier.first_free_key(table_schema) - 1)
         return proof
 
     def search_path(self, step: SearchPath) -> None:
         self.applier.use_path(step.schemas)
 
-    def sequence(self, step: SequenceSet) -> None:
-        value = step.value or 0
-        if step.covers_rows:
-            table_schema = self.table(step.table)
-            sql = f"SELECT max({quoted(table_schema.autoincrement)})::bigint FROM {table_schema.sql_name}"
-            value = max(value, self.cursor.execute(sql.encode()).fetchall()[0][0] or 0)
-        if value < self.counter(step.table):
-            self.set_back.add(step.table)
-        self.versions.set_counter(step.table, value)
-        if sequence := self.table(step.table).sequence:
-            self.cursor.execute("SELECT setval(%s, greatest(%s, 1), %s)", (sequence, value, value > 0))
+    def sequence_state(self, step: SequenceState) -> None:
+        sequence_marks.apply_state(self.cursor, step)
 
-    def first_free_key(self, table_schema: Table) -> int | None:
-        return self.applier.first_free_key(table_schema) if table_schema.takes_keys else None
-
-    def counter(self, table: str) -> int:
-        return self.versions.counter(table)
-
-    def set_counter(self, table: str, value: int | None) -> None:
-        self.versions.set_counter(table, value or 0)
-        self.versions.move_sequence(self.table(table).sequence, value or 0)
-
-    def counters(self) -> dict[str, int]:
-        return {}  # counters are stored by table name, so a rebuilt table keeps its counter
+    def reserve(self, step: Reserve) -> None:
+        reserved = sequence_marks.reserve(self.cursor, step, self.index, self.versions.positions().last_schema)
+        self.apply_result = ApplyResult(ApplyStatus.APPLIED, reserved=reserved)
 
     # Versions, against which later entries are certified
-
-    def captured(self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]) -> bool:
-        return super().captured(self._without_counters(changes, table_schemas), table_schemas)
-
-    def _without_counters(
-        self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]
-    ) -> Iterator[Captured]:
-        for change in changes:
-            if isinstance(change, SequenceSet):
-                self.sequence(change)
-            elif not isinstance(change, SearchPath):
-                yield change
-            if isinstance(change, tuple) and change[0] == INSERT:
-                self.moves_counter(table_schemas[change[1]], [change[2]])
 
     def record(self) -> None:
         for name, keys in self.written.items() if self.is_certified else ():  # PostgreSQL has checked a command's rows

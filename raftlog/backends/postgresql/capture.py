@@ -31,11 +31,11 @@ from raftlog.state_machine.transactions.write_set import (
     Captured,
     Replay,
     SearchPath,
-    SequenceSet,
+    SequenceState,
     Statement,
 )
 
-Note = Statement | Replay | SequenceSet | None  # None: the tables truncated since the last note restart their keys
+Note = Statement | Replay | SequenceState
 START: Final = "set_config('raftlog.rows', '+', true), set_config('raftlog.chunk', '', true)"
 ROWS: Final = "SELECT current_setting('raftlog.rows'), current_setting('raftlog.chunk')"
 _OPERATIONS: Final = {"I": INSERT, "U": UPDATE, "D": DELETE}
@@ -77,7 +77,6 @@ class Capture:
         self._notes: dict[int, Note] = {}  # by number
         self._old_schemas: dict[tuple[int, int], Table] = {}  # by (number of the last schema statement, OID)
         self.has_statements = False  # a schema statement was noted
-        self.has_set_keys = False  # an auto-increment counter was set, which the node cannot see yet
 
     def _on_notice(self, diagnostic: Diagnostic) -> None:
         if diagnostic.sqlstate != CAPTURED:
@@ -103,8 +102,6 @@ class Capture:
         self._notes[self._last_note] = what
         if isinstance(what, Statement):
             self.has_statements = True
-        elif not isinstance(what, Replay) or what.operation == INSERT:
-            self.has_set_keys = True
         self._cursor.execute(f"SELECT raftlog.add('S', {self._last_note}, NULL, NULL)".encode())
 
     @contextmanager
@@ -136,21 +133,15 @@ class Capture:
 
     def _parse(self, rows: str, last_chunk: str, table_schemas: dict[int, TableSchema]) -> Iterator[Captured]:
         numbers: dict[Table, int] = {}
-        truncated: list[Table] = []
         path_of_apply = self._schema.default_path
         for kind, about, before, after, path in self._with_schemas(rows, last_chunk):
             if isinstance(about, (Statement, Replay)):
                 path_of_apply = ""  # apply continues under the statement's own path
             elif kind in _OPERATIONS and path and path != path_of_apply:
                 yield SearchPath(path_of_apply := path)
-            if about is None:
-                yield from (SequenceSet(table.name, None) for table in truncated if table.autoincrement)
-                truncated = []
-            elif not isinstance(about, Table):
+            if not isinstance(about, Table):
                 yield about
-            elif kind == "T":
-                truncated.append(about)
-            else:
+            elif kind != "T":
                 values = (about.image(before) if before else ()) + (about.image(after) if after else ())
                 number = numbers.setdefault(about, len(numbers))
                 table_schemas[number] = about

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, NoReturn
 
 import psycopg
@@ -43,8 +44,9 @@ class GuardedCursor:
 
     @contextmanager
     def copy(self, statement: Any, params: Any = None, **keywords: Any) -> Iterator[Any]:
-        copy = super().copy  # type: ignore[misc]
-        with self.connection.interceptor.copying(statement), copy(statement, params, **keywords) as opened:
+        copy = partial(super().copy, statement, params, **keywords)  # type: ignore[misc]
+        interceptor = self.connection.interceptor
+        with interceptor.copying(statement) as info, interceptor.sequences.copying(info, self, copy) as opened:
             yield opened
 
 

@@ -22,7 +22,6 @@ from raftlog.backends import large_statements
 from raftlog.backends.conditions import Equal, analyse
 from raftlog.backends.postgresql import upkeep
 from raftlog.backends.postgresql.concurrent_index import ConcurrentIndex
-from raftlog.backends.postgresql.keys import take_keys
 from raftlog.backends.postgresql.pooling import has_pooler, read_only
 from raftlog.backends.postgresql.proof import run_proved
 from raftlog.backends.postgresql.replayable import as_replay
@@ -47,7 +46,6 @@ from raftlog.state_machine.transactions.write_set import (
     FORMAT,
     HAS_STATEMENTS,
     Replay,
-    SequenceSet,
     Statement,
     Step,
     WriteSet,
@@ -77,7 +75,7 @@ class StatementInterceptor(Transaction):
         self._setting_names: set[str] = set()
 
     def automatic_keys(self, table: str, count: int) -> list[int] | None:
-        return take_keys(self, table, count)
+        return self.sequences.keys(table, count)
 
     # Statements
 
@@ -105,7 +103,7 @@ class StatementInterceptor(Transaction):
 
     def _handle(self, call: Call) -> None:
         match call.info.kind:
-            case Kind.READ | Kind.SESSION | Kind.MAINTENANCE if self.in_autocommit:
+            case Kind.READ | Kind.SESSION | Kind.MAINTENANCE if self.sequences.runs_alone(call.info):
                 self._read_alone(call)
             case Kind.SCHEMA if call.info.is_concurrent:
                 self._run_concurrently(call)
@@ -153,6 +151,7 @@ class StatementInterceptor(Transaction):
         if not self.applies and (info.kind in (Kind.WRITE, Kind.CODE) or info.has_targets):
             self._before_write(info)
         self.ensure_open(writes=info.kind is Kind.WRITE)
+        self.sequences.plan(info)  # before schema.apart(), so that other connections share the result
         if not self.applies and (info.may_change or self._runs_own_code(info)):
             self.read_set.before_change()
         if info.kind is Kind.SEVERAL:
@@ -222,10 +221,6 @@ class StatementInterceptor(Transaction):
             self.read_set.add(info, call.parameters)
         if not (self._may_be_large(call) and self._run_limited(call)):
             self._try(call)
-        if info.restarts:
-            self.capture.note(None)
-        for name in info.sets:
-            self._note_sequence(name, covers_rows=info.resets)
         if info.sets_context:
             self.context.set(call.sql, call.parameters, lasts=info.lasts)
         for name in info.lasting_names or ():  # rerunning the statement could write, or set a different value
@@ -244,7 +239,7 @@ class StatementInterceptor(Transaction):
             terms = query.sources[0].terms
             listed = {term.column.name for term in terms if isinstance(term, Equal) and isinstance(term.to, range)}
             return not listed.issuperset(table_schema.columns[position] for position in table_schema.key)
-        return not (info.inserts_into and self._draws_keys(info, has_looked=True))  # a restart would use up keys
+        return self.sequences.plan(info) is None  # a restart would use up values
 
     def _run_limited(self, call: Call) -> bool:
         """Run a statement and, if it changes many rows, restart it to replicate it as SQL. False: it has not run."""
@@ -296,33 +291,17 @@ class StatementInterceptor(Transaction):
         if self.migration is not None or (self.cluster.changes_schema and self.state is not State.OPEN):
             return  # it locks its tables instead
         was_settled, is_first = self.cluster.is_settled, not self.capture.has_changes
-        if has_looked := is_first and not was_settled and self.look():
+        if is_first and not was_settled and self.look():
             self.cluster.needs = self.schema.named(info.words)
-        if not was_settled and self._draws_keys(info, has_looked=has_looked):
-            self.cluster.take()  # no other host reserves keys meanwhile, and this one's sequences are up to date
-        elif is_first:
+        if is_first:
             can_conflict = info.has_targets or bool(self.read_set) or info.inserts_into is None
             self.cluster.before_write(attempt=self._attempt, can_conflict=can_conflict)
         if not was_settled and self.cluster.held:
             self.renew_snapshot()
 
-    def _draws_keys(self, info: StatementInfo, *, has_looked: bool) -> bool:
-        """Return whether a statement may take keys from a sequence, which another host could hand out too."""
-        if info.kind is Kind.CODE or not (has_looked or self.look()) or self._runs_own_code(info):
-            return True
-        if info.inserts_into is None:
-            return info.kind is Kind.WRITE and (info.word in ("COPY", "MERGE") or "insert" in info.words)
-        table, columns = info.inserts_into
-        table_schema = self.schema.find(table)
-        if table_schema is None:  # a view or a partitioned table
-            return True
-        return table_schema.is_opaque or bool(
-            table_schema.autoincrement and table_schema.autoincrement.lower() not in columns
-        )
-
     def _try(self, call: Call) -> None:
         try:
-            call.send(call.sql, call.parameters)
+            self.sequences.run(call.info, partial(call.send, call.sql, call.parameters), call.cursor)
         except psycopg.Error as error:
             if not self.applies:
                 self._failed(error, call.info)
@@ -353,7 +332,7 @@ class StatementInterceptor(Transaction):
         return True
 
     @contextmanager
-    def copying(self, query: Any) -> Iterator[None]:
+    def copying(self, query: Any) -> Iterator[StatementInfo]:
         """Wrap a COPY. In autocommit mode it is never retried, because only the application has the data."""
         info = describe(self._text(query))
         if info.refusal:
@@ -374,7 +353,7 @@ class StatementInterceptor(Transaction):
                 self.wait_until_fresh()
             try:
                 with nullcontext() if self.state is State.OPEN else read_only(self._cursor):
-                    yield
+                    yield info
             except BaseException as error:
                 if is_alone:
                     self.rollback()
@@ -383,20 +362,6 @@ class StatementInterceptor(Transaction):
                 raise
             if is_alone:
                 self.commit()
-
-    def _note_sequence(self, name: str, *, covers_rows: bool) -> None:
-        """Record that a statement set a table's key sequence. `name` is that of the sequence or of the table."""
-        found = self._cursor.execute(
-            "SELECT CASE c.relkind WHEN 'S' THEN d.refobjid ELSE c.oid END FROM pg_class c "
-            "LEFT JOIN pg_depend d ON d.objid = c.oid AND d.deptype IN ('a', 'i') AND d.refobjsubid > 0 "
-            "WHERE c.oid = to_regclass(%s)",
-            (name,),
-        ).fetchone()
-        table_schema = self.schema.table_by_oid(found[0]) if found and found[0] else None
-        if table_schema is None or not table_schema.sequence:
-            return
-        ((last, is_called),) = self.execute_internally(f"SELECT last_value, is_called FROM {table_schema.sequence}")
-        self.capture.note(SequenceSet(table_schema.name, last if is_called else (last - 1 or None), covers_rows))
 
     def _replay(self, call: Call) -> None:
         """Run a statement that every other host will also run."""
@@ -444,7 +409,7 @@ class StatementInterceptor(Transaction):
         text = self._merged(call.sql, call.parameters)
         self.capture.before_statement()
         settings = read_settings(self._cursor, self._setting_names)
-        with self.altering.statement(text), self.capture.paused():
+        with self.sequences.replaying(call.info), self.altering.statement(text), self.capture.paused():
             self._try(call._replace(sql=text, parameters=None))
         self.execute_internally("SELECT raftlog.install()")
         self.capture.note(Statement(text, [], settings))

@@ -34,4 +34,4 @@ class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
 
 
 class SQLInsertCompiler(InsertsWithKeys, compiler.SQLInsertCompiler):
-    """Compiles INSERTs with primary keys that were reserved through the log."""
+    """Compiles INSERTs with primary keys from the leader."""

@@ -89,7 +89,6 @@ class ReadSet:
         # The same for statements whose locks were released by a savepoint rollback, and for those with FOR UPDATE.
         self._lost_words: set[str] = set()
         self._locking_words: set[str] = set()
-        self._resets: list[StatementInfo] = []  # the last statements, if they reset sequences (see add())
         # Reads from before renew_snapshot().
         self._kept = Reads()
 
@@ -97,12 +96,6 @@ class ReadSet:
         return bool(self._runs or self._keyed or self._words or self._inserting_words)
 
     def add(self, info: StatementInfo, parameters: Any) -> None:
-        """Apply repeats the read of a sequence's reset, so it only counts if a later statement may depend on it."""
-        if info.resets:
-            self._resets.append(info)
-            return
-        while self._resets:
-            self._add_words(self._resets.pop())
         if (info.word == "SELECT" or info.has_targets) and isinstance(parameters, (list, tuple)) and parameters:
             self._runs.append((info, tuple(parameters)))
             self._has_joins |= info.joins

@@ -20,6 +20,7 @@ from typing import Final
 
 import psycopg
 
+from raftlog.backends.postgresql import sequence_functions
 from raftlog.backends.postgresql.table_schema import REPLICATED
 
 # SQLSTATEs of the triggers' messages and of their error.
@@ -175,9 +176,6 @@ BEGIN
     END LOOP;
 END $$"""
 
-# Auto-increment counters. Sequences are unsuitable, because rolled-back transactions advance them too.
-_COUNTERS: Final = "CREATE TABLE IF NOT EXISTS raftlog_counters (name text PRIMARY KEY, value bigint NOT NULL)"
-
 # Compressing fragments would take longer than applying them. ALTER TABLE waits for all readers, so it runs only once.
 _UNCOMPRESSED: Final = """DO $$ BEGIN
     IF (SELECT attstorage FROM pg_attribute WHERE attrelid = 'raftlog_fragments'::regclass AND attname = 'data') <> 'e'
@@ -187,7 +185,7 @@ END $$"""
 # A project may write under another role (SET ROLE), and raftlog's triggers must still work.
 _GRANTS: Final = (
     "GRANT USAGE ON SCHEMA raftlog TO PUBLIC; GRANT USAGE, SELECT ON ALL SEQUENCES IN SCHEMA raftlog TO PUBLIC; "
-    "GRANT SELECT ON raftlog_tables, raftlog_rows, raftlog_counters TO PUBLIC; "
+    "GRANT SELECT ON raftlog_tables, raftlog_rows TO PUBLIC; "
     # Not the results of commands.
     "GRANT SELECT (tableoid, cluster_id, versions, feature_version) ON raftlog_appliedindex TO PUBLIC"
 )
@@ -234,8 +232,9 @@ def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> No
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.newest MINVALUE 0")
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.chunks")
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.edits")
-        for statement in (_ADD, _CAPTURE, _CAPTURE_TRUNCATE, _ROW_TEXT, _COUNT_DOWN, _WATCH, _INSTALL, _COUNTERS):
+        for statement in (_ADD, _CAPTURE, _CAPTURE_TRUNCATE, _ROW_TEXT, _COUNT_DOWN, _WATCH, _INSTALL):
             cursor.execute(statement.encode())
+        cursor.execute("; ".join(sequence_functions.STATEMENTS).encode())
         cursor.execute(_MISPREDICTED)
         cursor.execute("SELECT raftlog.install()")
         make_versions()

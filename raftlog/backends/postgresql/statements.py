@@ -6,7 +6,6 @@ Descriptions are immutable, so all threads share them. Rules: certification, sch
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
@@ -16,11 +15,6 @@ from raftlog.backends.statements import KINDS, Kind
 from raftlog.state_machine.tokens import Kind as TokenKind
 from raftlog.state_machine.tokens import Words, postgresql_statements, postgresql_tokens, without_comments
 
-# The statement of Django's sequence_reset_sql(), with which `loaddata` ends.
-_RESET: Final = re.compile(
-    r"""SELECT setval\(pg_get_serial_sequence\('("[^"']+")','(\w+)'\), coalesce\(max\("\2"\), 1\), """
-    r"""max\("\2"\) IS NOT null\) FROM \1"""
-)
 _KINDS: Final = {
     **KINDS,
     **dict.fromkeys(("MERGE", "TRUNCATE", "EXECUTE"), Kind.WRITE),
@@ -85,7 +79,7 @@ TWO_PHASE_REFUSAL: Final = (
 _OTHER_CONNECTION: Final = (
     "it affects the server, not the replicated database; run it on each server through a separate connection"
 )
-_OWN_TABLES: Final = {"raftlog_appliedindex", "raftlog_tables", "raftlog_rows", "raftlog_counters", "raftlog_fragments"}
+_OWN_TABLES: Final = {f"raftlog_{name}" for name in ("appliedindex", "tables", "rows", "sequences", "fragments")}
 _SERVER_OBJECTS: Final = ("DATABASE", "TABLESPACE", "ROLE", "USER", "GROUP", "SYSTEM")
 _LARGE_OBJECTS: Final = ("LO_CREATE", "LO_CREAT", "LO_IMPORT", "LO_PUT", "LO_FROM_BYTEA", "LO_UNLINK", "LOWRITE")
 _ADVISORY_LOCKS: Final = tuple(
@@ -125,7 +119,7 @@ class StatementInfo:
     may_be_large: bool = False  # see large_statements.may_be_large()
     # The table of an INSERT, and the columns for which it has values.
     inserts_into: tuple[str, frozenset[str]] | None = None
-    # It calls setval() or set_config(), perhaps with a name from its parameters.
+    # It calls set_config() or a function on a sequence, perhaps with a name from its parameters.
     names_in_values: bool = False
     # It sets something for later statements of its session or transaction.
     sets_context: bool = False
@@ -133,11 +127,6 @@ class StatementInfo:
     lasts: bool = False
     # The settings that its set_config() calls set for the session, or None if the SQL doesn't reveal them.
     lasting_names: tuple[str, ...] | None = ()
-    # Names of sequences, or of tables with a sequence, that it sets.
-    sets: tuple[str, ...] = ()
-    resets: bool = False  # it sets a table's sequence to that table's highest key
-    # TRUNCATE … RESTART IDENTITY, which resets the tables' auto-increment counters.
-    restarts: bool = False
     is_concurrent: bool = False  # a schema statement with CONCURRENTLY
     # A schema statement about something other than a table, such as a type, which may affect tables without a lock.
     may_change_any_table: bool = False
@@ -177,15 +166,12 @@ def describe(sql: str) -> StatementInfo:
         gives_values=bool(_GIVEN_VALUES.match(text)),
         may_be_large=may_be_large(words) and not words.has(("NEXTVAL", "SETVAL", "SET_CONFIG")),
         inserts_into=words.insert_target() if word == "INSERT" else None,
-        names_in_values=words.has(("SETVAL", "SET_CONFIG"), ("(",))
+        names_in_values=words.has(("NEXTVAL", "CURRVAL", "SETVAL", "SET_CONFIG"), ("(",))
         and any(token.text.startswith("%") for token in tokens),
         sets_context=_KINDS.get(word) is Kind.SESSION or words.has(("SET_CONFIG",), ("(",)),
         lasts=_KINDS.get(word) is Kind.SESSION
         and not (word == "SET" and words[words.main_keyword() + 1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION")),
         lasting_names=_lasting_names(words) if words.has(("SET_CONFIG",)) else (),
-        sets=tuple(_sequences_set(words)),
-        resets=bool(_RESET.fullmatch(sql.rstrip("; "))),
-        restarts=word == "TRUNCATE" and words.has(("RESTART",), ("IDENTITY",)),
         is_concurrent=_concurrently(words) >= 0,
         may_change_any_table=word == "DO" or (word in ("ALTER", "DROP") and words[1] not in _OF_ONE_TABLE),
         words=frozenset(names.values()),
@@ -266,14 +252,6 @@ def _makes_temporary(word: str, words: Words) -> bool:
         position += 1
     into = words.find(("INTO",), ("TEMP", "TEMPORARY"), ("TABLE", ""))
     return (word == "CREATE" and words[position] in ("TEMP", "TEMPORARY")) or (word == "SELECT" and into >= 0)
-
-
-def _sequences_set(words: Words) -> Iterator[str]:
-    """The first argument of setval(): a sequence, or the table of pg_get_serial_sequence()."""
-    for position, token in enumerate(words.tokens):
-        if token.text == "SETVAL" and words[position + 1] == "(":
-            inside = words.tokens[position + 2 : position + 5]
-            yield from [other.text for other in inside if other.kind == TokenKind.STRING][:1]
 
 
 def _lasting_names(words: Words) -> tuple[str, ...] | None:

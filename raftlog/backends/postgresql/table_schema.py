@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -50,14 +50,7 @@ _COLUMNS: Final = """
 SELECT a.attname, a.attnum, concat_ws(' ', tn.nspname, t.typname, a.atttypmod),
     quote_ident(tn.nspname) || '.' || quote_ident(t.typname), t.typname, a.attgenerated <> '', a.attidentity,
     a.attidentity <> '' OR starts_with(coalesce(pg_get_expr(d.adbin, d.adrelid), ''), 'nextval('),
-    coalesce(k.collisdeterministic, true),
-    coalesce((SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname)
-              FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind = 'S' AND c.oid IN (
-                  SELECT p.objid FROM pg_depend p WHERE p.refclassid = 'pg_class'::regclass AND p.deptype = 'i'
-                      AND p.refobjid = a.attrelid AND p.refobjsubid = a.attnum AND p.classid = 'pg_class'::regclass
-                  UNION ALL SELECT p.refobjid FROM pg_depend p WHERE p.classid = 'pg_attrdef'::regclass
-                      AND p.objid = d.oid AND p.refclassid = 'pg_class'::regclass)
-              LIMIT 1), '')
+    coalesce(k.collisdeterministic, true)
 FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid JOIN pg_namespace tn ON tn.oid = t.typnamespace
 LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
 LEFT JOIN pg_collation k ON k.oid = a.attcollation
@@ -135,7 +128,6 @@ class _Column(NamedTuple):
     identity: str  # "a": PostgreSQL always generates the value
     is_automatic: bool
     is_deterministic: bool  # its collation
-    sequence: str
 
 
 @dataclass(frozen=True, eq=False)
@@ -157,8 +149,6 @@ class Table(TableSchema):
     has_policies: bool  # so even a query on it may
     # Whether an explicit value may be given for the auto-increment key.
     takes_keys: bool
-    # The auto-increment key's sequence, quoted and schema-qualified, or "".
-    sequence: str
     # A materialized view: its rows come from a query.
     is_view: bool
     # It has a deferrable unique or exclusion constraint, which apply must check itself (references.py).
@@ -308,6 +298,7 @@ class Catalog:
     by_name: dict[str, Table] = field(default_factory=dict)
     foreign_keys: list[Reference] | None = None
     names: dict[str, frozenset[str]] = field(default_factory=dict)  # query -> the names that it returned
+    others: dict[object, Any] = field(default_factory=dict)  # see Schema.cached()
 
 
 class Schema:
@@ -335,6 +326,7 @@ class Schema:
         """Within this context nothing is shared with other connections, because project code may change the schema."""
         shared = self._catalog
         self._catalog = Catalog(dict(shared.by_oid), dict(shared.by_name), shared.foreign_keys, dict(shared.names))
+        self._catalog.others = dict(shared.others)
         try:
             yield
         finally:
@@ -391,6 +383,12 @@ class Schema:
     def ambiguous(self) -> frozenset[str]:
         """Names that several schemas have, and those of tables with inheritance or partitions."""
         return self._names(_AMBIGUOUS)
+
+    def cached(self, load: Callable[[psycopg.Cursor], Any]) -> Any:
+        """Return what `load` reads from the catalog. It is called once for each version of the schema."""
+        if load not in self._catalog.others:
+            self._catalog.others[load] = load(self._cursor)
+        return self._catalog.others[load]
 
     def _names(self, sql: str) -> frozenset[str]:
         if sql not in self._catalog.names:
@@ -462,7 +460,6 @@ class Schema:
             is_opaque=is_opaque,
             has_policies=has_policies,
             takes_keys=bool(automatic) and automatic[0].identity != "a",
-            sequence=automatic[0].sequence if automatic else "",
             is_view=is_view,
             has_deferrable=has_deferrable,
             may_name_objects=not all(_BUILT_IN_VALUE.match(row.cast) for row in stored),

@@ -27,6 +27,7 @@ from raftlog.backends.postgresql.context import Context
 from raftlog.backends.postgresql.locking import TableLocks, tables_to_apply
 from raftlog.backends.postgresql.migrating import Migration
 from raftlog.backends.postgresql.read_set import ADVISORY, LOCKS, Lock, ReadSet
+from raftlog.backends.postgresql.sequences import Sequences
 from raftlog.backends.postgresql.setup import ADVISORY_KEY
 from raftlog.backends.postgresql.statements import ADVISORY_REFUSAL, describe
 from raftlog.backends.postgresql.unblocker import Unblocker
@@ -92,6 +93,7 @@ class Transaction(BaseTransaction):
         self.schema = self.applier.schema
         self.capture = Capture(self._cursor, self.schema)
         self.read_set = ReadSet(self.schema, self._cursor)
+        self.sequences = Sequences(self, self._cursor, database)
         self._database = database  # its name for known.py
         # Whether a statement has violated a constraint since the transaction began or last rolled back to a savepoint.
         self._has_collided = False
@@ -192,11 +194,6 @@ class Transaction(BaseTransaction):
     def lock_timeout(self) -> float:
         return self.log.timeout
 
-    def next_keys(self, table: str, count: int) -> list[int]:
-        with self.internal():
-            self.ensure_open()
-            return self.applier.next_keys(table, count)
-
     # Commit and rollback
 
     def commit(self) -> None:
@@ -246,6 +243,7 @@ class Transaction(BaseTransaction):
             self.execute_internally(f"SELECT pg_advisory_unlock({ADVISORY_KEY})")
 
     def _gather(self) -> WriteSet | None:
+        self.sequences.before_commit()
         if not self.capture.has_changes:
             return None
         if self.migration is not None:  # its entry does not check foreign keys, so their tables must be locked too
@@ -301,6 +299,7 @@ class Transaction(BaseTransaction):
         if self.capture.has_statements:
             self.schema.forget()
         self.capture.clear()
+        self.sequences.ended()
         self.altering.clear()
         self.read_set = ReadSet(self.schema, self._cursor)
         self.cluster.release()

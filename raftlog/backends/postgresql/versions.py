@@ -1,4 +1,4 @@
-"""PostgreSQL storage for row and table versions (state_machine/transactions/versions.py) and auto-increment counters.
+"""PostgreSQL storage for row and table versions (state_machine/transactions/versions.py).
 
 Only one connection at a time applies entries: that of the node's apply thread or, when entries are applied inline, the
 holder of the advisory lock.
@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any, Final
-
-from psycopg.sql import SQL
 
 from raftlog.backends.postgresql.pipeline import Pipeline
 from raftlog.state_machine.transactions import versions
@@ -24,15 +22,6 @@ _COLUMNS: Final = {
     },
     "raftlog_rows": {"name": "text", "id": "bigint", "changed": "bigint"},
 }
-# A command may have set a role that can only read the counters.
-_SET_COUNTER: Final = SQL("""
-SELECT set_config('raftlog.role', current_setting('role'), true); SET LOCAL role = none;
-INSERT INTO {}raftlog_counters VALUES ({}, {}) ON CONFLICT (name) DO UPDATE SET value = excluded.value;
-SELECT set_config('role', current_setting('raftlog.role'), true)""")
-_MOVE_SEQUENCES: Final = """
-SELECT setval(q.seqrelid::regclass, given.value)
-FROM unnest(%s::text[], %s::bigint[]) AS given (name, value) JOIN pg_sequence q ON q.seqrelid = to_regclass(given.name)
-WHERE given.value BETWEEN q.seqmin AND q.seqmax AND coalesce(pg_sequence_last_value(q.seqrelid), 0) < given.value"""
 
 
 class Versions(versions.BaseVersions):
@@ -49,8 +38,6 @@ class Versions(versions.BaseVersions):
     def forget(self) -> None:
         super().forget()
         self._checkpoint: dict[str, versions.TableVersions] | None = None  # raftlog_tables, once a pipeline has read it
-        # Sequence -> the key that it must have passed at the commit. Changes: move_sequence(), forget().
-        self._sequences: dict[str, int] = {}
 
     def _stored_table(self, name: str) -> versions.TableVersions:
         if not self._cursor.defers:
@@ -62,24 +49,10 @@ class Versions(versions.BaseVersions):
     def may_have_changed(self, names: set[str], base: int) -> set[str]:
         return names if self._cursor.defers else super().may_have_changed(names, base)
 
-    def counter(self, name: str) -> int:
-        """Return the last auto-increment key allocated for table `name`, or 0."""
-        return int(self._rows("SELECT max(value) FROM {}raftlog_counters WHERE name = %s", name)[0][0] or 0)
-
-    def set_counter(self, name: str, value: int) -> None:
-        """Write the counter immediately, so that rolling back to a savepoint reverts it along with the rows."""
-        self._cursor.execute(_SET_COUNTER.format(SQL(self.own), name, value), prepare=False)
-
-    def move_sequence(self, sequence: str, value: int) -> None:
-        """Advance the sequence past `value` before the commit. No apply result depends on sequences."""
-        if sequence:
-            self._sequences[sequence] = max(self._sequences.get(sequence, 0), value)
-
     def close(self, index: int) -> bytes:
         recent = self.open()
         newest = max(recent.last_data, recent.last_schema)
-        sql = f"SELECT ARRAY({_MOVE_SEQUENCES}), setval('raftlog.newest', %s)"
-        self._cursor.defer(sql, (list(self._sequences), list(self._sequences.values()), newest))
+        self._cursor.defer("SELECT setval('raftlog.newest', %s)", (newest,))
         checkpoint, due = self._checkpoint, self._due.tables
         encoded = super().close(index)
         if self._cursor.defers:  # the next transaction continues from here, unless this one fails

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftlog.runtime.ports import RowName
+from raftlog.runtime.ports import Reserved, RowName
 from raftlog.state_machine.transactions.row_ids import ids_of, is_packed
 from raftlog.state_machine.transactions.table_schema import MANY_VALUES, BaseSchema, ForeignKey, TableSchema
 from raftlog.state_machine.transactions.versions import BaseVersions
@@ -50,6 +50,7 @@ class ApplyResult(NamedTuple):
     reason: str = ""
     first_key: int = 0
     rows: tuple[RowName, ...] = ()  # those that a conflict was about, if it is known (rule: row locks)
+    reserved: Reserved | None = None  # the result of a Reserve step
 
 
 APPLIED: Final = ApplyResult(ApplyStatus.APPLIED)
@@ -58,7 +59,7 @@ _apply_result_decoder = msgspec.msgpack.Decoder(ApplyResult)
 
 def encode_apply_result(apply_result: ApplyResult) -> bytes:
     """Encode the result for the client session, which stores it in case the entry is repeated."""
-    return _encode(apply_result if apply_result.rows else apply_result[:3])
+    return _encode(apply_result if apply_result.rows or apply_result.reserved else apply_result[:3])
 
 
 def decode_apply_result(result: bytes) -> ApplyResult:

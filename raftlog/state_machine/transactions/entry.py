@@ -54,6 +54,7 @@ from raftlog.state_machine.transactions.write_set import (
     Reserve,
     SearchPath,
     SequenceSet,
+    SequenceState,
     Statement,
     Statistics,
     Updates,
@@ -64,11 +65,11 @@ from raftlog.state_machine.transactions.write_set import (
 )
 
 _LAST_KEY: Final = 2**63 - 1
-# Step type -> the method that applies it. Only SQLite has add() and write_virtual(), only PostgreSQL search_path().
+# Step type -> the method that applies it. Each vendor has only the methods for its own steps.
 _STEPS: Final[dict[type, str]] = {Inserts: "insert", Updates: "update", Deletes: "delete", Statement: "statement"}
 _STEPS.update({VirtualWrite: "write_virtual", SequenceSet: "sequence", Reserve: "reserve", SearchPath: "search_path"})
 _STEPS.update({Checksum: "checksum", Statistics: "statistics", UpkeepStatement: "upkeep"})
-_STEPS.update({Replay: "replay", Fragment: "store", Addition: "add"})
+_STEPS.update({Replay: "replay", Fragment: "store", Addition: "add", SequenceState: "sequence_state"})
 _Unseen = Reserve | Checksum | Upkeep | Fragment  # steps that change nothing that certification looks at
 
 
@@ -259,44 +260,37 @@ class TransactionEntry(ABC):
         self.written.setdefault(step.table, set())
         self._fold(step.table, 0)
 
-    @abstractmethod
-    def sequence(self, step: SequenceSet) -> None:
-        """Set a table's auto-increment counter, and add the table to `set_back` if that lowers it."""
-
-    def reserve(self, step: Reserve) -> None:
-        self.set_counter(step.table, self.assign_keys(self.table(step.table), step.count, step.above) + step.count - 1)
-
     def checksum(self, step: Checksum) -> None:
         self.versions.establish(step.table, Remainder(step.since, step.sum))
 
     def upkeep(self, step: UpkeepStatement) -> None:
         self.applier.upkeep.append(step)
 
-    def assign_keys(self, table_schema: Any, count: int, above: int = 0) -> int:
+    def assign_keys(self, table_schema: Any, count: int) -> int:
         """Return the first of the table's next `count` keys, which becomes part of the result."""
         first = self.first_free_key(table_schema)
         if first is None:
             raise Refused(ApplyStatus.CONFLICT, f"table {table_schema.name} has no auto-increment counter")
-        first = max(first, above + 1)
         if first + count > _LAST_KEY + 1:
             raise Refused(ApplyStatus.INTEGRITY, f"table {table_schema.name} has fewer than {count} keys left")
         self.apply_result = ApplyResult(ApplyStatus.APPLIED, "", first)
         return first
 
-    @abstractmethod
+    # Auto-increment counters, which only SQLite has
+
     def first_free_key(self, table_schema: Any) -> int | None:
         """Return the next auto-increment key, or None if the table has no counter."""
+        return None
 
-    @abstractmethod
     def counters(self) -> dict[str, int]:
         """Return the counters that would be lost if a schema statement rebuilt their tables."""
+        return {}
 
-    @abstractmethod
     def counter(self, table: str) -> int:
         """Return the last key that the table's counter gave out, or 0."""
+        return 0
 
-    @abstractmethod
-    def set_counter(self, table: str, value: int | None) -> None:
+    def set_counter(self, table: str, value: int | None) -> None:  # noqa: B027
         """Set the table's counter. None removes it."""
 
     def captured(self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]) -> bool:

@@ -14,6 +14,7 @@ from raftlog.state_machine.transactions.write_set import (
     HAS_REPLAYS,
     HAS_STATEMENTS,
     INSERT,
+    SETS_SEQUENCES,
     Addition,
     Assigned,
     Captured,
@@ -22,6 +23,7 @@ from raftlog.state_machine.transactions.write_set import (
     Replay,
     SearchPath,
     SequenceSet,
+    SequenceState,
     Statement,
     Step,
     Updates,
@@ -115,7 +117,7 @@ class StepBuilder:
         if table_schema.watched is not None:  # a trigger has seen all rows as they are now
             self._mergeable.clear()
 
-    def _add_step(self, step: Statement | SequenceSet | SearchPath | Replay | Addition) -> None:
+    def _add_step(self, step: Statement | SequenceSet | SequenceState | SearchPath | Replay | Addition) -> None:
         # Never merge across a statement. Rows that this write set wrote still need no hash.
         self._mergeable.clear()
         self.steps.append(step)
@@ -126,6 +128,8 @@ class StepBuilder:
             self.flags |= HAS_REPLAYS
             self.read_tables.update(step.reads, [step.table])
             self._name_table(step.table)
+        elif isinstance(step, SequenceState):
+            self.flags |= SETS_SEQUENCES
         elif isinstance(step, Addition):
             self._name_table(step.table)
 

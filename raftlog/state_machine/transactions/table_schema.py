@@ -21,7 +21,7 @@ OWN_TABLES: Final = (
     "raftlog_sessionresult",
     "raftlog_tables",
     "raftlog_rows",
-    "raftlog_counters",
+    "raftlog_sequences",
     "raftlog_fragments",
     *NODE_LOCAL_TABLES,
 )

@@ -22,6 +22,7 @@ import msgspec
 from raftlog.consensus.entries import HEADER_BYTES, SCHEMA, TRANSACTION, WRITE_SET_KINDS
 from raftlog.exceptions import InvalidEntry
 from raftlog.runtime.lock_modes import Locking
+from raftlog.runtime.ports import Position
 
 FORMAT: Final = 1
 HASH_BYTES: Final = 16
@@ -33,6 +34,7 @@ FAST_PATH: Final = 4  # did not run before, so new rows have no keys and a const
 SOLE_WRITER: Final = 8  # had the cluster's write lock from BEGIN on, so no rows may have changed since its base
 HAS_STATEMENTS: Final = 16  # it has Statement steps, so it is a schema entry
 HAS_REPLAYS: Final = 32  # it has Replay steps
+SETS_SEQUENCES: Final = 64  # it has SequenceState steps. It is proposed as a schema entry, which the leader notices
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -79,16 +81,29 @@ class SequenceSet(msgspec.Struct, array_like=True, frozen=True, tag=4):
 
     table: str
     value: int | None
-    # PostgreSQL: the value was the table's highest key. Each host raises it to the highest key at the entry's index.
-    covers_rows: bool = False
 
 
 class Reserve(msgspec.Struct, array_like=True, frozen=True, tag=5):
-    """PostgreSQL: reserves the next `count` auto-increment keys that are greater than `above`."""
+    """PostgreSQL: lets the leadership `leader` hand out `count` more values of a sequence (rule: sequences).
 
-    table: str
+    They follow `position` if the sequence is still in `epoch`. With `sets`, the sequence is set to `position` instead,
+    unless `epoch` is given and has ended.
+    """
+
+    sequence: str
     count: int
-    above: int = 0
+    leader: str = ""
+    epoch: int | None = None
+    position: Position | None = None
+    sets: bool = False
+
+
+class SequenceState(msgspec.Struct, array_like=True, frozen=True, tag=14):
+    """PostgreSQL: the position of a sequence that the transaction has created or restarted."""
+
+    sequence: str
+    position: Position
+    is_scratch: bool = False  # it is only where the next statement starts, and the replicated state is unchanged
 
 
 class Checksum(msgspec.Struct, array_like=True, frozen=True, tag=10):
@@ -159,7 +174,17 @@ class Addition(msgspec.Struct, array_like=True, frozen=True, tag=13):
     assigned: dict[str, Any]
 
 
-Captured = RowChange | tuple[Any, ...] | Statement | SequenceSet | VirtualWrite | SearchPath | Replay | Addition
+Captured = (
+    RowChange
+    | tuple[Any, ...]
+    | Statement
+    | SequenceSet
+    | SequenceState
+    | VirtualWrite
+    | SearchPath
+    | Replay
+    | Addition
+)
 
 
 # Steps of a write set. `table` is a position in its `tables`.
@@ -205,6 +230,7 @@ Step = (
     | Deletes
     | Statement
     | SequenceSet
+    | SequenceState
     | Reserve
     | Checksum
     | VirtualWrite
@@ -293,7 +319,7 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
     @property
     def is_applied_alone(self) -> bool:
         """Whether it may take long, so that it must not be repeated when another entry of its batch fails."""
-        return bool(self.flags & (HAS_STATEMENTS | HAS_REPLAYS)) or self.fragments is not None
+        return bool(self.flags & (HAS_STATEMENTS | HAS_REPLAYS | SETS_SEQUENCES)) or self.fragments is not None
 
     @property
     def foreign_keys_off(self) -> bool:
@@ -338,9 +364,9 @@ def decode_write_set(body: bytes) -> WriteSet:
     return write_set
 
 
-def reservation(step: Reserve | Checksum, uses: list[str] | None = None) -> bytes:
+def reservation(step: Reserve | Checksum) -> bytes:
     """Return the body of a RESERVE entry. It has no base, so it never conflicts."""
-    return encode_write_set(WriteSet(FORMAT, 0, 0, [], [step], [], [], uses=uses))
+    return encode_write_set(WriteSet(FORMAT, 0, 0, [], [step], [], []))
 
 
 def tables_used(payload: bytes) -> list[str] | None:

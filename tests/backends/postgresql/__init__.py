@@ -11,9 +11,12 @@ from django.db import connections
 from raftlog.backends.postgresql.apply import TransactionApplier
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
+from raftlog.consensus import entries as kinds
+from raftlog.runtime.ports import DrawnKeys
+from raftlog.runtime.ranges import Ranges
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.fingerprint import sum_of
-from raftlog.state_machine.transactions.write_set import reservation
+from raftlog.state_machine.transactions.write_set import SETS_SEQUENCES, reservation
 from tests import services
 
 SCHEMA = """
@@ -177,12 +180,17 @@ class Host(Running):
     def commit(self, write_set, body, applier, lock) -> ApplyResult:
         """Append the entry to the log. Returns its verdict, once this host's node has applied the log up to it."""
         self.cluster.entries.append(body)
+        if write_set.is_schema or write_set.flags & SETS_SEQUENCES:
+            self.cluster.ranges.appended([bytes([kinds.SCHEMA])], len(self.cluster.entries))
         return self.catch_up()
 
     def take_write_lock(self, user, timeout, **kind):
         """Locks nothing, because these tests are about conflicts."""
 
-    def reserve(self, reserve, uses) -> ApplyResult:
+    def draw_keys(self, draw) -> DrawnKeys:
+        return DrawnKeys(0, 1, self.cluster.ranges.move(draw.table, draw.count, draw.move))
+
+    def reserve(self, reserve) -> ApplyResult:
         self.cluster.entries.append(reservation(reserve))
         return self.catch_up()
 
@@ -209,7 +217,11 @@ class Cluster:
 
     def __init__(self, count: int, tables: str = "", **options) -> None:
         self.entries: list[bytes] = []  # the log: a host appends to it when it commits
+        self.elect()
         self.hosts = [Host(self, number, tables, **options) for number in range(count)]
+
+    def elect(self) -> None:
+        self.ranges = Ranges(f"the leader after entry {len(self.entries)}")
 
     def assert_equal(self) -> None:
         first, *others = self.hosts

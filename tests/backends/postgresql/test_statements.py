@@ -233,36 +233,6 @@ def test_each_kind_of_trigger_fires_as_it_does_without_raftlog(database):
     assert database.run("SELECT what FROM audit ORDER BY id") == [("a",), ("c",), ("e",)]
 
 
-def test_an_atomic_block_that_nobody_runs_again_takes_the_clusters_write_lock_before_it_draws_keys(hosts):
-    """A key is drawn from this host's sequence, and another host's sequence may give the same one.
-
-    automatic_keys() draws none: its keys are reserved for this host. So an INSERT with such a key needs no write lock,
-    unless the table has a trigger, which may draw keys.
-    """
-    host = hosts[0]
-    asked = []  # a timeout for each time that the host asked for the write lock
-    host.take_write_lock = lambda user, timeout, **kind: asked.append(timeout)
-    with_key = "INSERT INTO parent (id, name) VALUES (%s, %s)"
-    with transaction.atomic(host.alias):
-        host.run(with_key, *host.connection.automatic_keys("parent", 1), "a")
-        assert not asked
-        host.run("INSERT INTO parent (name) VALUES ('b')")
-        assert len(asked) == 1
-    with transaction.atomic(host.alias), host.connection.cursor() as cursor:
-        with cursor.copy("COPY parent (name) FROM STDIN") as copy:
-            copy.write_row(["c"])
-        assert len(asked) == 2
-    host.run(
-        "CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS "
-        "$$ BEGIN INSERT INTO child (note) VALUES ('x'); RETURN NEW; END $$;"
-        "CREATE TRIGGER note AFTER INSERT ON parent FOR EACH ROW EXECUTE FUNCTION note()"
-    )
-    asked.clear()
-    with transaction.atomic(host.alias):
-        host.run(with_key, *host.connection.automatic_keys("parent", 1), "d")
-        assert len(asked) == 1
-
-
 def test_a_trigger_may_make_the_table_for_its_rows(database):
     """Projects made partitions in this way before PostgreSQL had them."""
     database.run(

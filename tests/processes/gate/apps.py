@@ -8,7 +8,6 @@ from pathlib import Path
 from django.apps import AppConfig
 from django.db.backends.signals import connection_created
 
-from raftlog.backends.sqlite3.entry import SqliteEntry
 from raftlog.state_machine import held
 from tests.processes.gate import REJECTS, WAITS
 
@@ -37,10 +36,3 @@ class GateConfig(AppConfig):
     def ready(self):
         connection_created.connect(register)
         held.REFUSAL_RETRY = 0.2
-        set_counter = SqliteEntry.set_counter
-
-        def through_gate(entry, table, value):  # sqlite_sequence cannot have a constraint or a trigger
-            entry.cursor.execute("SELECT gate()").fetchall()
-            set_counter(entry, table, value)
-
-        SqliteEntry.set_counter = through_gate

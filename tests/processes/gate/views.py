@@ -5,11 +5,7 @@ from django.http import HttpResponse
 from django.urls import path
 
 from raftlog.client import propose
-from raftlog.client.exceptions import conflict
-from raftlog.client.node_log import log_for
 from raftlog.client.session import ClientSession
-from raftlog.state_machine.transactions.certify import ApplyStatus
-from raftlog.state_machine.transactions.write_set import Reserve
 from tests.processes.gate.commands import add_row
 
 
@@ -18,17 +14,10 @@ def run(sql, *parameters):
         cursor.execute(sql, parameters or None)
 
 
-def reserve(name):
-    apply_result = log_for("default").reserve(Reserve("ungated", 1))
-    if apply_result.kind is not ApplyStatus.APPLIED:
-        raise conflict(apply_result)
-
-
 ENTRIES = {
     "transaction": lambda name: run("INSERT INTO gated (name) VALUES (%s)", name),
     "command": lambda name: add_row.propose(name=name),
     "schema": lambda name: run(f"CREATE TABLE {name} AS SELECT gate() AS passed"),
-    "reserve": reserve,
     "session": lambda name: ClientSession(propose.current_session().proposer).open(30),
     "ungated": lambda name: run("UPDATE ungated SET name = %s", name),
 }

@@ -39,7 +39,7 @@ class CountingLog(NodeLog):
         self._copies.rows += write_set.row_count
         return super().commit(write_set, body, applier, lock)
 
-    def reserve(self, reserve, uses):
+    def reserve(self, reserve):
         self._copies.entries += 1
         return super().reserve(reserve)
 
