@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import gzip
 from collections.abc import Collection
+from contextlib import suppress
 from typing import IO, Any, Final
 
 import psycopg
@@ -55,11 +56,26 @@ def write_rows(connection: psycopg.Connection[Any], file: IO[bytes]) -> list[str
     return [f"--exclude-table-data={name}" for name in tables]
 
 
-def drop_others(connection: psycopg.Connection[Any], counted: Collection[str]) -> None:
-    """Drop each extension that has a replicated table which the snapshot lacks, because no other host has its rows."""
-    for extension, schema, table, is_replicated in connection.execute(_TABLES.encode()).fetchall():
-        if is_replicated and counted_as(schema, table) not in counted:
-            connection.execute(f"DROP EXTENSION IF EXISTS {quoted(extension)} CASCADE".encode())
+def drop_others(connection: psycopg.Connection[Any], counted: Collection[str]) -> bool:
+    """Drop each extension with a replicated table that is not in `counted`. Returns whether there was one.
+
+    If a snapshot lacks such a table, no other host has its rows.
+    """
+    tables = connection.execute(_TABLES.encode()).fetchall()
+    others = {
+        extension for extension, *name, is_replicated in tables if is_replicated and counted_as(*name) not in counted
+    }
+    for extension in others:
+        connection.execute(f"DROP EXTENSION IF EXISTS {quoted(extension)} CASCADE".encode())
+    return bool(others)
+
+
+def reset(connection: psycopg.Connection[Any]) -> None:
+    """Recreate the extensions that have replicated tables, if the role may, so that the log can fill those again."""
+    statements = connection.execute(_CREATE.encode()).fetchall()
+    with suppress(psycopg.errors.InsufficientPrivilege), connection.transaction():
+        if drop_others(connection, ()):
+            connection.execute("".join(sql for (sql,) in statements).encode())
 
 
 def counted_as(schema: str, table: str) -> str:

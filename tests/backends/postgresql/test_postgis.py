@@ -9,6 +9,7 @@ import pytest
 from django.db import ProgrammingError
 from django.test.utils import isolate_apps
 
+from raftlog.backup import empty
 from raftlog.client.transaction_log import InlineLog
 from raftlog.snapshots import make as snapshots
 from raftlog.state_machine.metadata.tables import ensure_tables
@@ -100,6 +101,14 @@ def test_geometries_and_reference_systems_reach_a_replica_and_a_snapshot(tmp_pat
 
         snapshots.install_snapshot(ALIAS, tmp_path / "without")
         assert project_tables(here) == {}
+
+
+def test_a_database_that_is_emptied_for_a_repair_loses_the_rows_that_the_log_will_add_again(tmp_path):
+    settings = postgresql.settings(0, "CREATE EXTENSION postgis")
+    with running(settings)[0] as database, postgresql.connect(settings) as raw:
+        database.run(OWN_SYSTEM)
+        empty._drop_everything(ALIAS, tmp_path / "dump")
+        assert raw.execute("SELECT srid FROM spatial_ref_sys WHERE srid IN (4326, 990000)").fetchall() == [(4326,)]
 
 
 @contextmanager
