@@ -24,7 +24,7 @@ class Kind(enum.Enum):
     EXPLAIN = "explain"
     OTHER = "other"
 
-    # PostgreSQL only. CODE (DO, CALL) can do anything. SESSION (SET, LISTEN, NOTIFY) affects this connection.
+    # PostgreSQL only. CODE (DO, CALL) can do anything. SESSION (SET, LISTEN) affects this connection.
     # SEVERAL is a multi-statement string.
     CODE = "code"
     SESSION = "session"

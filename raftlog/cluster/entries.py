@@ -7,6 +7,7 @@ be decoded is described as such instead of raising an exception. The module keep
 from __future__ import annotations
 
 import datetime
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -26,6 +27,7 @@ from raftlog.state_machine.transactions.write_set import (
     Deletes,
     Fragment,
     Inserts,
+    Notifications,
     Replay,
     Reserve,
     SequenceSet,
@@ -155,12 +157,20 @@ def _other_changes(step: Step, arguments: bool) -> Iterator[dict[str, Any]]:
         yield change | {"key": where if arguments else None, "values": values if arguments else None}
     elif isinstance(step, Fragment):
         yield {"operation": "fragment", "stream": step.stream.hex(), "bytes": len(step.data)}
-    elif isinstance(step, SequenceSet):
+    else:
+        yield from _bookkeeping(step)
+
+
+def _bookkeeping(step: Step) -> Iterator[dict[str, Any]]:
+    if isinstance(step, SequenceSet):
         yield {"operation": "counter", "table": step.table, "value": step.value}
     elif isinstance(step, SequenceState) or (isinstance(step, Reserve) and step.sets):
         yield {"operation": "counter", "table": step.sequence, "value": step.position and step.position.last}
     elif isinstance(step, Reserve):
         yield {"operation": "reserve", "table": step.sequence, "count": step.count}
+    elif isinstance(step, Notifications):
+        for channel, count in Counter(channel for channel, _ in step.sent).items():
+            yield {"operation": "notify", "channel": channel, "count": count}
     elif isinstance(step, Checksum):
         yield {"operation": "checksum", "table": step.table}
 
@@ -234,8 +244,9 @@ def _change_line(change: dict[str, Any]) -> str:
         return f"{what} ({change['bytes']} bytes of stream {change['stream'][:8]})"
     if operation == "counter":
         return f"counter of {change['table']} = {change['value']}"
-    if operation == "reserve":
-        return f"{change['count']} keys of {change['table']}"
+    if operation in ("reserve", "notify"):
+        what = f"keys of {change['table']}" if operation == "reserve" else f"notifications on {change['channel']}"
+        return f"{change['count']} {what}"
     if operation == "add" and change["values"]:
         where = "".join(f" where {text} {shorten(values)}" for text, values in change["key"].items())
         return f"add {change['table']} {_pairs(change['values'])}{where}"

@@ -100,6 +100,9 @@ _PLACEHOLDERS: Final = """DO $$ DECLARE name text; BEGIN
     IF to_regprocedure('raftlog.count_down()') IS NULL THEN
         CREATE FUNCTION raftlog.count_down() RETURNS boolean LANGUAGE sql AS 'SELECT true';
     END IF;
+    IF to_regprocedure('raftlog.pg_notify(text, text)') IS NULL THEN
+        CREATE FUNCTION raftlog.pg_notify(text, text) RETURNS void LANGUAGE sql AS 'SELECT pg_notify($1, $2)';
+    END IF;
     FOREACH name IN ARRAY ARRAY['raftlog.capture()', 'raftlog.capture_truncate()', 'raftlog.watch()'] LOOP
         IF to_regprocedure(name) IS NULL THEN
             EXECUTE format('CREATE FUNCTION %s RETURNS trigger LANGUAGE plpgsql AS %L', name,

@@ -203,7 +203,7 @@ class DatabaseStateMachine:
                 if run.statement_index:
                     self.watch.confirm(run.statement_index)
                 self._stop_if_diverged()
-                mode = Mode.ALONE if run.cut else Mode.GUARDED if mode is Mode.ALONE else mode
+                mode = run.cut.mode if isinstance(run.cut, RetryBatch) else Mode.GUARDED if mode is Mode.ALONE else mode
                 delay = FIRST_RETRY
             except RetryBatch as retry:
                 mode = retry.mode

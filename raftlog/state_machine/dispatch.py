@@ -180,6 +180,7 @@ class Dispatcher:
 
     def _run_command(self, entry: Entry) -> Result:
         database, mode, rejection = self._database, self._run.mode, self._rejection
+        database.transactions.before_command()
         command, body = find_command(self._commands, entry)
         context = CommandContext(index=entry.index, term=entry.term, log_time=entry.log_time, command=command.name)
         applying.command, cause = context, None

@@ -32,7 +32,7 @@ class RetryBatch(Exception):
     """Raised inside an apply transaction to roll it back and retry its entries in `mode`.
 
     For Mode.ALONE the earlier entries are committed instead, so the entry that raises it must not have changed
-    anything.
+    anything. The same holds for Mode.TOGETHER, which only asks for another transaction.
     """
 
     def __init__(self, mode: Mode) -> None:
@@ -56,6 +56,9 @@ class TransactionPort:
         It yields a cursor for raftlog's own tables that accepts Django's placeholders.
         """
         return None
+
+    def before_command(self) -> None:
+        """Raise RetryBatch if a command cannot share the transaction with the entries so far."""
 
     def end_short_transactions(self) -> None:
         """Undo what short transactions have left in the session. Called before a transaction of any other kind."""

@@ -1,15 +1,17 @@
 """On PostgreSQL an entry does the same in every batch: no role and no shape of a table comes from its neighbours."""
 
 from contextlib import closing
+from itertools import takewhile
 
 import pytest
 from django.db import connection
 
+from raftlog.consensus.entries import TRANSACTION, client_payload
 from raftlog.runtime.ports import APPLIED, FAILED
 from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.transactions.write_set import Inserts
+from raftlog.state_machine.transactions.write_set import FORMAT, Inserts, Notifications, WriteSet, encode_write_set
 from tests.state_machine.log import apply_all, opened, value_or_failure
-from tests.state_machine.metadata.test_applied import FIRST, ITEM, replicated, rows, transaction
+from tests.state_machine.metadata.test_applied import FIRST, ITEM, SESSION, replicated, rows, transaction
 from tests.state_machine.warehouse import commands
 
 
@@ -80,3 +82,17 @@ def test_a_local_role_ends_with_its_command(tmp_path, log):
     log.add(commands.run_sql, sql="SELECT current_setting('role')")
     with replicated("postgresql", tmp_path):
         assert value_or_failure(applied(log)[-1]) == ["none"]
+
+
+def test_equal_notifications_of_different_entries_are_not_folded(tmp_path, log):
+    with replicated("postgresql", tmp_path) as other:
+        other.execute("LISTEN work")
+        for number, payloads in enumerate(["ab", "c", "bd"], 1):
+            write_set = WriteSet(FORMAT, 0, 0, [], [Notifications([("work", each) for each in payloads])], [], [])
+            log.raw(client_payload(TRANSACTION, SESSION, number, 0, encode_write_set(write_set)))
+        for number in (4, 5):
+            log.add(commands.run_sql, sequence=number, sql="SELECT pg_notify('work', 'd'), pg_notify('work', 'd')")
+        assert {outcome.status for outcome in applied(log, [FIRST + 2])} == {APPLIED}
+        other.execute("NOTIFY work, '.'")
+        with closing(other.notifies(timeout=60)) as received:
+            assert "".join(takewhile(".".__ne__, (each.payload for each in received))) == "abcbddd"

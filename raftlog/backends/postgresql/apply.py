@@ -9,14 +9,14 @@ This runs in the connection's thread, without a lock.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 import psycopg
 from psycopg import errors
 
-from raftlog.backends.postgresql import sequence_marks
+from raftlog.backends.postgresql import notifications, sequence_marks
 from raftlog.backends.postgresql.pipeline import CHANGES_A_ROW, Pipeline
 from raftlog.backends.postgresql.proof import run_proved
 from raftlog.backends.postgresql.references import References, violated_constraint
@@ -31,10 +31,12 @@ from raftlog.state_machine.transactions.applier import BaseApplier
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, Refused
 from raftlog.state_machine.transactions.entry import TransactionEntry
 from raftlog.state_machine.transactions.fingerprint import row_number, sum_of
-from raftlog.state_machine.transactions.table_schema import quoted
+from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
 from raftlog.state_machine.transactions.write_set import (
     DELETE,
+    Captured,
     Deletes,
+    Notifications,
     Replay,
     Reserve,
     SearchPath,
@@ -85,6 +87,7 @@ class TransactionApplier(BaseApplier):
         self.path: str | None = None
         # Called with each error before it becomes a result. ApplyPort.cancel_blockers() sets it.
         self.on_error: Callable[[psycopg.Error], None] = lambda error: None
+        self.notified: set[tuple[str, str]] = set()  # the channels and payloads of this transaction
         # The settings that pipelined() has replaced in the session, until end_pipelining().
         self._replaced: dict[str, str] = {}
 
@@ -112,6 +115,7 @@ class TransactionApplier(BaseApplier):
             self.versions.forget()
             self._replaced = self._swap_settings(_PIPELINED | {"search_path": quoted(self.schema.project_schema)})
         self.is_entered, self.path = True, self.schema.default_path
+        self.notified.clear()
         try:
             with self.cursor.transaction():
                 yield
@@ -132,6 +136,7 @@ class TransactionApplier(BaseApplier):
         return {name: before for name, before, _ in rows}
 
     def begun(self) -> None:
+        self.notified.clear()
         self.versions.forget()
         self.is_entered = False
 
@@ -339,6 +344,7 @@ class _Entry(TransactionEntry):
         self.applier.is_entered, self.applier.path = True, None
         self.cursor.execute("SELECT raftlog.install(), set_config('raftlog.rows', '+', true)")
         self.cursor.execute(sequence_marks.FORGET_DROPPED)
+        notifications.rewrite_definitions(self.cursor)
         self.schema.forget()
         self.references.forget()
 
@@ -352,6 +358,18 @@ class _Entry(TransactionEntry):
 
     def search_path(self, step: SearchPath) -> None:
         self.applier.use_path(step.schemas)
+
+    def notify(self, step: Notifications) -> None:
+        self.cursor.defer(notifications.SEND, [list(column) for column in zip(*step.sent, strict=True)])
+        self.applier.notified.update(step.sent)
+
+    def captured(self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]) -> bool:
+        def send(change: Captured) -> Captured:
+            if isinstance(change, Notifications):
+                self.notify(change)
+            return change
+
+        return super().captured(map(send, changes), table_schemas)
 
     def sequence_state(self, step: SequenceState) -> None:
         sequence_marks.apply_state(self.cursor, step)

@@ -18,10 +18,11 @@ from raftlog.backends.postgresql.interceptor import StatementInterceptor
 from raftlog.backends.postgresql.pipeline import MetadataCursor
 from raftlog.backends.postgresql.setup import READ_ONLY
 from raftlog.backends.postgresql.unblocker import Unblocker
+from raftlog.backends.transaction import State
 from raftlog.exceptions import ApplyStopped
 from raftlog.state_machine.port import Mode, RetryBatch
 from raftlog.state_machine.transactions.certify import ApplyResult
-from raftlog.state_machine.transactions.write_set import decode_write_set
+from raftlog.state_machine.transactions.write_set import Notifications, decode_write_set
 
 
 class ApplyPort(BaseApplyPort):
@@ -95,7 +96,15 @@ class ApplyPort(BaseApplyPort):
             raise RetryBatch(Mode.ALONE)  # a failed batch is retried from the start
         with interceptor.internal():
             self._ensure_open()
+            if notified := interceptor.applier.notified:  # PostgreSQL would fold those of different entries
+                sent = chain.from_iterable(step.sent for step in write_set.steps if isinstance(step, Notifications))
+                if not notified.isdisjoint(sent):
+                    raise RetryBatch(Mode.TOGETHER)
             return interceptor.applier.apply(index, write_set, mode)
+
+    def before_command(self) -> None:
+        if self._transaction.applier.notified and self._transaction.state is State.OPEN:
+            raise RetryBatch(Mode.TOGETHER)
 
     def record(self, index: int) -> None:
         interceptor = self._transaction

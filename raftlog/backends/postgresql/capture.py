@@ -29,13 +29,15 @@ from raftlog.state_machine.transactions.write_set import (
     INSERT,
     UPDATE,
     Captured,
+    Notifications,
     Replay,
     SearchPath,
     SequenceState,
     Statement,
 )
 
-Note = Statement | Replay | SequenceState
+Note = Statement | Replay | SequenceState | Notifications
+_PER_STEP: Final = 250  # notifications, each of up to 8 kB
 START: Final = "set_config('raftlog.rows', '+', true), set_config('raftlog.chunk', '', true)"
 ROWS: Final = "SELECT current_setting('raftlog.rows'), current_setting('raftlog.chunk')"
 _OPERATIONS: Final = {"I": INSERT, "U": UPDATE, "D": DELETE}
@@ -46,6 +48,7 @@ def _changes(rows: str) -> Iterator[tuple[str, int, str, str, str]]:
     """The changes in the setting raftlog.rows: kind, OID of the table, old row, new row, search path.
 
     Kinds: I, U or D for a row, T for a truncated table, and S for a note, whose number replaces the OID.
+    A notification is note 0, with its channel and payload in place of the rows.
     """
     position = 1
     while position < len(rows):
@@ -74,7 +77,7 @@ class Capture:
         # For each position in `_chunks`: the chunk's number, which rises, and the position of the previous one or -1.
         self._numbers, self._previous = array("q"), array("q")
         self._failure: Exception | None = None  # why a chunk could not be stored
-        self._notes: dict[int, Note] = {}  # by number
+        self._notes: dict[int, Note] = {0: Notifications([])}  # by number. 0 stands for any notification
         self._old_schemas: dict[tuple[int, int], Table] = {}  # by (number of the last schema statement, OID)
         self.has_statements = False  # a schema statement was noted
 
@@ -133,19 +136,24 @@ class Capture:
 
     def _parse(self, rows: str, last_chunk: str, table_schemas: dict[int, TableSchema]) -> Iterator[Captured]:
         numbers: dict[Table, int] = {}
+        notified: dict[tuple[str, str], None] = {}  # as in PostgreSQL, a transaction sends each only once
         path_of_apply = self._schema.default_path
         for kind, about, before, after, path in self._with_schemas(rows, last_chunk):
             if isinstance(about, (Statement, Replay)):
                 path_of_apply = ""  # apply continues under the statement's own path
             elif kind in _OPERATIONS and path and path != path_of_apply:
                 yield SearchPath(path_of_apply := path)
-            if not isinstance(about, Table):
+            if isinstance(about, Notifications):
+                notified[before, after] = None
+            elif not isinstance(about, Table):
                 yield about
             elif kind != "T":
                 values = (about.image(before) if before else ()) + (about.image(after) if after else ())
                 number = numbers.setdefault(about, len(numbers))
                 table_schemas[number] = about
                 yield _OPERATIONS[kind], number, values
+        sent = list(notified)
+        yield from (Notifications(sent[start : start + _PER_STEP]) for start in range(0, len(sent), _PER_STEP))
 
     def _with_schemas(self, rows: str, chunk: str) -> Iterator[tuple[str, Table | Note, str, str, str]]:
         """Yield each change that was not rolled back, with its note or its table's schema at the time."""

@@ -20,7 +20,7 @@ from psycopg.pq import TransactionStatus
 
 from raftlog.backends import large_statements
 from raftlog.backends.conditions import Equal, analyse
-from raftlog.backends.postgresql import upkeep
+from raftlog.backends.postgresql import notifications, upkeep
 from raftlog.backends.postgresql.concurrent_index import ConcurrentIndex
 from raftlog.backends.postgresql.pooling import has_pooler, read_only
 from raftlog.backends.postgresql.proof import run_proved
@@ -103,7 +103,7 @@ class StatementInterceptor(Transaction):
 
     def _handle(self, call: Call) -> None:
         match call.info.kind:
-            case Kind.READ | Kind.SESSION | Kind.MAINTENANCE if self.sequences.runs_alone(call.info):
+            case Kind.READ | Kind.SESSION | Kind.MAINTENANCE if self._runs_alone(call.info):
                 self._read_alone(call)
             case Kind.SCHEMA if call.info.is_concurrent:
                 self._run_concurrently(call)
@@ -124,6 +124,9 @@ class StatementInterceptor(Transaction):
                 self.alone(partial(self._inside, call), call.sql)
             case _:
                 self._inside(call)
+
+    def _runs_alone(self, info: StatementInfo) -> bool:
+        return not info.notifies and self.sequences.runs_alone(info)
 
     def _merged(self, sql: str, parameters: Any) -> str:
         """Return the SQL with its parameters interpolated."""
@@ -301,11 +304,18 @@ class StatementInterceptor(Transaction):
 
     def _try(self, call: Call) -> None:
         try:
-            self.sequences.run(call.info, partial(call.send, call.sql, call.parameters), call.cursor)
+            self.sequences.run(call.info, partial(self._send_call, call), call.cursor)
         except psycopg.Error as error:
             if not self.applies:
                 self._failed(error, call.info)
             raise
+
+    def _send_call(self, call: Call) -> None:
+        if call.info.word == "NOTIFY" and not call.is_many:  # the application's cursor gets the usual result
+            call.send(call.sql, call.parameters)
+            self.execute_internally(notifications.rewritten(self._merged(call.sql, call.parameters)))
+        else:
+            call.send(notifications.rewritten(call.sql) if call.info.notifies else call.sql, call.parameters)
 
     def _failed(self, error: psycopg.Error, info: StatementInfo) -> None:
         """Record a failed statement, and raise a more helpful error if there is one. request() handles conflicts."""
@@ -412,6 +422,7 @@ class StatementInterceptor(Transaction):
         with self.sequences.replaying(call.info), self.altering.statement(text), self.capture.paused():
             self._try(call._replace(sql=text, parameters=None))
         self.execute_internally("SELECT raftlog.install()")
+        notifications.rewrite_definitions(self._cursor)
         self.capture.note(Statement(text, [], settings))
 
     # Transaction control

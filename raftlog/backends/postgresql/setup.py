@@ -20,7 +20,7 @@ from typing import Final
 
 import psycopg
 
-from raftlog.backends.postgresql import sequence_functions
+from raftlog.backends.postgresql import notifications, sequence_functions
 from raftlog.backends.postgresql.table_schema import REPLICATED
 
 # SQLSTATEs of the triggers' messages and of their error.
@@ -234,9 +234,10 @@ def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> No
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.edits")
         for statement in (_ADD, _CAPTURE, _CAPTURE_TRUNCATE, _ROW_TEXT, _COUNT_DOWN, _WATCH, _INSTALL):
             cursor.execute(statement.encode())
-        cursor.execute("; ".join(sequence_functions.STATEMENTS).encode())
+        cursor.execute("; ".join((*sequence_functions.STATEMENTS, *notifications.FUNCTIONS)).encode())
         cursor.execute(_MISPREDICTED)
         cursor.execute("SELECT raftlog.install()")
+        notifications.rewrite_definitions(cursor)
         make_versions()
         cursor.execute(*in_own_schema)
         cursor.execute(_UNCOMPRESSED)

@@ -26,6 +26,7 @@ from raftlog.backends.postgresql.capture import ROWS, START, Capture
 from raftlog.backends.postgresql.context import Context
 from raftlog.backends.postgresql.locking import TableLocks, tables_to_apply
 from raftlog.backends.postgresql.migrating import Migration
+from raftlog.backends.postgresql.notifications import send_listening
 from raftlog.backends.postgresql.read_set import ADVISORY, LOCKS, Lock, ReadSet
 from raftlog.backends.postgresql.sequences import Sequences
 from raftlog.backends.postgresql.setup import ADVISORY_KEY
@@ -230,6 +231,9 @@ class Transaction(BaseTransaction):
     def _send_again(self, statements: Iterable[tuple[str, Any]]) -> None:
         for sql, parameters in statements:
             psycopg.ClientCursor(self.connection).execute(sql, parameters)
+
+    def _send(self, write_set: WriteSet) -> ApplyResult:
+        return send_listening(self._cursor, self.context.settings(), partial(super()._send, write_set))
 
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         if not self.log.holds_write_lock:

@@ -50,6 +50,7 @@ from raftlog.state_machine.transactions.write_set import (
     Deletes,
     Fragment,
     Inserts,
+    Notifications,
     Replay,
     Reserve,
     SearchPath,
@@ -70,7 +71,8 @@ _STEPS: Final[dict[type, str]] = {Inserts: "insert", Updates: "update", Deletes:
 _STEPS.update({VirtualWrite: "write_virtual", SequenceSet: "sequence", Reserve: "reserve", SearchPath: "search_path"})
 _STEPS.update({Checksum: "checksum", Statistics: "statistics", UpkeepStatement: "upkeep"})
 _STEPS.update({Replay: "replay", Fragment: "store", Addition: "add", SequenceState: "sequence_state"})
-_Unseen = Reserve | Checksum | Upkeep | Fragment  # steps that change nothing that certification looks at
+_STEPS.update({Notifications: "notify"})
+_Unseen = Reserve | Checksum | Upkeep | Fragment | Notifications  # they change nothing that certification looks at
 
 
 class TransactionEntry(ABC):

@@ -20,6 +20,7 @@ from raftlog.state_machine.transactions.write_set import (
     Captured,
     Deletes,
     Inserts,
+    Notifications,
     Replay,
     SearchPath,
     SequenceSet,
@@ -117,7 +118,9 @@ class StepBuilder:
         if table_schema.watched is not None:  # a trigger has seen all rows as they are now
             self._mergeable.clear()
 
-    def _add_step(self, step: Statement | SequenceSet | SequenceState | SearchPath | Replay | Addition) -> None:
+    def _add_step(
+        self, step: Statement | SequenceSet | SequenceState | Notifications | SearchPath | Replay | Addition
+    ) -> None:
         # Never merge across a statement. Rows that this write set wrote still need no hash.
         self._mergeable.clear()
         self.steps.append(step)

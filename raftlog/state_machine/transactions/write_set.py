@@ -106,6 +106,12 @@ class SequenceState(msgspec.Struct, array_like=True, frozen=True, tag=14):
     is_scratch: bool = False  # it is only where the next statement starts, and the replicated state is unchanged
 
 
+class Notifications(msgspec.Struct, array_like=True, frozen=True, tag=15):
+    """PostgreSQL: the channel and payload of notifications that every host sends when it commits the entry."""
+
+    sent: list[tuple[str, str]]
+
+
 class Checksum(msgspec.Struct, array_like=True, frozen=True, tag=10):
     """Completes the fingerprint of an unhashed table with the Remainder that a majority has found."""
 
@@ -180,6 +186,7 @@ Captured = (
     | Statement
     | SequenceSet
     | SequenceState
+    | Notifications
     | VirtualWrite
     | SearchPath
     | Replay
@@ -231,6 +238,7 @@ Step = (
     | Statement
     | SequenceSet
     | SequenceState
+    | Notifications
     | Reserve
     | Checksum
     | VirtualWrite

@@ -1,0 +1,134 @@
+"""Listeners on every host receive what a listener on one PostgreSQL server does."""
+
+from contextlib import ExitStack
+
+import pytest
+from django.db import transaction
+
+from raftlog.backends.postgresql.notifications import restore_definitions, rewritten
+from raftlog.client.exceptions import NotReplicable, TransactionConflict
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
+from tests.backends.postgresql import Cluster, connect, settings
+from tests.backends.postgresql.test_sequences import outcome
+
+# These exist before raftlog comes, as in a database that is adopted.
+TABLES = """
+CREATE TABLE job (id int PRIMARY KEY);
+CREATE FUNCTION wake() RETURNS trigger LANGUAGE plpgsql AS
+$$ BEGIN PERFORM pg_catalog.pg_notify('work', NEW.id::text); NOTIFY "Other", 'it''s 100%'; RETURN NULL; END $$;
+CREATE TRIGGER wake AFTER INSERT ON job FOR EACH ROW EXECUTE FUNCTION wake();
+CREATE VIEW waking AS SELECT pg_notify('work', 'view')::text"""
+LISTEN = 'LISTEN work; LISTEN "Other"; LISTEN done'
+SCRIPTS = {
+    "statements": [
+        *("NOTIFY Work", "NOTIFY work", "SELECT pg_notify('work', NULL)", "NOTIFY \"Other\", E'a\\\\b\\n'"),
+        *(
+            "SELECT pg_notify('work', n::text) FROM generate_series(1, 700) n",
+            "SELECT pg_notify('work', repeat('é', 3999))",
+        ),
+        *("SELECT pg_notify('', 'a')", "SELECT pg_notify('work', repeat('é', 4000))", "NOTIFY", "TABLE waking"),
+        "PREPARE p AS SELECT pg_notify('work', 'prepared'); EXECUTE p",
+    ],
+    "transactions": [
+        *("BEGIN", "NOTIFY work, 'a'", "INSERT INTO job VALUES (1), (2)", "NOTIFY work, 'a'", "SAVEPOINT s"),
+        *("INSERT INTO job VALUES (3)", "NOTIFY work, 'b'", "ROLLBACK TO s", "NOTIFY work, 'c'", "COMMIT"),
+        *("BEGIN", "NOTIFY work, 'd'", "ROLLBACK", "INSERT INTO job VALUES (4), (1)", "INSERT INTO job VALUES (5)"),
+    ],
+    "functions": [
+        "CREATE FUNCTION a() RETURNS void LANGUAGE sql AS $$ NOTIFY work; SELECT pg_notify('work', 'sql') $$",
+        "CREATE FUNCTION b() RETURNS void BEGIN ATOMIC SELECT pg_notify('work', 'atomic'); END",
+        "CREATE FUNCTION c(name text) RETURNS void LANGUAGE plpgsql AS $$ DECLARE a int; notify text; BEGIN "
+        "EXECUTE 'NOTIFY ' || name; EXECUTE format('notify %I, %L;', 'Other', 'a, ''b'';'); "
+        "EXECUTE 'SELECT pg_notify($1, $1)' INTO notify USING lower(name); "
+        "BEGIN NOTIFY work, 'undone'; RAISE 'no'; EXCEPTION WHEN OTHERS THEN NOTIFY work, 'caught'; END; END $$",
+        *("SELECT a()", "SELECT b()", "SELECT c('WORK')", "DO 'BEGIN NOTIFY work, ''do''; END'"),
+        "DO $$ BEGIN CREATE TABLE made (n int); INSERT INTO job VALUES (1); NOTIFY work, 'made'; END $$",
+        "CREATE RULE r AS ON DELETE TO job DO ALSO SELECT pg_notify('work', 'rule ' || OLD.id)",
+        "DELETE FROM job",
+        "CREATE CONSTRAINT TRIGGER late AFTER UPDATE ON job INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION wake()",
+        *("INSERT INTO job VALUES (2)", "UPDATE job SET id = id"),
+    ],
+}
+
+
+@pytest.fixture
+def cluster(django_db_blocker):
+    with django_db_blocker.unblock():
+        made = Cluster(2, TABLES)
+        yield made
+        made.close()
+
+
+def listener(database):
+    connection = connect(database)
+    connection.execute(LISTEN)
+    return connection
+
+
+def received(connection, database):
+    """Notifications arrive in order, so a last one shows that all others have arrived."""
+    with connect(database) as other:
+        other.execute("NOTIFY done")
+    found = []
+    for each in connection.notifies(timeout=60):
+        if each.channel == "done":
+            return found
+        found.append((each.channel, each.payload))
+    raise AssertionError("the last notification has not arrived")
+
+
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_every_host_sends_what_one_server_sends(cluster, name):
+    def errors(run):
+        return [found if isinstance(found := outcome(run, sql), str) else None for sql in SCRIPTS[name]]
+
+    databases = [settings(2, TABLES), *(host.connection.settings_dict for host in cluster.hosts)]
+    with ExitStack() as stack:
+        listeners = [stack.enter_context(listener(database)) for database in databases]
+        assert errors(cluster.hosts[0].run) == errors(stack.enter_context(connect(databases[0])).execute)
+        cluster.hosts[1].catch_up()
+        expected, *found = map(received, listeners, databases)
+    assert len(expected) > 5
+    assert found == [expected, expected]
+    sources = "SELECT prosrc FROM pg_proc WHERE pronamespace = 'public'::regnamespace ORDER BY proname"
+    assert cluster.hosts[0].run(sources) == cluster.hosts[1].run(sources)
+
+
+def test_a_transaction_that_listens_receives_its_own_notifications_unless_it_fails(cluster, monkeypatch):
+    host = cluster.hosts[0]
+    with transaction.atomic(host.name):
+        host.run("LISTEN work; LISTEN done; NOTIFY work, %s", "own")
+        host.run("SELECT pg_notify(%s, '100%%')", "work")
+    assert received(host.connection.connection, host.connection.settings_dict) == [("work", "own"), ("work", "100%")]
+    monkeypatch.setattr(host, "commit", lambda *entry: ApplyResult(ApplyStatus.CONFLICT, "another entry was first"))
+    with pytest.raises(TransactionConflict), transaction.atomic(host.name):
+        host.run("UNLISTEN work; LISTEN more; NOTIFY work")
+    assert sorted(host.run("SELECT pg_listening_channels()")) == [("done",), ("work",)]
+
+
+def test_the_definitions_work_without_raftlog_again(cluster):
+    host = cluster.hosts[0]
+    host.run(SCRIPTS["functions"][2])
+    with listener(host.connection.settings_dict) as raw:
+        with raw.transaction():
+            restore_definitions(raw.cursor())
+            raw.execute("DROP SCHEMA raftlog CASCADE")
+        raw.execute("INSERT INTO job VALUES (1); TABLE waking; SELECT c('work')")
+        assert len(received(raw, host.connection.settings_dict)) == 7
+
+
+def test_a_rule_with_notify_is_refused(cluster):
+    with pytest.raises(NotReplicable, match="use a trigger"):
+        cluster.hosts[0].run("CREATE RULE r AS ON DELETE TO job DO ALSO NOTIFY work")
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "DECLARE n int; notify boolean; BEGIN notify := true; UPDATE t SET notify = notify; END",
+        "BEGIN PERFORM mine.pg_notify('a', 'b'); -- NOTIFY a;\n EXECUTE 'SELECT 1'; END",
+        rewritten("BEGIN EXECUTE 'NOTIFY a'; NOTIFY b; PERFORM pg_notify('c', ''); END", "plpgsql"),
+    ],
+)
+def test_other_code_is_left_alone(body):
+    assert rewritten(body, "plpgsql") == body
