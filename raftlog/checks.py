@@ -353,15 +353,9 @@ def check_migrations(settings: Settings) -> Iterator[CheckMessage]:
 def check_middleware(settings: Settings) -> Iterator[CheckMessage]:
     """W006: whether requests are retried after a conflict."""
     middleware = list(django_settings.MIDDLEWARE)
-    if not middleware or middleware[0] == RETRY_CONFLICTS:
-        return
-    if RETRY_CONFLICTS in middleware:
+    if RETRY_CONFLICTS in middleware[1:]:
         message = f"{RETRY_CONFLICTS} is not first in MIDDLEWARE, so the middleware before it is not retried."
-    elif connections[settings.database].vendor == "sqlite":
-        return  # its transactions then take the write lock
-    else:
-        message = f"MIDDLEWARE lacks {RETRY_CONFLICTS}, so conflicting requests fail instead of being retried."
-    yield warning("W006", message, f"Put {RETRY_CONFLICTS!r} first in MIDDLEWARE.")
+        yield warning("W006", message, f"Put {RETRY_CONFLICTS!r} first in MIDDLEWARE.")
 
 
 @check(multi_node=True)

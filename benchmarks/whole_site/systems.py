@@ -193,13 +193,13 @@ class Raftlog(WithPostgreSQL):
             "ELECTION_TIMEOUT": 3.0,  # the load starves the nodes of CPU time
             "PROPOSAL_TIMEOUT": 30.0,
         }
-        middleware = [] if "noretry" in self.words else ["raftlog.middleware.RetryConflictsMiddleware"]
+        middleware = [] if {"noretry", "pg"} & set(self.words) else ["raftlog.middleware.RetryConflictsMiddleware"]
         return {"database": self.database(host), "raftlog": raftlog, "middleware": middleware}
 
     def database(self, host: str) -> dict[str, Any]:
         options: dict[str, Any] = {"isolation": "snapshot"} if "snapshot" in self.words else {}
         if "pg" in self.words:
-            return {"ENGINE": "raftlog.backends.postgresql", **self.local(host), "OPTIONS": options}
+            return {"ENGINE": "raftlog.backends.postgresql", **self.local(host)}
         if "noretry" in self.words:  # as docs/howto/transactions.md advises
             options |= {"transaction_mode": "IMMEDIATE", "timeout": 20}
         path = str(self.directory / f"{host}.sqlite3")

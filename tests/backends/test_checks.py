@@ -76,7 +76,7 @@ def test_an_old_sqlite_is_an_error(options, monkeypatch):
     [
         ([], "postgresql", ""),
         ([RETRY, "other"], "postgresql", ""),
-        (["other"], "postgresql", "lacks"),
+        (["other"], "postgresql", ""),
         (["other"], "sqlite", ""),
         (["other", RETRY], "sqlite", "not first"),
     ],

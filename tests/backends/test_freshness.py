@@ -84,6 +84,7 @@ def test_a_request_and_its_transaction_share_a_confirmation(node):
     assert node.reads == 1
 
 
+@pytest.mark.parametrize("node", ["sqlite"], indirect=True)
 def test_a_granted_write_lock_counts_as_a_confirmation(node):
     close_old_connections()
     with transaction.atomic():

@@ -7,6 +7,7 @@ from django.db import migrations, models
 from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.state import ProjectState
 
+from raftlog.state_machine.transactions.write_set import decode_write_set
 from tests.backends import cluster as sqlite
 from tests.backends import postgresql
 
@@ -37,7 +38,9 @@ def test_no_entry_has_the_schema_change_without_its_record(cluster):
 
     def state():
         is_recorded = ("depot", "0001_crate") in executor.recorder.applied_migrations()
-        return len(cluster.entries) - before, "depot_crate" in host.connection.introspection.table_names(), is_recorded
+        # An entry without a base only reserves keys.
+        count = sum(bool(decode_write_set(body).base) for body in cluster.entries[before:])
+        return count, "depot_crate" in host.connection.introspection.table_names(), is_recorded
 
     before = len(cluster.entries)
     executor.apply_migration(ProjectState(), migration)

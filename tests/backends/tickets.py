@@ -88,6 +88,7 @@ class Note(Base):
 
 @contextmanager
 def two_hosts(engine, directory, **options):
+    options.setdefault("isolation", "serializable")
     cluster = sqlite.Cluster(directory, 2, **options) if engine == "sqlite3" else postgresql.Cluster(2, **options)
     with closing(cluster):
         one, two = cluster.hosts

@@ -6,6 +6,7 @@ import threading
 
 import pytest
 
+from raftlog.runtime.lock_modes import Lock, LockMode
 from tests.backends.postgresql import connect
 from tests.processes.shelf.holder import Application
 from tests.processes.test_orm_postgresql import assert_equal, cluster_of, node_databases
@@ -37,7 +38,8 @@ class Site:
 
     def locked(self):
         status = self.cluster[self.cluster.wait_for_leader(timeout=60)].status()
-        return {name for lock in status["write_lock"]["table_locks"] for name in lock["tables"] if name}
+        locks = [lock for holder in status["lock_table"]["holders"] for lock in holder["locks"]]
+        return {name for name in ("one", "two", "child") if Lock(name, "", LockMode.EXCLUSIVE).describe() in locks}
 
     def indexes(self, node_id):
         with self.raw(node_id) as raw:
@@ -100,7 +102,7 @@ def test_only_writes_to_a_locked_table_wait_and_they_outlast_the_proposal_timeou
     run(migration, "BEGIN", "ALTER TABLE one ADD COLUMN extra integer")
     assert site.locked() == {"one"}
     site.first["b"].send("UPDATE one SET n = n + 1")
-    site.first["c"].send("keys one")
+    site.first["c"].send("INSERT INTO one VALUES (7, -1)")
     run(second["c"], "BEGIN")
     second["c"].send("UPDATE one SET n = n + 1")
     second["b"].send("INSERT INTO child VALUES (1, 1)")  # applying it reads `one`, which host a cannot
@@ -111,9 +113,8 @@ def test_only_writes_to_a_locked_table_wait_and_they_outlast_the_proposal_timeou
     run(migration, "COMMIT")
     assert second["c"].answer() == []
     run(second["c"], "COMMIT")
-    updated, [key], inserted = (each.answer() for each in waiting[:3])
-    assert (updated, inserted, key > 1) == ([], [], True)
-    assert migration.run("SELECT one.n, two.n, extra FROM one, two") == [[2, 2, None]]
+    assert [each.answer() for each in waiting[:3]] == [[], [], []]
+    assert migration.run("SELECT one.n, two.n, extra FROM one, two WHERE one.id = 1") == [[2, 2, None]]
 
 
 def test_lock_timeout_limits_the_wait_and_migrations_exclude_each_other(site):

@@ -5,6 +5,7 @@ import threading
 
 import msgspec
 
+from raftlog.client.inline_locks import InlineLocks
 from raftlog.consensus.entries import KEY
 from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime.ports import NOT_PROPOSED, UNKNOWN, ClaimAnswer, ClaimStatus, DrawnKeys, Outcome
@@ -74,6 +75,12 @@ class OneNode:
         if not claim.granted_at:
             self.write_locks.append((claim.key, claim.is_schema_lock))
         return ClaimAnswer(ClaimStatus.HELD, 1, is_fresh=True)
+
+    def request_locks(self, request):
+        """Grant every lock, by asking a table in which nobody else has any."""
+        if self.unavailable:
+            raise NodeUnavailable("the node is not there")
+        return InlineLocks().request_locks(request)
 
     def draw_keys(self, draw, timeout):
         with self._drawing:

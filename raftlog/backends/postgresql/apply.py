@@ -60,6 +60,8 @@ _PIPELINED: Final = CANONICAL | {
     "raftlog.rows": "+",
     "enable_seqscan": "off",
     "jit": "off",
+    # A statement that is rolled back may not wake a waiter (Locks.keep_statement()). The batch then runs again.
+    "lock_timeout": "200ms",
 }
 _SWAP_SETTINGS: Final = """
 SELECT name, coalesce(current_setting(name, true), ''), set_config(name, value, false)

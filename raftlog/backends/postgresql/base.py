@@ -1,7 +1,6 @@
 """Django's stock PostgreSQL backend (psycopg 3), extended to replicate its transactions through the log.
 
-ENGINE = "raftlog.backends.postgresql". It adds one key to OPTIONS: "isolation", which is "serializable" (the default)
-or "snapshot".
+ENGINE = "raftlog.backends.postgresql".
 """
 
 from __future__ import annotations
@@ -48,11 +47,10 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def get_connection_params(self) -> dict[str, Any]:
         params: dict[str, Any] = super().get_connection_params()
-        for option in ("isolation_level",):
-            if self.settings_dict["OPTIONS"].get(option):
-                raise ImproperlyConfigured(
-                    f"settings.DATABASES[{self.alias!r}]['OPTIONS'][{option!r}] is not supported by raftlog: remove it."
-                )
+        if "isolation" in self.settings_dict["OPTIONS"]:
+            raise ImproperlyConfigured(
+                f"settings.DATABASES[{self.alias!r}]['OPTIONS']['isolation'] is for SQLite: use 'isolation_level'."
+            )
         if self._is_replicated and "cursor_factory" not in self.settings_dict["OPTIONS"]:
             params["cursor_factory"] = guarded.ServerBindingCursor if self._binds_on_server else guarded.Cursor
         return params | direct_parameters() if self._is_direct else params
@@ -65,10 +63,13 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
         if not self._is_replicated:
             return super().get_new_connection(conn_params)
-        self.isolation_level = IsolationLevel.REPEATABLE_READ
         if self.pool:
             return super().get_new_connection(conn_params)
-        return self._intercept(guarded.Connection.connect(**conn_params, autocommit=True))
+        level = self._chosen_isolation_level()
+        self.isolation_level = level or IsolationLevel.READ_COMMITTED
+        connection = guarded.Connection.connect(**conn_params, autocommit=True)
+        connection.isolation_level = level
+        return self._intercept(connection)
 
     def _intercept(self, connection: guarded.Connection) -> guarded.Connection:
         with psycopg.Cursor(connection) as cursor:
@@ -77,11 +78,20 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             connection,
             log_for(self.alias),
             max_bytes=max_transaction_bytes(),
-            snapshot_isolation=self._snapshot_isolation,
             schema=schema,
             database=database,
         )
         return connection
+
+    def _chosen_isolation_level(self) -> IsolationLevel | None:
+        options = self.settings_dict["OPTIONS"]
+        try:
+            return IsolationLevel(options["isolation_level"]) if "isolation_level" in options else None
+        except ValueError:
+            raise ImproperlyConfigured(
+                f"Invalid transaction isolation level {options['isolation_level']} specified. Use one of the "
+                "psycopg.IsolationLevel values."
+            ) from None
 
     def create_cursor(self, name: str | None = None) -> Any:
         if name is None or not self._is_replicated:

@@ -14,7 +14,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import chain
-from typing import Final
+from typing import Final, NamedTuple
 
 from django.db.utils import OperationalError
 from psycopg import Cursor
@@ -44,13 +44,22 @@ _OPERATIONS: Final = {"I": INSERT, "U": UPDATE, "D": DELETE}
 _HEADER: Final = re.compile(r"(\D)(\d+) (\d+) (\d+) (\d+) ")
 
 
-def _changes(rows: str) -> Iterator[tuple[str, int, str, str, str]]:
+Change = tuple[str, int, str, str]  # kind, OID of the table, old row, new row: see _changes()
+
+
+class Mark(NamedTuple):
+    """A point in the capture: a row of ROWS."""
+
+    rows: str
+    chunk: str
+
+
+def _changes(rows: str, position: int = 1) -> Iterator[tuple[str, int, str, str, str]]:
     """The changes in the setting raftlog.rows: kind, OID of the table, old row, new row, search path.
 
     Kinds: I, U or D for a row, T for a truncated table, and S for a note, whose number replaces the OID.
     A notification is note 0, with its channel and payload in place of the rows.
     """
-    position = 1
     while position < len(rows):
         match = _HEADER.match(rows, position)
         assert match is not None, "another program has written raftlog.rows; leave that setting to raftlog"
@@ -155,16 +164,26 @@ class Capture:
         sent = list(notified)
         yield from (Notifications(sent[start : start + _PER_STEP]) for start in range(0, len(sent), _PER_STEP))
 
-    def _with_schemas(self, rows: str, chunk: str) -> Iterator[tuple[str, Table | Note, str, str, str]]:
-        """Yield each change that was not rolled back, with its note or its table's schema at the time."""
+    def between(self, start: Mark | None, end: Mark) -> Iterator[Change]:
+        """Yield the changes to rows after `start` (None: all), without those that were rolled back."""
+        return (change[:4] for change in self._all_between(start, end) if change[0] != "S")
+
+    def _all_between(self, start: Mark | None, end: Mark) -> Iterator[tuple[str, int, str, str, str]]:
         if self._failure is not None:
             raise self._failure
-        positions, position, last_statement = array("q"), self._position(chunk), 0
-        while position >= 0:
+        start = start or Mark("+", "")
+        positions, position, first = array("q"), self._position(end.chunk), self._position(start.chunk)
+        while position > first:
             positions.append(position)
             position = self._previous[position]
-        texts = chain((self._chunks[position].decode() for position in reversed(positions)), [rows])
-        for kind, number, before, after, path in chain.from_iterable(map(_changes, texts)):
+        texts = chain((self._chunks[position].decode() for position in reversed(positions)), [end.rows])
+        yield from _changes(next(texts), len(start.rows))  # it begins with the text at `start`
+        yield from chain.from_iterable(map(_changes, texts))
+
+    def _with_schemas(self, rows: str, chunk: str) -> Iterator[tuple[str, Table | Note, str, str, str]]:
+        """Yield each change that was not rolled back, with its note or its table's schema at the time."""
+        last_statement = 0
+        for kind, number, before, after, path in self._all_between(None, Mark(rows, chunk)):
             if kind == "S":
                 if isinstance(self._notes[number], Statement):
                     last_statement = number

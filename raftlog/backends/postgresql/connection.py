@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any, Final, NoReturn
 
 import psycopg
 from django.db.backends.postgresql import base as stock
@@ -16,19 +16,35 @@ from psycopg.generators import PQGen  # type: ignore[attr-defined]
 
 from raftlog.backends.derived import guarded_cursor
 from raftlog.backends.postgresql.interceptor import StatementInterceptor
+from raftlog.backends.postgresql.locking_clauses import ADDED_COLUMN
 from raftlog.backends.postgresql.statements import TWO_PHASE_REFUSAL
 from raftlog.client.exceptions import NotReplicable
+
+_ADDED: Final = ADDED_COLUMN.encode()
 
 
 class GuardedCursor:
     """A mixin for Django's cursors that passes each statement to StatementInterceptor to be run or rejected."""
 
     connection: Connection
+    hides_columns = False  # whether a result may have columns that raftlog has added. The interceptor sets it
+
+    def _shown_columns(self) -> int | None:
+        result: Any = self.pgresult if self.hides_columns else None  # type: ignore[attr-defined]
+        return next((at for at in range(result.nfields if result else 0) if result.fname(at) == _ADDED), None)
+
+    @property
+    def description(self) -> Any:
+        columns = super().description  # type: ignore[misc]
+        return columns[: self._shown_columns()] if columns and self.hides_columns else columns
+
+    def _make_row_maker(self) -> Any:
+        make_row = super()._make_row_maker()  # type: ignore[misc]
+        shown = self._shown_columns() if self.hides_columns else None
+        return make_row if shown is None else lambda values: make_row(values[:shown])
 
     def execute(self, query: Any, params: Any = None, **keywords: Any) -> Any:
         run = super().execute  # type: ignore[misc]
-        if isinstance(self, psycopg.ServerCursor):  # PostgreSQL keeps its rows for as long as the transaction is open
-            self.connection.interceptor.named_cursors += 1
         self.connection.interceptor.execute(query, params, self, lambda sql, values: run(sql, values, **keywords))
         return self
 
@@ -108,9 +124,9 @@ class Connection(psycopg.Connection):
         self._check_open()
 
     def close(self) -> None:
+        super().close()
         if hasattr(self, "interceptor"):
             self.interceptor.close()
-        super().close()
 
     def _check_open(self) -> None:
         if self.closed:

@@ -1,7 +1,6 @@
-"""Records the statements that created a transaction's savepoints and settings, so that they can be replayed.
+"""Records the statements that changed a transaction's settings, so that they can be replayed after the commit.
 
-raftlog rolls back the local transaction at commit and in Transaction.renew_snapshot(), and PostgreSQL then discards its
-savepoints and settings.
+raftlog rolls back the local transaction at commit, and PostgreSQL then discards its settings.
 """
 
 from __future__ import annotations
@@ -23,8 +22,6 @@ class Context:
 
     def __init__(self) -> None:
         self._sent: list[_Sent] = []  # only those that are in force
-        # A project function or trigger has run and may have set anything, so a replay could differ.
-        self.is_opaque = False
 
     def set(self, sql: str, parameters: Any, *, lasts: bool) -> None:
         self._sent.append(_Sent("", sql, parameters, lasts))
@@ -40,10 +37,6 @@ class Context:
 
     def has_settings(self) -> bool:
         return any(not one.savepoint for one in self._sent)
-
-    def statements(self) -> list[tuple[str, Any]]:
-        """All statements, for a new local transaction."""
-        return [(one.sql, one.parameters) for one in self._sent]
 
     def settings(self) -> list[tuple[str, Any]]:
         """Return the settings that persist after the commit."""

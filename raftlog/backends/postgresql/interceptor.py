@@ -2,13 +2,13 @@
 
 This runs in the connection's thread, without a lock.
 
-Rules: order of changes, keys in order, schema entries, host's write lock.
+Rules: order of changes, keys in order, schema entries, statement locks.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
@@ -17,19 +17,22 @@ import psycopg
 from msgspec import structs
 from psycopg import sql as psycopg_sql
 from psycopg.pq import TransactionStatus
+from psycopg.rows import tuple_row
 
 from raftlog.backends import large_statements
 from raftlog.backends.conditions import Equal, analyse
 from raftlog.backends.postgresql import notifications, upkeep
 from raftlog.backends.postgresql.concurrent_index import ConcurrentIndex
+from raftlog.backends.postgresql.locking_clauses import NO_REQUESTS
 from raftlog.backends.postgresql.pooling import has_pooler, read_only
 from raftlog.backends.postgresql.proof import run_proved
 from raftlog.backends.postgresql.replayable import as_replay
 from raftlog.backends.postgresql.settings import own_names
 from raftlog.backends.postgresql.settings import read as read_settings
 from raftlog.backends.postgresql.setup import CANONICAL, EFFECTS_OF_CODE, MANY_ROWS, NOT_CAPTURING, READ_ONLY
+from raftlog.backends.postgresql.statement_locks import Statement as LockingStatement
 from raftlog.backends.postgresql.statements import (
-    ADVISORY_REFUSAL,
+    CURSOR_REFUSAL,
     LASTING_REFUSAL,
     StatementInfo,
     describe,
@@ -37,10 +40,10 @@ from raftlog.backends.postgresql.statements import (
     savepoint_name,
 )
 from raftlog.backends.postgresql.transaction import Transaction
+from raftlog.backends.postgresql.used_locks import send_with_added_columns
 from raftlog.backends.statements import Kind
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
-from raftlog.client.retry import pause
 from raftlog.state_machine.transactions.certify import ApplyStatus
 from raftlog.state_machine.transactions.write_set import (
     FORMAT,
@@ -75,7 +78,9 @@ class StatementInterceptor(Transaction):
         self._setting_names: set[str] = set()
 
     def automatic_keys(self, table: str, count: int) -> list[int] | None:
-        return self.sequences.keys(table, count)
+        keys = self.sequences.keys(table, count)
+        self.statement_locks.names.note_drawn(table, keys or ())
+        return keys
 
     # Statements
 
@@ -92,6 +97,8 @@ class StatementInterceptor(Transaction):
             self._setting_names |= own_names(sql, parameters)
         with self.request():
             self._leave_entries()
+            if info.kind not in (Kind.ROLLBACK, Kind.ROLLBACK_TO):
+                self.check_locks()
             self._handle(Call(sql, parameters, info, cursor, send, is_many))
             if info.word in upkeep.WORDS and not self.applies:
                 upkeep.after_statement(self, self._merged(sql, parameters))
@@ -100,6 +107,8 @@ class StatementInterceptor(Transaction):
         """Restore the connection's own settings before each statement of a command, including its savepoints."""
         if self.applies and self.applier.is_entered is not False and self.state is State.OPEN:
             self.applier.leave(self._own_settings)
+            if self.unblocker is not None:  # a command takes no locks at the leader, so nobody is about to give way
+                self.unblocker.patience = 0.0
 
     def _handle(self, call: Call) -> None:
         match call.info.kind:
@@ -112,7 +121,7 @@ class StatementInterceptor(Transaction):
             case Kind.BEGIN:
                 self.raise_if_dead()
                 if self.state is State.IDLE:
-                    self.state = State.BEGUN
+                    self.state, self.chosen_isolation = State.BEGUN, call.info.isolation
             case Kind.COMMIT:
                 self.commit()
             case Kind.ROLLBACK:
@@ -124,9 +133,6 @@ class StatementInterceptor(Transaction):
                 self.alone(partial(self._inside, call), call.sql)
             case _:
                 self._inside(call)
-
-    def _runs_alone(self, info: StatementInfo) -> bool:
-        return not info.notifies and self.sequences.runs_alone(info)
 
     def _merged(self, sql: str, parameters: Any) -> str:
         """Return the SQL with its parameters interpolated."""
@@ -145,24 +151,67 @@ class StatementInterceptor(Transaction):
                 call.send(call.sql, call.parameters)
             if call.info.word in ("RESET", "DISCARD") and not has_pooler(self.connection):
                 self._cursor.execute(READ_ONLY)
+                self.locks.release(self.locks.ended_locally())
         except psycopg.errors.ReadOnlySqlTransaction:  # it calls a function that writes
             self._handle(call._replace(info=replace(call.info, kind=Kind.CODE)))
 
     def _inside(self, call: Call) -> None:
         info = call.info
         self.raise_if_dead()
-        if not self.applies and (info.kind in (Kind.WRITE, Kind.CODE) or info.has_targets):
-            self._before_write(info)
+        self.chosen_isolation = info.isolation or self.chosen_isolation
         self.ensure_open(writes=info.kind is Kind.WRITE)
         self.sequences.plan(info)  # before schema.apart(), so that other connections share the result
-        if not self.applies and (info.may_change or self._runs_own_code(info)):
-            self.read_set.before_change()
         if info.kind is Kind.SEVERAL:
+            self.gatherer.defers_locks = False
             self._run_several(call)
-        elif not self.applies and (info.kind is Kind.CODE or self._runs_own_code(info)):
-            self._with_tables(call, self._run_code)
+        elif self.applies or self.connection.pgconn.transaction_status == TransactionStatus.INERROR:
+            self._run(call)
         else:
-            self._with_tables(call, self._run, is_repeatable=info.kind in (Kind.READ, Kind.WRITE))
+            self._with_locks(call)
+
+    # Locks
+
+    def _runs_alone(self, info: StatementInfo) -> bool:
+        """Return whether a statement that does not write can run outside a transaction."""
+        if info.notifies or not self.sequences.runs_alone(info):
+            return False
+        if self.applies or info.kind is not Kind.READ or info.word == "LOCK":  # PostgreSQL refuses that one
+            return True
+        if info.requests or not info.calls:
+            return not info.requests
+        self.wait_until_fresh()
+        return not (self.look() and self.statement_locks.used.requests(info, runs_code=self._runs_own_code(info)))
+
+    def _with_locks(self, call: Call) -> None:
+        """Run a statement in the open transaction, and take the locks that it needs (rule: statement locks)."""
+        info, cursor = call.info, call.cursor
+        runs_code = info.kind is Kind.CODE or self._runs_own_code(info)
+        if info.may_change or runs_code:
+            self.read_set.before_change()
+        requests = self.statement_locks.used.requests(info, runs_code=runs_code)
+        if isinstance(cursor, psycopg.ServerCursor) or info.word == "DECLARE":  # its query runs as rows are fetched
+            if info.requests:
+                raise NotReplicable(CURSOR_REFUSAL)
+            requests = NO_REQUESTS
+        if requests.sources and not call.is_many and call.sql == info.sql and cursor.row_factory is tuple_row:
+            call = call._replace(send=partial(send_with_added_columns, requests, cursor, call.send))
+        else:
+            requests = requests._replace(sources=())
+        is_repeatable = not runs_code and info.kind in (Kind.READ, Kind.WRITE)
+        run = partial(self._with_tables, call, self._run_code if runs_code else self._run, is_repeatable=is_repeatable)
+        checks_references = info.word == "SET" and {"constraints", "immediate"} <= info.words
+        if self.migration is not None:  # it locks whole tables
+            requests, checks_references = requests._replace(rows=None), False
+        is_write = self.migration is None and (info.kind is Kind.WRITE or runs_code)
+        if isinstance(cursor, psycopg.ServerCursor) or not (requests or is_write or checks_references):
+            run()
+            return
+        self.gatherer.defers_locks &= not requests
+        tables = partial(self.schema.named, info.words)
+        target = info.target if is_write and info.target in tables() else ""
+        self.statement_locks.run(
+            LockingStatement(run, requests, tables, target, cursor, self.gatherer.defers_locks, checks_references)
+        )
 
     def _with_tables(self, call: Call, run: Callable[[Call], None], *, is_repeatable: bool = False) -> None:
         """Run a statement. A migration first locks the tables that it uses."""
@@ -201,27 +250,26 @@ class StatementInterceptor(Transaction):
     def _run_code(self, call: Call) -> None:
         """Capture the rows that the code writes. If it changes the schema, replay the statement on every host."""
         self._setting_names |= own_names(call.sql, call.parameters)
-        ((before, _),) = self.execute_internally(f"SAVEPOINT raftlog_code; {EFFECTS_OF_CODE}")
+        ((before,),) = self.execute_internally(f"SAVEPOINT raftlog_code; {EFFECTS_OF_CODE}")
         with self.schema.apart():
             self._run(call)
-            ((after, locks),) = self.execute_internally(EFFECTS_OF_CODE)
-        if locks:
-            self.execute_internally("ROLLBACK TO raftlog_code; SELECT pg_advisory_unlock_all()")
-            raise NotReplicable(f"{call.info.word} took {ADVISORY_REFUSAL}")
+            ((after,),) = self.execute_internally(EFFECTS_OF_CODE)
         if after != before:
             self.execute_internally("ROLLBACK TO raftlog_code; RELEASE raftlog_code")
             self.after_rollback_to_savepoint()
-            self.replay_in_entry(partial(self._replay, call), call.sql)  # it may restart the transaction
-        else:
+            self.replay_in_entry(partial(self._replay, call), call.sql)
+        elif (
+            self.migration is not None
+        ):  # otherwise it ends with the statement's own savepoint (Locks.open_statement())
             self.execute_internally("RELEASE raftlog_code")
-        self.context.is_opaque = True
 
     def _run(self, call: Call) -> None:
         info = call.info
         if not self.applies:
             if info.lasting_names is None:
                 raise NotReplicable(LASTING_REFUSAL)
-            self.read_set.add(info, call.parameters)
+            if not self.snapshot_isolation:
+                self.read_set.add(info, call.parameters)
         if not (self._may_be_large(call) and self._run_limited(call)):
             self._try(call)
         if info.sets_context:
@@ -246,7 +294,6 @@ class StatementInterceptor(Transaction):
 
     def _run_limited(self, call: Call) -> bool:
         """Run a statement and, if it changes many rows, restart it to replicate it as SQL. False: it has not run."""
-        is_first = not self.capture.has_changes
         self.execute_internally(f"SAVEPOINT raftlog_large; SET LOCAL raftlog.rows_left = {large_statements.LARGE_ROWS}")
         try:
             self._try(call)
@@ -257,9 +304,8 @@ class StatementInterceptor(Transaction):
             self.execute_internally("ROLLBACK TO raftlog_large")
         finally:
             if self.connection.pgconn.transaction_status == TransactionStatus.INTRANS:
-                self.execute_internally("RELEASE raftlog_large; SET LOCAL raftlog.rows_left = ''")
-        if is_first:  # nothing has been written, so the transaction can still move to a new snapshot
-            self.restart_capture()
+                release = "" if self.migration is None else "RELEASE raftlog_large; "  # as in _run_code()
+                self.execute_internally(f"{release}SET LOCAL raftlog.rows_left = ''")
         return not self.altering.has_computed and self._replay_large(call)
 
     def _replay_large(self, call: Call) -> bool:
@@ -267,15 +313,15 @@ class StatementInterceptor(Transaction):
             settings = read_settings(self._cursor, self._setting_names)
             return as_replay(self._cursor, self.schema, self._merged(call.sql, call.parameters), settings)
 
-        # Without the lock, a statement that takes long would always conflict on a busy table, even if it is captured.
         self.execute_internally("SAVEPOINT raftlog_large")
         step = examine()
         self.execute_internally("ROLLBACK TO raftlog_large; RELEASE raftlog_large")  # its locks would count as reads
-        self.context.is_opaque |= self._runs_own_code(call.info)  # a new snapshot would end _run_code()'s savepoint
-        self.lock_tables(self.schema.named(call.info.words) if step is None else step.reads)
-        step = step and examine()  # in the new snapshot, and at the new time
+        tables = self.schema.named(call.info.words) if step is None else step.reads
+        self.lock_tables(tables)  # instead of so many rows
+        step = step and examine()  # on the new state, and at the new time
         if step is None:
             return False
+        self.gatherer.replayed.append((self.position()[0], list(tables)))
         try:
             with self.capture.paused():
                 count, checksum = run_proved(self._cursor, self.schema.table(step.table), step)
@@ -289,18 +335,6 @@ class StatementInterceptor(Transaction):
         return True
 
     # Writes
-
-    def _before_write(self, info: StatementInfo) -> None:
-        if self.migration is not None or (self.cluster.changes_schema and self.state is not State.OPEN):
-            return  # it locks its tables instead
-        was_settled, is_first = self.cluster.is_settled, not self.capture.has_changes
-        if is_first and not was_settled and self.look():
-            self.cluster.needs = self.schema.named(info.words)
-        if is_first:
-            can_conflict = info.has_targets or bool(self.read_set) or info.inserts_into is None
-            self.cluster.before_write(attempt=self._attempt, can_conflict=can_conflict)
-        if not was_settled and self.cluster.held:
-            self.renew_snapshot()
 
     def _try(self, call: Call) -> None:
         try:
@@ -325,22 +359,6 @@ class StatementInterceptor(Transaction):
         if error.sqlstate == NOT_CAPTURING:
             raise NotReplicable(str(error.diag.message_primary)) from None
 
-    def _run_alone(self, run: Callable[[], None], attempt: int) -> None:
-        self._attempt = attempt
-        try:
-            with self.request():
-                run()
-            self.commit()
-        finally:
-            self.rollback()
-            self._attempt = 0
-
-    def _may_try_again(self, attempt: int) -> bool:
-        if self.connection.closed:
-            return False
-        pause(attempt)
-        return True
-
     @contextmanager
     def copying(self, query: Any) -> Iterator[StatementInfo]:
         """Wrap a COPY. In autocommit mode it is never retried, because only the application has the data."""
@@ -348,21 +366,24 @@ class StatementInterceptor(Transaction):
         if info.refusal:
             raise NotReplicable(info.refusal)
         is_alone = info.kind is Kind.WRITE and self.in_autocommit
+        around: AbstractContextManager[None] = nullcontext()
         with self.request():
             if not self.in_autocommit or is_alone:
                 self.raise_if_dead()
                 self._leave_entries()
-                if info.kind is Kind.WRITE and not self.applies:
-                    self._before_write(info)
+                self.check_locks()
                 self.ensure_open(writes=info.kind is Kind.WRITE)
                 self.read_set.before_change()
                 self.read_set.add(info, None)
                 if self.migration is not None:
                     self.migration.lock_named(info)
+                elif info.kind is Kind.WRITE and not self.applies:
+                    around = self.statement_locks.once(self.schema.named(info.words))
             else:
                 self.wait_until_fresh()
+                around = read_only(self._cursor)
             try:
-                with nullcontext() if self.state is State.OPEN else read_only(self._cursor):
+                with around:
                     yield info
             except BaseException as error:
                 if is_alone:
@@ -407,7 +428,7 @@ class StatementInterceptor(Transaction):
             index.warn(f" on host {node_id}", f"it could not build the index ahead of the log ({reason})")
         # No result depends on an index that is not unique, so the entry uses no table and leaves all versions alone.
         steps: list[Step] = [Statement(index.adoption(self.connection), [], settings)]
-        write_set = WriteSet(FORMAT, self.base, HAS_STATEMENTS, [], steps, [], [], uses=[], bases={})
+        write_set = WriteSet(FORMAT, self.base, HAS_STATEMENTS, [], steps, [], [], bases={})
         try:
             if (result := self.apply_result_of(write_set, encode_write_set(write_set))).kind is not ApplyStatus.APPLIED:
                 raise self._refused(result)
@@ -441,7 +462,9 @@ class StatementInterceptor(Transaction):
         if not self.in_autocommit and kind is not Kind.ROLLBACK_TO:
             self.ensure_open()  # otherwise PostgreSQL reports that there is no transaction
         self._try(call)
-        self.context.savepoint(kind, savepoint_name(call.sql))
+        name = savepoint_name(call.sql)
+        self.context.savepoint(kind, name)
+        self.locks.savepoint(kind, name)
         if kind is Kind.ROLLBACK_TO:
             self.after_rollback_to_savepoint()
 

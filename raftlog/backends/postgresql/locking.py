@@ -1,135 +1,248 @@
-"""The cluster's locks as a PostgreSQL connection uses them (rule: table locks).
+"""The locks that one connection holds at the leader, and how long it keeps each (rules: statement locks, table locks).
 
-Besides the write lock that yields (backends/locking.py), a transaction can hold locks on tables, which do not. Whoever
-needs a locked table waits for as long as its holder lives, as on a single server.
+As in PostgreSQL, a lock ends with its transaction, or when that is rolled back to an earlier savepoint. Advisory locks
+last for as long as the local server shows them (advisory.py), and a schema editor keeps its lock across transactions.
 
 Runs in the connection's thread, without a lock.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
-from typing import Final
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
+from math import inf
+from typing import Any, Final, NamedTuple, NoReturn
 
-from raftlog.backends.locking import TransactionWriteLock, release_lock
+import psycopg
+from psycopg import errors
+from psycopg.pq import TransactionStatus
+
+from raftlog.backends.postgresql import advisory
+from raftlog.backends.postgresql.lock_names import Row
 from raftlog.backends.postgresql.table_schema import Schema
-from raftlog.client.exceptions import DatabaseLocked, LockDelayed
-from raftlog.client.transaction_log import TransactionLog
-from raftlog.client.write_lock import HeldWriteLock
+from raftlog.backends.statements import Kind
+from raftlog.client.lock_owner import LockOwner, LockStatus
 from raftlog.runtime import clock
-from raftlog.runtime.ports import SCHEMA_CHANGES
+from raftlog.runtime.lock_modes import Lock, LockMode
 from raftlog.state_machine.transactions.write_set import Deletes, Inserts, Updates, WriteSet
 
-ASK_INTERVAL: Final = 0.1  # seconds between requests for a table that is locked
+SCHEMA_LOCK: Final = Lock("", "schema changes", LockMode.EXCLUSIVE)  # schema changes exclude each other
+MAX_PER_TABLE: Final = 10_000  # locks on rows and values, beyond which a transaction locks their table
+MAX_DEPTH: Final = 16  # open savepoints of statements. Each takes a slot in the server's shared memory
+
+_LIMITS: Final = "SELECT " + ", ".join(
+    f"extract(epoch FROM current_setting('{name}')::interval)::float"
+    for name in ("deadlock_timeout", "lock_timeout", "statement_timeout")
+)
+# The processes that wait for this one in the local server, also by way of others.
+_BLOCKED: Final = """
+WITH RECURSIVE waits AS (SELECT DISTINCT pid, pg_blocking_pids(pid) AS blockers FROM pg_locks WHERE NOT granted),
+blocked (pid) AS (SELECT pg_backend_pid() UNION SELECT waits.pid FROM waits JOIN blocked ON blocked.pid = ANY(blockers))
+SELECT pid FROM blocked WHERE pid <> pg_backend_pid()"""
 
 
-class TableLocks(TransactionWriteLock):
-    """The write lock and the table locks of one connection.
+class _Savepoint(NamedTuple):
+    name: str
+    asked: int
+    depth: int
 
-    Args:
-        on_wait: Called with the reason and the seconds so far, while a lock is delayed. It raises to give up.
-    """
 
-    def __init__(self, log: TransactionLog, on_wait: Callable[[str, float], None]) -> None:
-        super().__init__(log, lambda: log.timeout, yields=True)
-        self._on_wait = on_wait
-        # The tables that the transaction has locked, and their locks.
-        self.tables: set[str] = set()
-        self._table_locks: list[HeldWriteLock | None] = []
-        # The tables that it is about to write. The write lock is not granted while another one has locked them.
-        self.needs: Iterable[str] = ()
+class Locks:
+    """One connection's locks. The methods that wait raise PostgreSQL's own errors, and those of LockOwner."""
 
-    @property
-    def held(self) -> HeldWriteLock | None:
-        return self._own
+    def __init__(self, owner: LockOwner, cursor: psycopg.Cursor[Any]) -> None:
+        self.owner = owner
+        self._cursor = cursor
+        self.advisory: set[Lock] = set()  # those that it holds or has asked for
+        self.has_editor = False  # whether a schema editor has SCHEMA_LOCK
+        self._clear()
 
-    @property
-    def is_settled(self) -> bool:
-        return self._was_asked or self._log.holds_write_lock
+    def _clear(self) -> None:
+        # The locks that the transaction has asked for, in order, and the application's savepoints.
+        self._asked: list[Lock] = []
+        self._savepoints: list[_Savepoint] = []
+        self._depth = 0  # the savepoints of statements that are still open
+        self._counts = Counter[str]()  # by table
+        self.crowded: set[str] = set()  # tables in which it has reached MAX_PER_TABLE
+        self.tables: set[str] = set()  # those of lock_tables()
+        self.selected: dict[Lock, Row] = {}  # rows that its queries have locked, some of which it may have released
 
     @property
     def changes_schema(self) -> bool:
-        """Whether this connection excludes the schema changes of all others."""
-        return self.has_schema_lock or SCHEMA_CHANGES in self.tables
+        return SCHEMA_LOCK in self.owner.held
+
+    # Taking locks
+
+    def collect(self, locks: Iterable[Lock], wanted: dict[Lock, None]) -> None:
+        """Add locks to `wanted`. A table becomes `crowded` as soon as it has too many, so `locks` can stop there."""
+        held, counts = self.owner.held, self._counts.copy()
+        for lock in locks:
+            if lock.item and lock not in wanted and lock not in held:
+                counts[lock.table] += 1
+                if counts[lock.table] > MAX_PER_TABLE:
+                    self.crowded.add(lock.table)
+            wanted[lock] = None
+
+    def missing(self, locks: Iterable[Lock]) -> list[Lock]:
+        return [lock for lock in locks if lock not in self.owner.held and lock.table not in self.tables]
+
+    def note(self, locks: Iterable[Lock]) -> None:
+        """Call this before asking for locks, because a request that fails may have got some of them."""
+        for lock in locks:
+            if advisory.is_advisory(lock):
+                self.advisory.add(lock)
+            else:
+                self._asked.append(lock)
+                self._counts[lock.table] += 1
+
+    def wait(self, locks: Sequence[Lock], since: float = inf) -> None:
+        """Take locks in this order, and see what their earlier holders have committed.
+
+        The local transaction must not have used them yet, or it would keep this host from applying those commits.
+        `since` is when the statement began.
+        """
+        began = clock.monotonic()
+        ((check_every, lock_timeout, statement_timeout),) = self._cursor.execute(_LIMITS).fetchall()
+        lock_ends, statement_ends = began + (lock_timeout or inf), min(since, began) + (statement_timeout or inf)
+        blocked: list[int] = []
+        try:
+            while True:
+                timeout = max(min(check_every, min(lock_ends, statement_ends) - clock.monotonic()), 0.0)
+                answer = self.owner.wait(locks, timeout, blocked)
+                if answer.status is LockStatus.GRANTED:
+                    return
+                if answer.status is LockStatus.DEADLOCK:
+                    self.fail("40P01", "deadlock detected", answer.reason)
+                if clock.monotonic() >= lock_ends:
+                    self.fail("55P03", "canceling statement due to lock timeout", answer.reason)
+                if clock.monotonic() >= statement_ends:
+                    self.fail("57014", "canceling statement due to statement timeout", answer.reason)
+                blocked = [pid for (pid,) in self._cursor.execute(_BLOCKED)]
+        except BaseException:
+            self.owner.cancel()
+            raise
+
+    def fail(self, code: str, message: str, detail: str = "") -> NoReturn:
+        """Have the server raise an error, which aborts the transaction up to its latest savepoint."""
+        self._cursor.execute("SELECT raftlog.fail(%s, %s, %s)", (code, message, detail or message))
+        raise AssertionError("raftlog.fail() has returned: this is a bug in raftlog")
 
     def lock_schema(self) -> None:
-        if not (self.changes_schema or self._log.holds_write_lock):
-            self._schema_lock = self._wait_for([SCHEMA_CHANGES], is_schema_lock=True, yields=False)
-            self.has_schema_lock = True
+        """Exclude other schema changes until the transaction ends or, if `has_editor` is set, the editor does."""
+        self.owner.spares_process = True  # a migration may be waiting for a thread that writes
+        if not self.changes_schema:
+            try:
+                self.wait([SCHEMA_LOCK])
+            except BaseException:
+                self.owner.release([SCHEMA_LOCK])
+                raise
 
     def lock_tables(self, names: Iterable[str]) -> None:
-        """Lock these tables until the transaction ends. This host has then applied all earlier writes to them."""
-        wanted = set(names) - self.tables - ({SCHEMA_CHANGES} if self.has_schema_lock else set())
-        if not wanted or self._log.holds_write_lock:
+        """Keep others from writing to these tables until the transaction ends, and see all their earlier writes."""
+        if wanted := sorted(set(names) - self.tables):
+            self.wait([Lock(name, "", LockMode.EXCLUSIVE) for name in wanted])
+            self.tables.update(wanted)
+
+    # The savepoints of statements
+
+    def open_statement(self) -> str:
+        """Return SQL that sets the savepoint of the next statement."""
+        return f"SAVEPOINT raftlog_statement_{self._depth}"
+
+    def undo_statement(self) -> None:
+        self._roll_back_to(self._depth)
+
+    def keep_statement(self) -> None:
+        """Leave the savepoint open if there is room, which also saves a round trip.
+
+        Once it is released, whoever waits for one of its rows waits for the whole transaction, even if that is then
+        rolled back to an earlier savepoint.
+        """
+        if self._depth < MAX_DEPTH:
+            self._depth += 1
+        else:
+            self._cursor.execute(f"RELEASE raftlog_statement_{self._depth}".encode())
+
+    def _roll_back_to(self, depth: int) -> None:
+        self._cursor.execute(f"ROLLBACK TO raftlog_statement_{depth}; RELEASE raftlog_statement_{depth}".encode())
+        self._depth = depth
+
+    # Releasing locks
+
+    def release(self, locks: Collection[Lock]) -> None:
+        self.advisory.difference_update(locks)
+        self.owner.release([lock for lock in locks if lock.item or lock.table not in self.tables])
+
+    def savepoint(self, kind: Kind, name: str) -> None:
+        """PostgreSQL has accepted a SAVEPOINT, RELEASE or ROLLBACK TO."""
+        if kind is Kind.SAVEPOINT:
+            self._savepoints.append(_Savepoint(name, len(self._asked), self._depth))
             return
-        is_schema_lock = self.changes_schema or SCHEMA_CHANGES in wanted
-        with self.turn(wanted):  # a transaction that holds the write lock may be using these tables
-            self._table_locks.append(self._wait_for(wanted, is_schema_lock=is_schema_lock, yields=False))
-        self.tables |= wanted
-        if wanted != {SCHEMA_CHANGES}:  # the table locks replace the write lock, which would hold back all others
-            self._release_own()
-            self._was_asked = True
+        position = max(position for position, each in enumerate(self._savepoints) if each.name == name)
+        self._depth = self._savepoints[position].depth
+        del self._savepoints[position + (kind is Kind.ROLLBACK_TO) :]
+        if kind is Kind.ROLLBACK_TO:
+            self._release_since(self._savepoints[-1].asked)
 
-    @contextmanager
-    def turn(self, tables: Iterable[str]) -> Iterator[None]:
-        """Wait until these tables are free, and hold the write lock if it can be had, until the block ends."""
-        held = None
-        if self._own is None or self._own.loss:
-            with suppress(DatabaseLocked):
-                held = self._wait_for(tables, is_schema_lock=False, yields=True)
-        try:
-            yield
-        finally:
-            release_lock(held)
+    def abort(self) -> None:
+        """After an error, abort the transaction up to the application's latest savepoint, as PostgreSQL does."""
+        _, asked, depth = self._savepoints[-1] if self._savepoints else ("", 0, 0)
+        if self._depth > depth:
+            self._roll_back_to(depth)
+        self._release_since(asked)
+        with suppress(errors.RaiseException, errors.InFailedSqlTransaction):
+            self._cursor.execute("SELECT raftlog.abort()")
 
-    def give_way(self) -> None:
-        """Release the write lock, because the transaction has to wait for a table."""
-        self._release_own()
+    def _release_since(self, count: int) -> None:
+        released, self._asked[count:] = self._asked[count:], []
+        self._counts.subtract(lock.table for lock in released)
+        self.release([*released, *self.ended_locally()])
 
-    def _take(self, *, is_schema_lock: bool) -> HeldWriteLock | None:
-        while True:
-            try:
-                return self._wait_for(self.needs, is_schema_lock=False, yields=True)
-            except DatabaseLocked:
-                if not self.tables:  # otherwise too much work would be lost
-                    raise
+    def ended_locally(self) -> set[Lock]:
+        """Return the advisory locks that the local server no longer shows. It cannot tell in an aborted transaction."""
+        status = self._cursor.connection.pgconn.transaction_status
+        if not self.advisory or status not in (TransactionStatus.IDLE, TransactionStatus.INTRANS):
+            return set()
+        return self.advisory.difference(advisory.held_locally(self._cursor))
 
-    def _wait_for(self, names: Iterable[str], **kind: bool) -> HeldWriteLock | None:
-        tables, began = tuple(sorted(set(names) - self.tables)), clock.monotonic()
-        while True:
-            try:
-                return self._ask(self._timeout(), tables=tables, **kind)
-            except LockDelayed as delay:
-                reason = str(delay)
-            self._on_wait(reason, clock.monotonic() - began)
-            clock.sleep(ASK_INTERVAL)
+    def lasting(self) -> set[Lock]:
+        """Return the locks that outlive the transaction. Call this after the local transaction has ended."""
+        kept = self.advisory - self.ended_locally()
+        return kept | {SCHEMA_LOCK} if self.has_editor else kept
 
-    def release(self) -> None:
-        locks, self._table_locks, self.tables, self.needs = self._table_locks, [], set(), ()
-        for held in locks:
-            release_lock(held)
-        super().release()
+    def end_transaction(self) -> None:
+        kept = set() if self._cursor.connection.closed else self.lasting()
+        self.advisory &= kept
+        self._clear()
+        if kept:
+            self.owner.release([lock for lock in self.owner.held if lock not in kept])
+        else:
+            self.owner.forget()
+        self.owner.spares_process = self.has_editor
 
 
-def tables_to_apply(write_set: WriteSet, schema: Schema) -> set[str]:
-    """Return the tables that an entry writes, and those that applying it reads to check foreign keys.
+def table_needs(write_set: WriteSet, schema: Schema) -> list[Lock]:
+    """Return locks on the tables that an entry writes, and on those that applying it reads to check foreign keys.
 
     If a migration had locked one of them in PostgreSQL, the entry would keep that host from applying the log.
     """
     steps = write_set.steps
     if not isinstance(steps, list):  # too large to go through
         steps = [kind(number, []) for number in range(len(write_set.tables)) for kind in (Inserts, Deletes)]
-    used: set[str] = set()
+    written, read = set[str](), set[str]()
     for step in steps:
         if not isinstance(step, (Inserts, Updates, Deletes)) or not (
             table := schema.find(write_set.tables[step.table][0])
         ):
             continue
         changed = {table.columns[at] for at in step.columns} if isinstance(step, Updates) else set(table.columns)
-        used.add(table.name)
+        written.add(table.name)
         if not isinstance(step, Deletes):
-            used.update(key.parent for key in table.foreign_keys if changed.intersection(key.columns))
+            read.update(key.parent for key in table.foreign_keys if changed.intersection(key.columns))
         if not isinstance(step, Inserts):
-            used.update(key.table for key in table.referring if changed.intersection(key.parent_columns))
-    return used
+            read.update(key.table for key in table.referring if changed.intersection(key.parent_columns))
+    return [
+        Lock(name, "", LockMode.ROW_EXCLUSIVE if name in written else LockMode.ROW_SHARE)
+        for name in sorted(written | read)
+    ]

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import psycopg
 
-from raftlog.backends.postgresql.locking import TableLocks
+from raftlog.backends.postgresql.locking import Locks
 from raftlog.backends.postgresql.statements import StatementInfo
 from raftlog.backends.postgresql.table_schema import REPLICATED, Schema
 from raftlog.state_machine.transactions.versions import BaseVersions
@@ -33,18 +33,16 @@ class Migration:
     """The tables that one transaction has used.
 
     Args:
-        base: The applied index when the transaction began.
+        base: The applied index when the transaction got the schema lock, or that of its snapshot.
         has_snapshot: Whether it had to continue at REPEATABLE READ, so that it sees every table as of `base`.
     """
 
-    def __init__(
-        self, applier: Any, cluster: TableLocks, base: int, *, has_snapshot: bool, read: Iterable[str] = ()
-    ) -> None:
+    def __init__(self, applier: Any, locks: Locks, base: int, *, has_snapshot: bool) -> None:
         self._cursor: psycopg.Cursor[Any] = applier.cursor
         self._schema: Schema = applier.schema
         self._versions: BaseVersions = applier.versions
-        self._cluster, self._base, self.has_snapshot = cluster, base, has_snapshot
-        self.bases = dict.fromkeys(read, base)  # see WriteSet.bases
+        self._locks, self._base, self.has_snapshot = locks, base, has_snapshot
+        self.bases: dict[str, int] = {}  # see WriteSet.bases
         # The tables as others know them. This transaction's own new tables need no lock.
         self._by_oid: dict[int, str] = {}
         self._by_word: dict[str, set[str]] = {}
@@ -56,18 +54,11 @@ class Migration:
         self._known: set[str] = set()
 
     def lock(self, names: Iterable[str]) -> None:
-        """Lock these tables, and any that the transaction has already used without a lock."""
-        wanted = set(names).intersection(self._by_oid.values()) - self._cluster.tables
-        if not wanted:
-            return
-        self.note_used()
-        self._cluster.lock_tables(wanted | self.bases.keys())
-        seen = self._base if self.has_snapshot else self._versions.positions().applied
-        self.bases = dict.fromkeys(sorted(wanted), seen) | self.bases
-
-    def note_used(self) -> None:
-        """A table that was used before it was locked must not have changed since the transaction began."""
-        self.bases = dict.fromkeys(sorted(self._used()), self._base) | self.bases
+        wanted = set(names).intersection(self._by_oid.values()) - self.bases.keys()
+        if wanted:
+            self._locks.lock_tables(wanted)
+            seen = self._base if self.has_snapshot else self._versions.positions().applied
+            self.bases.update(dict.fromkeys(sorted(wanted), seen))
 
     def lock_named(self, info: StatementInfo) -> None:
         if info.may_change_any_table:
@@ -96,11 +87,11 @@ class Migration:
             run()
         except psycopg.errors.QueryCanceled as error:
             # If the node cancelled it, it was blocking an entry for some table that it does not name.
-            others = set(self._by_oid.values()) - self._cluster.tables
+            others = set(self._by_oid.values()) - self.bases.keys()
             if "timeout" in str(error) or not others:
                 raise
             return others
-        return self._used() - self._cluster.tables
+        return self._used() - self.bases.keys()
 
     def _used(self) -> set[str]:
         return {self._by_oid[oid] for (oid,) in self._cursor.execute(_USED).fetchall() if oid in self._by_oid}

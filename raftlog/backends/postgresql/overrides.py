@@ -3,13 +3,15 @@
 These run in the connection's thread, without a lock.
 """
 
+from typing import Any
+
 from django.db.backends.postgresql import compiler, creation, introspection, operations, schema
 from django.db.backends.postgresql.compiler import (
     SQLAggregateCompiler,
-    SQLCompiler,
     SQLDeleteCompiler,
     SQLUpdateCompiler,
 )
+from django.db.models.sql.constants import MULTI
 
 from raftlog.backends.creation import InlineTestDatabases
 from raftlog.backends.overrides import InsertsWithKeys, LockingSchemaEditor, OwnTablesHidden
@@ -31,6 +33,13 @@ class DatabaseOperations(operations.DatabaseOperations):
 
 class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
     """The stock schema editor, running under the cluster's schema lock."""
+
+
+class SQLCompiler(compiler.SQLCompiler):
+    """Fetches the rows of select_for_update().iterator() at once, because raftlog has to know them to lock them."""
+
+    def execute_sql(self, result_type: Any = MULTI, chunked_fetch: bool = False, *args: Any, **kwargs: Any) -> Any:
+        return super().execute_sql(result_type, chunked_fetch and not self.query.select_for_update, *args, **kwargs)
 
 
 class SQLInsertCompiler(InsertsWithKeys, compiler.SQLInsertCompiler):

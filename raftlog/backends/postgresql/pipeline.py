@@ -122,7 +122,7 @@ class Pipeline(psycopg.Cursor[Any]):
         result = self.connection.pgconn.exec_(message.encode(encoding))
         if result.status not in (ExecStatus.COMMAND_OK, ExecStatus.TUPLES_OK):
             error = error_from_result(result, encoding)
-            if is_refusal(error):  # by any of the entries so far
+            if is_refusal(error) or error.sqlstate == "55P03":  # by any of the entries so far, or lock_timeout
                 raise RetryBatch(Mode.GUARDED) from error
             raise error if error.sqlstate else psycopg.OperationalError(str(error))
 

@@ -1,4 +1,4 @@
-"""A transaction's read set. Statements are recorded as they run, and analyzed only if the transaction writes.
+"""A SERIALIZABLE transaction's read set. Statements are recorded as they run, and analyzed only if it writes.
 
 At commit, PostgreSQL's own locks name every table that the transaction read, including through views, functions and
 foreign keys. A statement that can be analysed (lookups.py) counts as a read of just the rows that its conditions allow.
@@ -22,12 +22,11 @@ from raftlog.backends.postgresql.table_schema import Schema, Table
 from raftlog.backends.transaction import Reads
 from raftlog.state_machine.transactions.table_schema import OWN_TABLES_SQL, is_replicated, quoted
 
-ADVISORY: Final = "a"  # used in place of a relation's kind
 LOCKS: Final = f"""
-SELECT n.nspname, c.relname, coalesce(c.relkind, '{ADVISORY}'), l.mode
-FROM pg_locks l LEFT JOIN pg_class c ON c.oid = l.relation LEFT JOIN pg_namespace n ON n.oid = c.relnamespace
-WHERE l.pid = pg_backend_pid() AND (l.locktype = 'advisory' OR l.locktype = 'relation' AND c.relkind IN ('r', 'v', 'm')
-    AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog') AND c.relname NOT IN ({OWN_TABLES_SQL}))"""
+SELECT n.nspname, c.relname, c.relkind, l.mode
+FROM pg_locks l JOIN pg_class c ON c.oid = l.relation JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE l.pid = pg_backend_pid() AND l.locktype = 'relation' AND c.relkind IN ('r', 'v', 'm')
+    AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog') AND c.relname NOT IN ({OWN_TABLES_SQL})"""
 _READING: Final = ("AccessShareLock", "RowShareLock")
 # Recorded statements are analysed once there are this many, so that a long read transaction needs little memory.
 _KEPT: Final = 512
@@ -77,8 +76,8 @@ class ReadSet:
         self._runs: list[tuple[StatementInfo, tuple[Any, ...]]] = []
         self._lost = 0
         self._has_joins = False  # whether one of them is a query with a join or a subquery
-        # What the analysed statements have read, the part that snapshot isolation certifies, and their tables.
-        self._reads, self._targets = Reads(), Reads()
+        # What the analysed statements have read, and their tables.
+        self._reads = Reads()
         self._keyed: set[str] = set()
         self._has_locking = False  # whether one of them has FOR UPDATE or the like
         # The names and keywords in all other statements, and in those of them that read the rows they write.
@@ -86,14 +85,8 @@ class ReadSet:
         self._target_words: set[str] = set()
         # The same for statements that insert literal values and read nothing.
         self._inserting_words: set[str] = set()
-        # The same for statements whose locks were released by a savepoint rollback, and for those with FOR UPDATE.
+        # The same for statements whose locks were released by a savepoint rollback.
         self._lost_words: set[str] = set()
-        self._locking_words: set[str] = set()
-        # Reads from before renew_snapshot().
-        self._kept = Reads()
-
-    def __bool__(self) -> bool:
-        return bool(self._runs or self._keyed or self._words or self._inserting_words)
 
     def add(self, info: StatementInfo, parameters: Any) -> None:
         if (info.word == "SELECT" or info.has_targets) and isinstance(parameters, (list, tuple)) and parameters:
@@ -120,12 +113,9 @@ class ReadSet:
                 continue
             self._keyed |= found.named
             self._has_locking |= "for" in info.words
-            for reads in (self._reads, self._targets) if info.has_targets else (self._reads,):
-                reads.tables |= found.tables
-                reads.rows |= found.rows
-                reads.bound_memory()
-            if info.locks:
-                self._targets.lock(found.tables | found.by_value, found.rows)
+            self._reads.tables |= found.tables
+            self._reads.rows |= found.rows
+            self._reads.bound_memory()
         self._runs, self._lost, self._has_joins = [], 0, False
 
     def _add_words(self, info: StatementInfo) -> None:
@@ -133,14 +123,8 @@ class ReadSet:
             self._inserting_words |= info.words
             return
         self._words |= info.words
-        if info.locks:
-            self._locking_words |= info.words
         if info.has_targets:
             self._target_words |= info.words
-
-    def keep(self, reads: Reads) -> None:
-        """Keep the earlier reads of a restarted transaction, whose locks are gone."""
-        self._kept = reads
 
     def rolled_back_to_savepoint(self) -> None:
         self._lost_words |= self._words | self._inserting_words
@@ -150,16 +134,14 @@ class ReadSet:
         """Record that a statement failed on an existing row, which counts as reading it."""
         self._lost_words |= info.words
 
-    def settle(self, locks: Sequence[Lock], *, targets_only: bool, has_only_rows: bool = False) -> Reads:
+    def settle(self, locks: Sequence[Lock], *, has_only_rows: bool = False) -> Reads:
         """Compute the read set from `locks`, all the locks that the transaction holds.
 
-        With `targets_only`, include only the rows it looked up to change or lock, as snapshot isolation requires.
         `has_only_rows` says that the entry consists of rows, whose foreign keys every host checks.
         """
         self._analyse()
         keyed = self._keyed
-        own, kept = (self._targets, Reads()) if targets_only else (self._reads, self._kept)
-        reads = Reads(own.tables | kept.tables, own.rows | kept.rows, set(own.locked_tables), dict(own.locked_rows))
+        reads = Reads(set(self._reads.tables), dict(self._reads.rows))
         names = {lock: self._schema.name(lock.schema, lock.table) for lock in locks if lock.kind == "r"}
         is_opaque = (
             len(names) < len(locks)
@@ -172,20 +154,15 @@ class ReadSet:
             if lock.mode == "RowShareLock" and name in checked:
                 continue
             if lock.mode in _READING:
-                words = self._target_words if targets_only else self._words
-                counts = is_opaque or name not in keyed or lock.table in words
-                if targets_only:
-                    counts = counts and lock.mode == "RowShareLock"
+                counts = is_opaque or name not in keyed or lock.table in self._words
             else:  # it was written; check whether it was also scanned
                 seen = lock.table in self._target_words
                 is_named = lock.table in self._words or lock.table in self._inserting_words or name in keyed
                 counts = seen or not is_named or (is_opaque and name in keyed)
             if counts:
                 reads.tables.add(name)
-        if self._lost_words and not targets_only:
+        if self._lost_words:
             reads.tables |= self._tables_named(self._lost_words)
-        if self._locking_words:
-            reads.locked_tables |= self._tables_named(self._locking_words)
         return reads
 
     def _only_checked(self, names: dict[Lock, str]) -> set[str]:

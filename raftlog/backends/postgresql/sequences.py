@@ -301,10 +301,15 @@ class Sequences:
         finally:
             self._is_replaying = False
 
+    def run_deferred(self, send: Callable[[], object]) -> None:
+        """Like run(), for the statement that runs the deferred triggers at commit."""
+        if self._deferred is None:
+            send()
+        else:
+            self._run_planned(self._deferred, send)
+
     def before_commit(self) -> None:
-        """Run the deferred triggers that may use sequences, and add the transaction's own sequences to its entry."""
-        if self._deferred is not None:
-            self._run_planned(self._deferred, partial(self._cursor.execute, "SET CONSTRAINTS ALL IMMEDIATE"))
+        """Add the transaction's own sequences to its entry."""
         if own := self._own():
             self._note([each for oid, each in sorted(self._all().items()) if oid in own], is_scratch=False)
 

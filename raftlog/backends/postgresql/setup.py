@@ -20,7 +20,7 @@ from typing import Final
 
 import psycopg
 
-from raftlog.backends.postgresql import notifications, sequence_functions
+from raftlog.backends.postgresql import lock_functions, notifications, sequence_functions
 from raftlog.backends.postgresql.table_schema import REPLICATED
 
 # SQLSTATEs of the triggers' messages and of their error.
@@ -46,12 +46,10 @@ _SETTINGS: Final = " ".join(f"SET {name} = '{value}'" for name, value in CANONIC
 
 # Only transactions that raftlog begins may write. Any other would write on this host alone.
 READ_ONLY: Final = "SET default_transaction_read_only = on"
-# Counts the catalog rows that the transaction has written, which every schema change increases, and the advisory locks
-# that it holds.
+# Counts the catalog rows that the transaction has written, which every schema change increases.
 EFFECTS_OF_CODE: Final = (
     "SELECT sum(pg_stat_get_xact_tuples_inserted(oid) + pg_stat_get_xact_tuples_updated(oid) "
-    "+ pg_stat_get_xact_tuples_deleted(oid)), (SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid() "
-    "AND locktype = 'advisory') FROM unnest('{pg_class,pg_proc,pg_type,pg_attribute,pg_constraint,"
+    "+ pg_stat_get_xact_tuples_deleted(oid)) FROM unnest('{pg_class,pg_proc,pg_type,pg_attribute,pg_constraint,"
     "pg_trigger,pg_index,pg_namespace,pg_enum,pg_rewrite,pg_policy,pg_attrdef,pg_sequence,pg_extension,"
     "pg_description}'::regclass[]) AS oid"
 )
@@ -236,6 +234,8 @@ def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> No
             cursor.execute(statement.encode())
         cursor.execute("; ".join((*sequence_functions.STATEMENTS, *notifications.FUNCTIONS)).encode())
         cursor.execute(_MISPREDICTED)
+        for statement in (lock_functions.KEY_TEXT.format(settings=_SETTINGS), *lock_functions.OTHERS):
+            cursor.execute(statement.encode())
         cursor.execute("SELECT raftlog.install()")
         notifications.rewrite_definitions(cursor)
         make_versions()

@@ -11,6 +11,7 @@ from functools import lru_cache
 from typing import Final
 
 from raftlog.backends.large_statements import may_be_large
+from raftlog.backends.postgresql.locking_clauses import NO_REQUESTS, Requests, requests_in, requests_in_code
 from raftlog.backends.postgresql.notifications import RULE_REFUSAL, notifies
 from raftlog.backends.statements import KINDS, Kind
 from raftlog.state_machine.tokens import Kind as TokenKind
@@ -58,6 +59,12 @@ _NO_CODE: Final = frozenset(
     )
 )
 _OF_ONE_TABLE: Final = ("TABLE", "INDEX", "VIEW", "MATERIALIZED", "TRIGGER", "RULE", "POLICY")
+_LEVELS: Final = {
+    "SERIALIZABLE": "SERIALIZABLE",
+    "REPEATABLE": "REPEATABLE READ",
+    "COMMITTED": "READ COMMITTED",
+    "UNCOMMITTED": "READ UNCOMMITTED",
+}
 _LOCKS: Final = ("UPDATE", "SHARE", "KEY", "NO")
 # With one of these words, a SELECT may not evaluate every call in its select list.
 _MAY_SKIP: Final = ("FROM", "WHERE", "HAVING", "LIMIT", "OFFSET", "FETCH", "CASE", "AND", "OR")
@@ -66,8 +73,9 @@ LASTING_REFUSAL: Final = (
     "this set_config() is refused: its value may be lost at commit, which rolls back the local transaction. "
     "Use a separate statement, SELECT set_config('name', value, false), or pass true as the last argument"
 )
-ADVISORY_REFUSAL: Final = (
-    "an advisory lock, which applies to this host only; use raftlog.lock(name), which applies to the whole cluster"
+CURSOR_REFUSAL: Final = (
+    "a cursor that locks rows is refused, because it would lock them only on this host; use a plain SELECT, or "
+    "select_for_update().iterator()"
 )
 _TEMPORARY: Final = (
     "a temporary table would be lost, because the local transaction is rolled back when it is proposed; use a "
@@ -84,12 +92,6 @@ _OWN_TABLES: Final = {f"raftlog_{name}" for name in ("appliedindex", "tables", "
 _ACTIONS: Final = ("DO", "ALSO", "INSTEAD", ";")  # what precedes an action of a rule
 _SERVER_OBJECTS: Final = ("DATABASE", "TABLESPACE", "ROLE", "USER", "GROUP", "SYSTEM")
 _LARGE_OBJECTS: Final = ("LO_CREATE", "LO_CREAT", "LO_IMPORT", "LO_PUT", "LO_FROM_BYTEA", "LO_UNLINK", "LOWRITE")
-_ADVISORY_LOCKS: Final = tuple(
-    f"PG_{attempt}ADVISORY_{scope}LOCK{kind}"
-    for attempt in ("", "TRY_")
-    for scope in ("", "XACT_")
-    for kind in ("", "_SHARED")
-)
 
 _NAME: Final = r'"([^"]+)"'
 # An INSERT of given values, as Django writes it. It looks at no existing row.
@@ -114,8 +116,10 @@ class StatementInfo:
     may_change: bool = True  # it may change rows or settings, even without the project's functions
     # It searches for rows to change or lock: UPDATE, DELETE, ON CONFLICT, and SELECT … FOR UPDATE.
     has_targets: bool = False
-    # SELECT … FOR UPDATE.
-    locks: bool = False
+    # The locks that its own text asks for, and the table that it writes, in lower case.
+    requests: Requests = NO_REQUESTS
+    target: str = ""
+    isolation: str = ""  # the level that a BEGIN or SET TRANSACTION chooses
     # An INSERT of given values: it reads nothing.
     gives_values: bool = False
     may_be_large: bool = False  # see large_statements.may_be_large()
@@ -165,7 +169,9 @@ def describe(sql: str) -> StatementInfo:
         joins=word == "SELECT" and (words.has(("JOIN",)) or words.has(("(",), ("SELECT",))),
         has_targets=words.has(("FOR",), _LOCKS)
         or words.has(("UPDATE", "DELETE", "MERGE", "TRUNCATE", "EXECUTE", "CALL", "DO")),
-        locks=words.has(("FOR",), ("UPDATE", "NO")),
+        requests=_requests(sql, word, words),
+        target=words.write_target() if word in ("INSERT", "UPDATE", "DELETE") else "",
+        isolation=_isolation(words),
         gives_values=bool(_GIVEN_VALUES.match(text)),
         may_be_large=may_be_large(words) and not words.has(("NEXTVAL", "SETVAL", "SET_CONFIG")),
         inserts_into=words.insert_target() if word == "INSERT" else None,
@@ -183,6 +189,19 @@ def describe(sql: str) -> StatementInfo:
             names[position] for position in names if words[position + 1] == "(" and words[position] not in _NO_CODE
         ),
     )
+
+
+def _requests(sql: str, word: str, words: Words) -> Requests:
+    if _KINDS.get(word) is Kind.SCHEMA or word == "PREPARE":
+        return NO_REQUESTS
+    return requests_in_code(sql) if word == "DO" else requests_in(sql, words)
+
+
+def _isolation(words: Words) -> str:
+    position = words.find(("ISOLATION",), ("LEVEL",))
+    if position < 0 or not (words[0] in ("BEGIN", "START") or (words[0], words[1]) == ("SET", "TRANSACTION")):
+        return ""
+    return _LEVELS.get(words[position + 2], "") or _LEVELS.get(words[position + 3], "")
 
 
 def _several(parts: tuple[str, ...]) -> StatementInfo:
@@ -214,10 +233,8 @@ def _refusal(word: str, words: Words) -> str:
         (_makes_temporary(word, words), _TEMPORARY),
         (changes_schema and words.has(("CREATE", "SET"), ("UNLOGGED",)), _UNLOGGED),
         (changes_schema and words[1] in _SERVER_OBJECTS and words[2] != "MAPPING", _OTHER_CONNECTION),
-        (words[0] == "LOCK", "LOCK TABLE would block this host only; use select_for_update()"),
         (is_prepared, TWO_PHASE_REFUSAL),
         (word == "CREATE" and "RULE" in (words[1], words[3]) and words.has(_ACTIONS, ("NOTIFY",)), RULE_REFUSAL),
-        (words.has(_ADVISORY_LOCKS, ("(",)), ADVISORY_REFUSAL),
         (words.has(_LARGE_OBJECTS, ("(",)), "large objects are not captured; use a bytea column"),
         (_switches_triggers_off(words), "change capture and foreign keys rely on triggers; leave them enabled"),
         (_writes_to_own(word, words), "the table or schema belongs to raftlog, and only raftlog may write to it"),

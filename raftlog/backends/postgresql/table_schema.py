@@ -11,12 +11,12 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import compress
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 from uuid import UUID
 
 import msgspec
@@ -33,6 +33,8 @@ from raftlog.state_machine.transactions.table_schema import (
     TableSchema,
     quoted,
 )
+
+Value = TypeVar("Value")
 
 # In these types, equal values have equal texts, so that a parameter names a row.
 _COMPARABLE: Final = {"int2": int, "int4": int, "int8": int, "varchar": str, "text": str, "uuid": UUID}
@@ -298,7 +300,7 @@ class Catalog:
     by_name: dict[str, Table] = field(default_factory=dict)
     foreign_keys: list[Reference] | None = None
     names: dict[str, frozenset[str]] = field(default_factory=dict)  # query -> the names that it returned
-    others: dict[object, Any] = field(default_factory=dict)  # see Schema.cached()
+    others: dict[Hashable, Any] = field(default_factory=dict)  # see Schema.cached()
 
 
 class Schema:
@@ -355,6 +357,11 @@ class Schema:
         except KeyError:
             return None
 
+    def replicated(self, oid: int) -> Table | None:
+        """Return None unless the relation is a replicated table."""
+        is_replicated = self.cached(lambda _: self._rows(f"{_NAMES} AND c.oid = %s", oid), ("replicated", oid))
+        return self.table_by_oid(oid) if is_replicated else None
+
     def names_of(self, oids: Iterable[Any]) -> set[str]:
         """The names of those tables that are still there."""
         sql = _NAMES.replace(REPLICATED, "c.oid = ANY(%s::oid[])")
@@ -380,15 +387,18 @@ class Schema:
         """Return the names of the project's functions that may write, and of its tables with triggers or rules."""
         return self._names(_VOLATILE), self._names(_TRIGGERED)
 
+    def has_deferred_triggers(self) -> bool:
+        return bool(self._names("SELECT tgname FROM pg_trigger WHERE tgdeferrable AND NOT tgisinternal"))
+
     def ambiguous(self) -> frozenset[str]:
         """Names that several schemas have, and those of tables with inheritance or partitions."""
         return self._names(_AMBIGUOUS)
 
-    def cached(self, load: Callable[[psycopg.Cursor], Any]) -> Any:
-        """Return what `load` reads from the catalog. It is called once for each version of the schema."""
-        if load not in self._catalog.others:
-            self._catalog.others[load] = load(self._cursor)
-        return self._catalog.others[load]
+    def cached(self, load: Callable[[psycopg.Cursor], Value], key: Hashable = None) -> Value:
+        """Return what `load` reads from the catalog, once for each version of the schema and each `key`."""
+        others, key = self._catalog.others, key or load
+        found: Value = others[key] if key in others else others.setdefault(key, load(self._cursor))
+        return found
 
     def _names(self, sql: str) -> frozenset[str]:
         if sql not in self._catalog.names:
@@ -400,7 +410,7 @@ class Schema:
         return sorted(words & self._names(_NAMES.replace("n.nspname, c.relname", "c.relname", 1)))
 
     def views(self) -> frozenset[str]:
-        return frozenset(name for (name,) in self._rows("SELECT relname FROM pg_class WHERE relkind IN ('v', 'm')"))
+        return self._names("SELECT relname FROM pg_class WHERE relkind IN ('v', 'm')")
 
     def referring_to(self, parent: str) -> list[ForeignKey]:
         return self.table(parent).referring

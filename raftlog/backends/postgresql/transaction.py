@@ -1,18 +1,17 @@
-"""The life cycle of a transaction on PostgreSQL, from BEGIN to the log (rules: reads before writes, certification).
+"""The life cycle of a transaction on PostgreSQL, from BEGIN to the log (rules: statement locks, certification).
 
-Transactions run concurrently, at PostgreSQL's REPEATABLE READ level. The first statement reads the index of the last
-applied entry, in the same snapshot as all later statements. Only a migration does not (migrating.py). An application's
-connection never commits a row itself.
+Transactions run concurrently, at the isolation level that the application chooses. Their statements wait for each
+other's locks on all hosts (statement_locks.py). An application's connection never commits a row itself.
 
 As usual in Django, only one thread uses the connection at a time.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 import psycopg
 from psycopg import OperationalError, errors
@@ -22,45 +21,33 @@ from psycopg.rows import tuple_row
 from raftlog.backends.postgresql import known
 from raftlog.backends.postgresql.altering import Altering
 from raftlog.backends.postgresql.apply import TransactionApplier
-from raftlog.backends.postgresql.capture import ROWS, START, Capture
+from raftlog.backends.postgresql.capture import ROWS, START, Capture, Mark
 from raftlog.backends.postgresql.context import Context
-from raftlog.backends.postgresql.locking import TableLocks, tables_to_apply
+from raftlog.backends.postgresql.gathering import Gatherer, RunAgain
+from raftlog.backends.postgresql.locking import SCHEMA_LOCK, Locks
 from raftlog.backends.postgresql.migrating import Migration
 from raftlog.backends.postgresql.notifications import send_listening
-from raftlog.backends.postgresql.read_set import ADVISORY, LOCKS, Lock, ReadSet
+from raftlog.backends.postgresql.read_set import ReadSet
 from raftlog.backends.postgresql.sequences import Sequences
 from raftlog.backends.postgresql.setup import ADVISORY_KEY
-from raftlog.backends.postgresql.statements import ADVISORY_REFUSAL, describe
+from raftlog.backends.postgresql.statement_locks import StatementLocks
 from raftlog.backends.postgresql.unblocker import Unblocker
-from raftlog.backends.transaction import BaseTransaction, Reads, State
+from raftlog.backends.transaction import MAX_ATTEMPTS, BaseTransaction, State
 from raftlog.client import effects
-from raftlog.client.exceptions import NotReplicable, TransactionConflict, UniqueConflict
+from raftlog.client.exceptions import LocksLost, TransactionConflict, UniqueConflict, WriteLockLost
+from raftlog.client.retry import pause
 from raftlog.client.transaction_log import TransactionLog
-from raftlog.runtime.ports import SCHEMA_CHANGES
-from raftlog.state_machine.transactions.certify import ApplyResult, Refused, check_unchanged_since
-from raftlog.state_machine.transactions.step_builder import StepBuilder
+from raftlog.state_machine.transactions.certify import DANGLING, ApplyResult
 from raftlog.state_machine.transactions.versions import decode_recent
 from raftlog.state_machine.transactions.write_set import WriteSet
 
-_BEGIN: Final = f"BEGIN ISOLATION LEVEL {{}} READ WRITE; SELECT {START}, versions, tableoid FROM "
+_BEGIN: Final = (
+    f"BEGIN {{}} READ WRITE; SELECT {START}, current_setting('transaction_isolation'), pg_backend_pid(), versions, "
+    "tableoid FROM "
+)
 ATTEMPTS: Final = 10  # to read the row of raftlog_appliedindex
 _BEGIN_APPLYING: Final = f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SELECT {START}"
-_CHECK_DEFERRED: Final = "SET CONSTRAINTS ALL IMMEDIATE"
-# The session's limits in milliseconds, and whether another process is waiting for this one.
-_WHILE_WAITING: Final = """
-SELECT min(setting::int) FILTER (WHERE setting <> '0'),
-    EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid)))
-FROM pg_settings WHERE name IN ('lock_timeout', 'statement_timeout')"""
 _RETRY: Final = "nothing was changed. Retry the transaction"
-
-
-def _conflict_of(error: psycopg.Error) -> TransactionConflict | None:
-    """Convert an error into a conflict if another transaction caused it."""
-    if error.sqlstate in ("40001", "40P01"):
-        return TransactionConflict(f"it conflicted with another transaction ({error.diag.message_primary}); {_RETRY}")
-    if error.sqlstate == "57P01" or (error.sqlstate == "57014" and "timeout" not in str(error)):
-        return TransactionConflict(f"it was cancelled because it blocked a log entry; {_RETRY}")
-    return None
 
 
 class Transaction(BaseTransaction):
@@ -68,8 +55,7 @@ class Transaction(BaseTransaction):
 
     altering: Altering
     applier: TransactionApplier
-    cluster: TableLocks
-    lock_yields = True
+    lock_yields = False
 
     def __init__(
         self,
@@ -77,12 +63,10 @@ class Transaction(BaseTransaction):
         log: TransactionLog,
         *,
         max_bytes: int,
-        snapshot_isolation: bool,
         schema: str,
         database: str,
     ) -> None:
-        super().__init__(log, max_bytes=max_bytes, snapshot_isolation=snapshot_isolation)
-        self.cluster = TableLocks(log, self._while_waiting)
+        super().__init__(log, max_bytes=max_bytes, snapshot_isolation=True)
         self.migration: Migration | None = None  # while the open transaction may change the schema
         self.connection = connection
         self._cursor: psycopg.Cursor[Any] = psycopg.Cursor(connection, row_factory=tuple_row)
@@ -95,12 +79,18 @@ class Transaction(BaseTransaction):
         self.capture = Capture(self._cursor, self.schema)
         self.read_set = ReadSet(self.schema, self._cursor)
         self.sequences = Sequences(self, self._cursor, database)
+        self.locks = Locks(log.lock_owner(), self._cursor)
+        self.statement_locks = StatementLocks(self, self._cursor)
+        # The isolation level that a BEGIN or SET TRANSACTION has chosen, and whether the open transaction has a
+        # snapshot. `snapshot_isolation` is false only at SERIALIZABLE.
+        self.chosen_isolation = ""
+        self.has_snapshot = False
+        self.gatherer = Gatherer(self)
         self._database = database  # its name for known.py
         # Whether a statement has violated a constraint since the transaction began or last rolled back to a savepoint.
         self._has_collided = False
         self.context = Context()
-        self._attempt = 0  # the attempt number in StatementInterceptor._run_alone(), otherwise 0
-        self.named_cursors = 0  # how many were opened in this transaction; a rollback would close them
+        self._attempt = 0  # the attempt number in _run_alone(), otherwise 0
         # Only the state machine's connection has one. ApplyPort.cancel_blockers() sets it.
         self.unblocker: Unblocker | None = None
 
@@ -129,35 +119,39 @@ class Transaction(BaseTransaction):
         if self.state is not State.OPEN:
             self.begin(writes=writes)
 
-    def begin(self, *, writes: bool = False, read: Iterable[str] = ()) -> None:
-        """`read` has the tables that the transaction has read before a restart."""
+    def begin(self, *, writes: bool = False) -> None:
         if self.applies:
             if self.unblocker is not None:
                 self.unblocker.begun()
             self.execute_internally(_BEGIN_APPLYING)
         else:
-            migrates = self.cluster.changes_schema
-            if (self.manual or self.state is State.BEGUN) and not migrates:
-                self.cluster.at_begin()
             self.freshness.begin_work()
             self.wait_until_fresh(writes=writes)
-            self.base = self._see(*self._begin_at("READ COMMITTED" if migrates else "REPEATABLE READ"))
-            if migrates:
-                self.schema.forget()  # without a snapshot, what it loads may not belong in the shared cache
-                with self.internal():
-                    self.migration = Migration(self.applier, self.cluster, self.base, has_snapshot=False, read=read)
+            isolation, self.locks.owner.backend_pid, *state = self._begin_at(self._isolation())
+            self.has_snapshot, self.snapshot_isolation = not isolation.startswith("read "), isolation != "serializable"
+            self.base = self._see(*state)
+            if self.locks.changes_schema:
+                self._begin_migration()
         self.applier.begun()
         self.state = State.OPEN
 
+    def _isolation(self) -> str:
+        """As in psycopg, the connection's level does not count in autocommit mode. "" stands for the session's."""
+        level = self.connection.isolation_level if self.manual else None
+        if self.locks.changes_schema:
+            return self.chosen_isolation or "READ COMMITTED"
+        return self.chosen_isolation or (level.name.replace("_", " ") if level else "")
+
     def _begin_at(self, isolation: str) -> Any:
-        """Send BEGIN, and return the versions in raftlog_appliedindex and the OID of that table."""
+        """Send BEGIN. Returns the level, the server's pid, and the arguments for _see()."""
+        begin = _BEGIN.format(isolation and f"ISOLATION LEVEL {isolation}")
         for _ in range(ATTEMPTS):
             try:
-                rows = self.execute_internally(f"{_BEGIN.format(isolation)}{self._own}raftlog_appliedindex")
+                rows = self.execute_internally(f"{begin}{self._own}raftlog_appliedindex")
             except (errors.UndefinedTable, errors.InvalidSchemaName):
                 rows = [(None, None)]
             if rows and rows[0][-2] is not None:
-                return rows[0][-2:]
+                return rows[0][-4:]
             # The query waited while a snapshot was installed, so it cannot see the row in the new table.
             self.execute_internally("ROLLBACK")
             if rows:
@@ -177,6 +171,31 @@ class Transaction(BaseTransaction):
         recent = decode_recent(versions)
         self.schema.share(recent.last_schema, database.catalogs.after(recent.last_schema))
         return recent.applied
+
+    def position(self, before: str = "", after: str = "") -> tuple[int, Mark]:
+        """Return the last entry that the next statement sees, and how far capture has got.
+
+        `before` and `after` are statements without rows that share the round trip.
+        """
+        sql = f"{before}; {ROWS}, versions, tableoid FROM {self._own}raftlog_appliedindex; {after}"
+        cursor = self._cursor.execute(sql.encode())
+        if before:
+            cursor.nextset()
+        ((rows, chunk, versions, table),) = cursor.fetchall()
+        if self.migration is not None or self.capture.has_statements:
+            return decode_recent(versions).applied, Mark(rows, chunk)
+        return self._see(versions, table), Mark(rows, chunk)
+
+    def catch_up(self) -> bool:
+        """Wait until this host has applied all commits. Returns whether the next statement can see them."""
+        self.log.confirm_reads(0.0)
+        return not (self.has_snapshot or self.log.holds_write_lock)
+
+    def undone(self) -> None:
+        """The transaction has been rolled back to a savepoint."""
+        self.read_set.rolled_back_to_savepoint()
+        if self.capture.has_statements:
+            self.schema.forget()
 
     def look(self) -> bool:
         """Outside a snapshot, load the latest base and table schemas. Returns False if raftlog's tables are missing."""
@@ -218,63 +237,70 @@ class Transaction(BaseTransaction):
         elif self.applies:
             self.execute_internally("COMMIT")
         else:
+            self.check_locks()
             settings = self.context.settings()
             self._commit_changes()
             self._send_again(settings)
-
-    def _make_entry(self) -> WriteSet | None:
-        try:
-            return super()._make_entry()
-        except psycopg.Error as error:
-            raise _conflict_of(error) or error from error
 
     def _send_again(self, statements: Iterable[tuple[str, Any]]) -> None:
         for sql, parameters in statements:
             psycopg.ClientCursor(self.connection).execute(sql, parameters)
 
     def _send(self, write_set: WriteSet) -> ApplyResult:
-        return send_listening(self._cursor, self.context.settings(), partial(super()._send, write_set))
+        owner, lasting = self.locks.owner, self.locks.lasting()
+        write_set.locking = owner.locking(self.gatherer.needs, write_set.base, lasting)
+        apply_result = send_listening(self._cursor, self.context.settings(), partial(super()._send, write_set))
+        owner.ended(lasting)
+        return apply_result
 
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         if not self.log.holds_write_lock:
-            self.cluster.needs = write_set.uses or ()
-            return self.log.commit(write_set, body, self.applier, self.cluster.held)
+            return self.log.commit(write_set, body, self.applier, None)
         # A connection that applies its own entries must be the only one that does so.
         self.execute_internally(f"SELECT pg_advisory_lock({ADVISORY_KEY})")
         try:
-            return self.log.commit(write_set, body, self.applier, self.cluster.held)
+            return self.log.commit(write_set, body, self.applier, None)
         finally:
             self.execute_internally(f"SELECT pg_advisory_unlock({ADVISORY_KEY})")
 
-    def _gather(self) -> WriteSet | None:
-        self.sequences.before_commit()
-        if not self.capture.has_changes:
-            return None
-        if self.migration is not None:  # its entry does not check foreign keys, so their tables must be locked too
-            self.migration.run(_CHECK_DEFERRED, describe(""), partial(self.execute_internally, _CHECK_DEFERRED))
-            self.migration.lock(self.altering.redefined())  # renaming a table also alters those that refer to it
-        cursor = self._cursor.execute(f"{LOCKS}; {_CHECK_DEFERRED}; {ROWS}".encode())
-        locks = [Lock(*row) for row in cursor.fetchall()]
-        if any(lock.kind == ADVISORY for lock in locks):
-            raise NotReplicable(f"a function or trigger took {ADVISORY_REFUSAL}")
-        cursor.nextset()
-        cursor.nextset()
-        changes, table_schemas = self.capture.parse(*cursor.fetchall()[0])
-        builder = StepBuilder(table_schemas)
-        builder.add_all(changes)
-        if not builder.changes_anything:
-            return None
-        has_only_rows = self.migration is None and not builder.flags
-        reads = self.read_set.settle(locks, targets_only=self.snapshot_isolation, has_only_rows=has_only_rows)
-        return self.write_set(builder, reads)
+    def _queue_to_commit(self, holder: str) -> None:
+        if self.gatherer.defers_locks:
+            raise RunAgain(holder)
+        self.check_locks()
+        if missing := self.locks.missing(self.gatherer.needs):
+            self.locks.wait(missing)  # if a parent row is then gone, applying the entry finds that out
+        else:  # a new leader has not heard of its locks yet
+            pause(MAX_ATTEMPTS)
 
-    def write_set(self, builder: StepBuilder, reads: Reads, flags: int = 0) -> WriteSet:
-        write_set = super().write_set(builder, reads, flags)
-        if self.migration is not None:
-            write_set.uses, write_set.bases = [], self.migration.bases
-        else:
-            write_set.uses = sorted(tables_to_apply(write_set, self.schema) - self.cluster.tables)
-        return write_set
+    def _refused(self, apply_result: ApplyResult) -> Exception:
+        error = super()._refused(apply_result)
+        # Applications tell these errors apart by the SQLSTATE of their cause.
+        if apply_result.reason.startswith(DANGLING):
+            error.__cause__ = errors.ForeignKeyViolation(apply_result.reason)
+        elif isinstance(error, TransactionConflict):
+            cause = errors.UniqueViolation if isinstance(error, UniqueConflict) else errors.SerializationFailure
+            error.__cause__ = cause(apply_result.reason)
+        return error
+
+    def _gather(self) -> WriteSet | None:
+        return self.gatherer.write_set()
+
+    def _run_alone(self, run: Callable[[], None], attempt: int) -> None:
+        self._attempt, self.gatherer.defers_locks = attempt, attempt == 1
+        try:
+            with self.request():
+                if attempt > 1 and self.gatherer.needs:
+                    self.locks.wait(self.gatherer.needs)
+                run()
+            self.commit()
+        finally:
+            self.rollback()
+            self._attempt, self.gatherer.defers_locks = 0, False
+
+    def _may_try_again(self, attempt: int) -> bool:
+        if attempt > 1:
+            pause(attempt)
+        return not self.connection.closed
 
     def _roll_back_locally(self) -> None:
         # A failed begin() leaves a failed transaction in PostgreSQL even though the state is not OPEN.
@@ -299,87 +325,80 @@ class Transaction(BaseTransaction):
         self._upkeep.clear()
         self._has_collided = False
         self.context = Context()
-        self.named_cursors = 0
+        self.chosen_isolation = ""
+        self.gatherer.replayed.clear()
         if self.capture.has_statements:
             self.schema.forget()
         self.capture.clear()
         self.sequences.ended()
         self.altering.clear()
         self.read_set = ReadSet(self.schema, self._cursor)
-        self.cluster.release()
+        with self.internal():
+            self.locks.end_transaction()
 
     def restart_capture(self) -> None:
         self.execute_internally(f"SELECT {START}")
         self.capture.clear()
 
     def close(self) -> None:
+        """Call this once the connection is closed."""
+        self.statement_locks.mirror.close()
+        self.locks.owner.forget()
         if self.unblocker is not None:
             self.unblocker.stop()
             # After a fork without hooks, Python 3.13 mistakes a thread that was never joined for one of the child's.
             self.unblocker.join(1.0)
 
-    # The cluster's locks
+    # Locks
+
+    def check_locks(self) -> None:
+        """Call this inside request(), before the application relies on its locks."""
+        if self.locks.owner.held:
+            self.locks.owner.check()
 
     def lock_tables(self, names: Iterable[str]) -> None:
         """Keep others from writing to these tables until the transaction ends, and see all their earlier writes."""
-        if self.applies:
+        if self.migration is not None:
+            self.migration.lock(names)
+        elif not self.applies:
+            self.locks.lock_tables(names)
+
+    def lock_schema(self) -> None:
+        if not (self.applies or self.log.holds_write_lock):
+            with self.request():
+                self.locks.lock_schema()
+            self.locks.has_editor = True
+
+    def unlock_schema(self) -> None:
+        self.locks.has_editor = False
+        if self.state is not State.OPEN:
+            self.locks.release([SCHEMA_LOCK])
+            self.locks.owner.spares_process = False
+
+    @contextmanager
+    def changing_schema(self) -> Iterator[None]:
+        if self.locks.has_editor:
+            yield
             return
-        with self.internal():
-            if self.migration is not None:
-                self.migration.lock(names)
-                return
-            # The transaction gives up the write lock, which has protected its earlier writes.
-            locks = map(Lock._make, self.execute_internally(LOCKS) if self.capture.has_changes else ())
-            written = [self.schema.name(lock.schema, lock.table) for lock in locks if lock.mode == "RowExclusiveLock"]
-            self.cluster.lock_tables([*names, *written])
-        self.renew_snapshot()
+        self.lock_schema()
+        try:
+            yield
+        finally:
+            self.unlock_schema()
 
     def _begin_schema_change(self) -> None:
         if self.applies or self.log.holds_write_lock or self.migration is not None:
             return
         self.raise_if_dead()
-        self.cluster.lock_tables([SCHEMA_CHANGES])
-        self.renew_snapshot()
-        if self.state is State.OPEN and self.migration is None:
-            self.migration = Migration(self.applier, self.cluster, self.base, has_snapshot=True)
+        self.locks.lock_schema()
+        if self.state is State.OPEN:
+            self.base = self.position()[0]
+            self._begin_migration()
 
-    def _while_waiting(self, reason: str, seconds: float) -> None:
-        """Stop waiting for a table at the session's own time limit, or if its holder may be waiting for this one."""
-        ((limit, blocks_others),) = self.execute_internally(_WHILE_WAITING)
-        if limit is not None and seconds * 1000 >= limit:
-            raise errors.LockNotAvailable(f"canceling statement due to lock timeout: {reason}")
-        # A transaction that has locked tables has more to lose, and a migration loses only if it blocks somebody.
-        if not self.cluster.tables:
-            is_deadlock = blocks_others
-        else:
-            is_deadlock = seconds >= self.log.timeout and (blocks_others or self.migration is None)
-        if is_deadlock:
-            self.die(TransactionConflict(f"it may have deadlocked with another transaction ({reason}); {_RETRY}"))
-            self.raise_if_dead()
-
-    def renew_snapshot(self) -> None:
-        """Restart on the latest state, after taking one of the cluster's locks, unless anything was written.
-
-        Raises TransactionConflict if anything that the transaction has read has changed. Rule: reads before writes.
-        """
-        if self.state is not State.OPEN or self.capture.has_changes or self.migration is not None:
-            return
-        ((newest,),) = self.execute_internally("SELECT last_value FROM raftlog.newest")
-        if (newest <= self.base and not self.cluster.changes_schema) or self.named_cursors or self.context.is_opaque:
-            return
-        base = self.base
-        locks = [lock for lock in map(Lock._make, self.execute_internally(LOCKS)) if lock.kind != ADVISORY]
-        reads = self.read_set.settle(locks, targets_only=False)
-        self.execute_internally("ROLLBACK")
-        self.begin(read={*reads.tables, *(name for name, _ in reads.rows)})
-        self._send_again(self.context.statements())
-        try:
-            with self.internal():
-                check_unchanged_since(self.applier.versions, base, sorted(reads.tables), list(reads.rows), ())
-        except Refused as refused:
-            self.die(TransactionConflict(f"{refused}, before its first write; {_RETRY}"))
-            self.raise_if_dead()
-        self.read_set.keep(reads)
+    def _begin_migration(self) -> None:
+        self.schema.forget()  # what it loads does not belong in the shared cache
+        with self.internal():
+            self.migration = Migration(self.applier, self.locks, self.base, has_snapshot=self.has_snapshot)
 
     # Errors
 
@@ -389,17 +408,45 @@ class Transaction(BaseTransaction):
 
         This also covers raftlog's own statements. Like internal(), it is reentrant and bypasses the interceptor.
         """
-        try:
-            with self.internal():
+        with self.internal():
+            try:
                 yield
-        except psycopg.Error as error:
-            self.applier.on_error(error)
-            is_open = self.state is not State.IDLE or self.manual or self._attempt
-            conflict = _conflict_of(error) if is_open and not self.applies else None
-            if conflict is None:
+            except LocksLost as loss:
+                self._lose_locks(loss)
+            except psycopg.Error as error:
+                self.applier.on_error(error)
+                if self.applies:
+                    raise
+                if (self.state is not State.IDLE or self.manual or self._attempt) and (
+                    conflict := self._conflict_of(error)
+                ):
+                    self.die(conflict)
+                    raise conflict from error
+                if self.connection.closed:
+                    self.locks.owner.forget()
+                elif (
+                    self.internal_depth == 1 and self.state is State.OPEN and error.diag.sqlstate and not self._attempt
+                ):
+                    self.locks.abort()
                 raise
-            self.die(conflict)
-            raise conflict from error
+
+    def _conflict_of(self, error: psycopg.Error) -> TransactionConflict | None:
+        if error.sqlstate == "40001":
+            return TransactionConflict(f"{error.diag.message_primary}; {_RETRY}")
+        if error.sqlstate == "57P01" or (error.sqlstate == "57014" and self.statement_locks.was_cancelled()):
+            return TransactionConflict(f"it was cancelled because it blocked a log entry; {_RETRY}")
+        return None
+
+    def _lose_locks(self, loss: LocksLost) -> NoReturn:
+        """An advisory lock guards things outside the database, so its holder fails as it would after a failover."""
+        if self.locks.advisory:
+            self.connection.close()
+            raise OperationalError(f"the connection was closed, because it lost its advisory locks: {loss}") from loss
+        self.locks.owner.forget()
+        death = WriteLockLost(f"the transaction lost its locks: {loss}; {_RETRY}")
+        if self.state is not State.IDLE:
+            self.die(death)
+        raise death from loss
 
     def die(self, death: Exception) -> None:
         super().die(death)
@@ -407,10 +454,8 @@ class Transaction(BaseTransaction):
 
     def after_rollback_to_savepoint(self) -> None:
         """Abort if a statement collided with a unique value that this snapshot may not be able to see."""
-        self.read_set.rolled_back_to_savepoint()
-        if self.capture.has_statements:
-            self.schema.forget()
-        if self._has_collided and not self.applies and (self.migration is None or self.migration.has_snapshot):
+        self.undone()
+        if self._has_collided and self.has_snapshot and not self.applies:
             self._has_collided = False
             ((newest,),) = self.execute_internally("SELECT last_value FROM raftlog.newest")
             if newest > self.base:

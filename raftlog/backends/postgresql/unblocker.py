@@ -6,24 +6,31 @@ import logging
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from math import inf
 from typing import Any, Final
 
 import psycopg
 
 from raftlog.backends.postgresql.pooling import direct_parameters, has_pooler
 from raftlog.log_fields import log_fields
+from raftlog.runtime import clock
 
 logger = logging.getLogger("raftlog.apply")
 
-# Apply waits at least this many seconds for a local transaction's locks, and at most twice as long.
-PATIENCE: Final = 0.1
+CHECK_INTERVAL: Final = 0.1  # seconds, which is also how long a running statement may block
+# Seconds for which any other transaction may. It may be about to hear from the leader that it has to roll back.
+PATIENCE: Final = 3.0
 RECONNECT_AFTER: Final = 1.0  # seconds
-# A running statement is cancelled first. If it still blocks the next time, or if the transaction is idle, its
-# connection is terminated.
-_UNBLOCK: Final = """
+# Before it cancels a process, the thread takes an advisory lock with this key and the pid, as evidence.
+_CANCELLING: Final = 0x7261_6674
+WAS_CANCELLED: Final = f"""
+SELECT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 2 AND classid = {_CANCELLING}
+                   AND objid::bigint = %s)"""
+_UNBLOCK: Final = f"""
 SELECT a.pid, coalesce(a.application_name, ''), a.state, left(a.query, 200),
-    CASE WHEN a.state = 'active' AND NOT a.pid = ANY(%s) THEN pg_cancel_backend(a.pid)
-         ELSE pg_terminate_backend(a.pid) END
+    CASE WHEN a.pid = ANY(%s) THEN pg_terminate_backend(a.pid)
+         WHEN a.state = 'active' AND a.query_start < clock_timestamp() - interval '{CHECK_INTERVAL} s'
+         THEN CASE WHEN pg_try_advisory_lock_shared({_CANCELLING}, a.pid) THEN pg_cancel_backend(a.pid) END END
 FROM pg_stat_activity a WHERE a.pid = ANY(pg_blocking_pids(%s))
     -- This role may not see the type of another role's process.
     AND coalesce(a.backend_type, 'client backend') = 'client backend'"""
@@ -39,7 +46,9 @@ def parameters_of(connection: psycopg.Connection[Any]) -> dict[str, Any]:
 
 
 class Unblocker(threading.Thread):
-    """Cancels transactions that block one connection for longer than PATIENCE. The application sees a conflict.
+    """Cancels the statements that block one connection, and ends the transactions that go on blocking it.
+
+    A cancelled statement runs again (statement_locks.py). An ended transaction raises a conflict.
 
     It lives as long as that connection: see ApplyPort.cancel_blockers() and Transaction.close().
     """
@@ -51,9 +60,10 @@ class Unblocker(threading.Thread):
         self._stopping = threading.Event()
         # A new object for each open transaction; None: none is open. The connection's thread assigns it, with no lock.
         self._open: object = None
+        self.patience = PATIENCE  # likewise, for that transaction
 
-    def begun(self) -> None:
-        self._open = object()
+    def begun(self, patience: float = PATIENCE) -> None:
+        self._open, self.patience = object(), patience
 
     def ended(self) -> None:
         self._open = None
@@ -65,7 +75,7 @@ class Unblocker(threading.Thread):
     def watching(self) -> Iterator[None]:
         """Run the thread for the duration of one block."""
         self.start()
-        self.begun()
+        self.begun(0.0)
         try:
             yield
         finally:
@@ -89,20 +99,27 @@ class Unblocker(threading.Thread):
                 self._stopping.wait(RECONNECT_AFTER)
 
     def _watch(self, connection: psycopg.Connection[Any]) -> None:
-        seen, blockers = self._open, list[Any]()
-        while not self._stopping.wait(PATIENCE):
+        seen, cancelled_at = self._open, inf
+        blocking_since: dict[int, float] = {}  # by pid
+        while not self._stopping.wait(CHECK_INTERVAL):
+            now, blockers = clock.monotonic(), []
+            if now > cancelled_at + PATIENCE:
+                cancelled_at = inf
+                connection.execute("SELECT pg_advisory_unlock_all()")
             if seen is not None and seen is self._open:
-                blockers = connection.execute(_UNBLOCK, ([pid for pid, *_ in blockers], self._pid)).fetchall()
-                for pid, name, state, query, _ in blockers:
+                overdue = [pid for pid, since in blocking_since.items() if now - since >= self.patience]
+                blockers = connection.execute(_UNBLOCK, (overdue, self._pid)).fetchall()
+            blocking_since = {pid: blocking_since.get(pid, now) for pid, *_ in blockers}
+            seen = self._open
+            for pid, name, state, query, was_signalled in blockers:
+                if was_signalled:
+                    cancelled_at = now
                     logger.warning(
-                        "database process %d (%s, %s) blocked the log and was cancelled. Retry the transaction, "
-                        "and shorten it if this happens often: %s",
+                        "database process %d (%s, %s) blocked the log and was cancelled. Shorten its transaction if "
+                        "this happens often: %s",
                         pid,
                         name or "no name",
                         state,
                         query,
                         extra=log_fields("apply_held_up", about=f"process {pid}", reason=state),
                     )
-            else:
-                blockers = []  # in the next transaction, each blocker is first cancelled again
-            seen = self._open

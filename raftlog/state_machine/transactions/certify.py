@@ -28,6 +28,7 @@ from raftlog.state_machine.transactions.write_set import DrawnFrom, WriteSet
 
 MAX_SUSPECTS: Final = 10_000
 MAX_NAMED: Final = 64  # rows that a conflict names. Where more were read, it names their table instead
+DANGLING: Final = "it violates a foreign key constraint: "  # begins the reason of such a result at READ COMMITTED
 
 _encode = msgspec.msgpack.Encoder().encode
 

@@ -18,6 +18,7 @@ from raftlog.state_machine.metadata.running_hash import encode_differences
 from raftlog.state_machine.transactions.altered import adopt
 from raftlog.state_machine.transactions.certify import (
     APPLIED,
+    DANGLING,
     ApplyResult,
     ApplyStatus,
     ForeignKeyCheck,
@@ -41,6 +42,7 @@ from raftlog.state_machine.transactions.versions import (
 from raftlog.state_machine.transactions.write_set import (
     FAST_PATH,
     INSERT,
+    READ_COMMITTED,
     SOLE_WRITER,
     UPDATE,
     Addition,
@@ -125,6 +127,8 @@ class TransactionEntry(ABC):
                 if is_large:
                     self._bound_memory()
             if self.checks_references and (reason := self.references.dangling()):
+                if self.write_set.flags & READ_COMMITTED:
+                    raise Refused(ApplyStatus.INTEGRITY, DANGLING + reason)
                 raise Refused(ApplyStatus.INTEGRITY if self.is_schema else ApplyStatus.CONFLICT, reason)
             self.record()
             if self.is_schema:
@@ -171,7 +175,7 @@ class TransactionEntry(ABC):
     def _certify_rows(self) -> None:
         write_set, base = self.write_set, self.write_set.base
         rows = [(write_set.tables[number][0], tuple(key)) for number, *key in write_set.read_rows]
-        for step in write_set.steps:
+        for step in () if write_set.flags & READ_COMMITTED else write_set.steps:
             if isinstance(step, (Updates, Deletes)):
                 name, table_schema = self.table_schema(step.table)
                 width = len(table_schema.key)
@@ -414,7 +418,9 @@ class TransactionEntry(ABC):
         base = self.write_set.base
         if not self.is_certified or not base:
             return None
-        if row is None:  # otherwise the row's version already shows that no entry changed it
+        if (
+            row is None or self.write_set.flags & READ_COMMITTED
+        ):  # otherwise the row's version already shows that no entry changed it
             versions = {name.lower(): found for name, found in self.versions.tables().items()}
             for name in related_tables(self.schema, (name for name, _ in self.write_set.tables)):
                 found = versions.get(name, NO_VERSIONS)

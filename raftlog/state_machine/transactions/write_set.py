@@ -35,6 +35,7 @@ SOLE_WRITER: Final = 8  # had the cluster's write lock from BEGIN on, so no rows
 HAS_STATEMENTS: Final = 16  # it has Statement steps, so it is a schema entry
 HAS_REPLAYS: Final = 32  # it has Replay steps
 SETS_SEQUENCES: Final = 64  # it has SequenceState steps. It is proposed as a schema entry, which the leader notices
+READ_COMMITTED: Final = 128  # its rows were locked, so they are certified by their old values, not their versions
 
 _encode = msgspec.msgpack.Encoder().encode
 

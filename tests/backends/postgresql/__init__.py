@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import atexit
 import os
+from contextlib import nullcontext
 
 import psycopg
 from django.db import connections
 
 from raftlog.backends.postgresql.apply import TransactionApplier
+from raftlog.client.inline_locks import InlineLocks
+from raftlog.client.lock_owner import LockOwner
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
 from raftlog.consensus import entries as kinds
@@ -31,13 +34,17 @@ CREATE TABLE plain (a text, b json);
 CREATE TABLE pair (x integer, y text, v double precision, PRIMARY KEY (x, y));
 CREATE TABLE worded (word text PRIMARY KEY, n integer);
 """
+# The levels that correspond to those of the SQLite engine, for tests that run on both.
+_LEVELS = {"serializable": "serializable", "snapshot": r"repeatable\ read"}
 _made: list[str] = []  # the databases of this process, which drop_all() removes at its end
 
 
-def settings(number: int, tables: str = "", **options) -> dict:
+def settings(number: int, tables: str = "", isolation: str = "", **options) -> dict:
     """Django's settings of the database `number` of this process. It has only the tables that this SQL makes."""
     name = f"raftlog_test_{os.getpid()}_{number}"
     server = services.postgresql("public")
+    if isolation:
+        options["options"] = f"-c default_transaction_isolation={_LEVELS[isolation]}"
     if name not in _made:
         with connect({**server, "NAME": "postgres"}) as admin:
             admin.execute(f"CREATE DATABASE {name}")
@@ -172,6 +179,7 @@ class Host(Running):
     def __init__(self, cluster: Cluster, number: int, tables: str, **options) -> None:
         self.cluster = cluster
         self.name = f"pghost{number}"
+        self._locks = InlineLocks()
         database = settings(number, tables, **options)
         super().__init__(self.name, database, self)  # the host is its own log: see commit()
         self.replica = Replica(database)  # the node: it applies to the same database on a connection of its own
@@ -179,13 +187,16 @@ class Host(Running):
 
     def commit(self, write_set, body, applier, lock) -> ApplyResult:
         """Append the entry to the log. Returns its verdict, once this host's node has applied the log up to it."""
-        self.cluster.entries.append(body)
-        if write_set.is_schema or write_set.flags & SETS_SEQUENCES:
-            self.cluster.ranges.appended([bytes([kinds.SCHEMA])], len(self.cluster.entries))
-        return self.catch_up()
+        index = len(self.cluster.entries) + 1
+        with self._locks.applying(write_set.locking, index) if write_set.locking else nullcontext():
+            self.cluster.entries.append(body)
+            if write_set.is_schema or write_set.flags & SETS_SEQUENCES:
+                self.cluster.ranges.appended([bytes([kinds.SCHEMA])], index)
+            return self.catch_up()
 
-    def take_write_lock(self, user, timeout, **kind):
-        """Locks nothing, because these tests are about conflicts."""
+    def lock_owner(self) -> LockOwner:
+        """Each host has locks of its own, as if the leader kept losing them. These tests are about conflicts."""
+        return LockOwner(lambda: (self._locks, b"host"), self.timeout)
 
     def draw_keys(self, draw) -> DrawnKeys:
         return DrawnKeys(0, 1, self.cluster.ranges.move(draw.table, draw.count, draw.move))

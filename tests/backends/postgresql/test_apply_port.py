@@ -4,7 +4,7 @@ import threading
 from contextlib import closing
 
 import pytest
-from django.db import transaction
+from django.db import OperationalError, transaction
 
 from raftlog.backends.postgresql.apply_port import ApplyPort
 from raftlog.client.exceptions import TransactionConflict
@@ -33,7 +33,7 @@ def copy_of(host) -> Running:
     return Running(f"{host.name}-copy", host.connection.settings_dict, host)
 
 
-def applying_in_a_thread(host, work):
+def applying_in_a_thread(host, work, may_close=None):
     done = threading.Event()
 
     def run():
@@ -41,6 +41,9 @@ def applying_in_a_thread(host, work):
         port = applier.connection.apply_port()
         with transaction.atomic(applier.alias):
             work(applier, port)
+        if may_close is not None:
+            done.set()
+            may_close.wait(60)
         applier.close()
         done.set()
 
@@ -54,16 +57,43 @@ def test_apply_wins_over_a_local_transaction_that_blocks_it(host, waits):
     def work(applier, port):
         applier.run("UPDATE worded SET n = n + 10")
 
+    may_close = threading.Event()
     with pytest.raises(TransactionConflict, match="blocked a log entry"), transaction.atomic(host.name):  # noqa: PT012 (one block)
         host.run("UPDATE worded SET n = 5 WHERE word = 'a'")
-        done, thread = applying_in_a_thread(host, work)
+        done, thread = applying_in_a_thread(host, work, may_close)
         if waits == "in a statement":
             host.run("SELECT pg_sleep(60)")
         assert done.wait(60)
         host.run("SELECT 1")
-    assert done.wait(60)
+    may_close.set()
     thread.join(60)
     assert host.run("SELECT n FROM worded") == [(11,), (11,)]  # the connection is made again
+
+
+def test_a_statement_that_blocks_apply_runs_again_and_keeps_its_transaction(host):
+    def work(applier, port):
+        wait_until(lambda: applier.run("SELECT pg_stat_clear_snapshot()") and applier.run(sleeping), "it has the row")
+        applier.run("UPDATE worded SET n = n + 10 WHERE word = 'a'")
+
+    sleeping = "SELECT FROM pg_stat_get_activity(NULL) WHERE wait_event = 'PgSleep' AND pid = " + str(
+        host.connection.connection.info.backend_pid
+    )
+    may_close = threading.Event()
+    done, thread = applying_in_a_thread(host, work, may_close)
+    host.confirm_reads = lambda max_age: done.wait(60) if host.holds_locks else float("inf")
+    with transaction.atomic(host.name):
+        host.run("UPDATE worded SET n = 2 WHERE word = 'b'")
+        host.run("UPDATE worded SET n = n * 2 WHERE word = 'a' RETURNING pg_sleep(CASE n WHEN 2 THEN 60 ELSE 0 END)")
+        assert host.run("SELECT n FROM worded ORDER BY word") == [(22,), (2,)]
+        transaction.set_rollback(True, host.name)
+    may_close.set()
+    thread.join(60)
+
+
+def test_a_statement_that_somebody_else_cancels_stays_cancelled(host):
+    with pytest.raises(OperationalError, match="user request") as caught:
+        host.run("UPDATE worded SET n = 2 RETURNING pg_cancel_backend(pg_backend_pid()), pg_sleep(60)")
+    assert not isinstance(caught.value, TransactionConflict)
 
 
 def test_commands_are_captured_and_draw_from_the_replicated_counter(host):

@@ -284,7 +284,6 @@ REFUSED = [
     ("CREATE TEMP TABLE t (a int)", "temporary"),
     ("CREATE UNLOGGED TABLE t (a int)", "unlogged"),
     ("ALTER TABLE parent SET UNLOGGED", "unlogged"),
-    ("LOCK TABLE parent", "LOCK TABLE"),
     ("PREPARE TRANSACTION 'x'", "two-phase"),
     ("SET session_replication_role = replica", "triggers"),
     ("SELECT set_config('session_replication_role', 'replica', false)", "change capture"),

@@ -6,6 +6,7 @@ import pytest
 from django.db import transaction
 
 from raftlog.client.exceptions import TransactionConflict
+from raftlog.state_machine.transactions.certify import ApplyStatus
 from raftlog.state_machine.transactions.write_set import decode_write_set
 from tests.backends.postgresql import SCHEMA, Cluster
 
@@ -56,15 +57,26 @@ def test_a_large_statement_sees_the_writes_from_before_its_lock(cluster, monkeyp
     one.run("INSERT INTO worded VALUES ('a', 0), ('b', 0), ('c', 0)")
     two.catch_up()
 
-    def take_write_lock(user, timeout, *, yields, **kind):
-        if not yields:
-            two.run("INSERT INTO worded VALUES ('d', 0)")
-            one.catch_up()
+    def wait(locks):
+        two.run("INSERT INTO worded VALUES ('d', 0)")
+        one.catch_up()
 
     monkeypatch.setattr("raftlog.backends.large_statements.LARGE_ROWS", 2)
-    monkeypatch.setattr(one, "take_write_lock", take_write_lock)
+    monkeypatch.setattr(one.interceptor.locks, "wait", wait)
     with transaction.atomic(one.name):
         assert one.run("UPDATE worded SET n = n + 1") == 4
+
+
+def test_a_large_statement_that_has_lost_its_lock_conflicts(cluster, monkeypatch):
+    one, two = cluster.hosts
+    one.run("INSERT INTO worded VALUES ('a', 0), ('b', 0), ('c', 0)")
+    two.catch_up()
+    monkeypatch.setattr("raftlog.backends.large_statements.LARGE_ROWS", 2)
+    with pytest.raises(TransactionConflict, match="worded"), transaction.atomic(one.name):  # noqa: PT012 (one block)
+        one.run("UPDATE worded SET n = n + 1")
+        two.run("INSERT INTO worded VALUES ('d', 0)")
+        one.catch_up()
+    assert one.apply_results[-1].kind is ApplyStatus.APPLIED  # it was not proposed
 
 
 def test_an_entry_names_the_tables_that_applying_it_uses(cluster):
@@ -77,4 +89,4 @@ def test_an_entry_names_the_tables_that_applying_it_uses(cluster):
         ("DELETE FROM parent", ["child", "parent"]),
     ]:
         host.run(sql)
-        assert decode_write_set(cluster.entries[-1]).uses == uses, sql
+        assert sorted({lock.table for lock in decode_write_set(cluster.entries[-1]).locking.needs}) == uses, sql

@@ -112,22 +112,7 @@ def test_each_statement_that_writes_becomes_an_entry(database):
     assert len(database.entries) == before + 4
 
 
-@pytest.mark.parametrize(
-    "sql",
-    [
-        "SELECT pg_try_advisory_lock(42)",
-        "select /**/ PG_ADVISORY_XACT_LOCK (1, 2)",
-        "DO $$ BEGIN PERFORM pg_advisory_lock(7); END $$",
-    ],
-)
-def test_advisory_locks_name_the_lock_of_the_cluster(database, sql):
-    with pytest.raises(NotReplicable, match=r"raftlog\.lock"):
-        database.run(sql)
-    assert database.run("SELECT 'pg_advisory_lock(1)'") == [("pg_advisory_lock(1)",)]
-
-
 def test_settings_hold_until_their_transaction_ends(hosts):
-    """Also in a transaction that goes on from a newer state, after a wait for the cluster's write lock."""
     one, two = hosts
     one.run("INSERT INTO worded VALUES ('a', 1), ('b', 1)")
     look = "SELECT current_setting('x.l', true), current_setting('x.s', true), current_setting('x.u', true)"
@@ -139,7 +124,6 @@ def test_settings_hold_until_their_transaction_ends(hosts):
         two.run("INSERT INTO parent (name) VALUES ('other')")
         one.catch_up()
         one.run("UPDATE worded SET n = 2 WHERE word = 'a'")
-        assert one.interceptor.base == len(one.apply_results)  # it went on from the newer state
         assert one.run(look) == [("local", "set", "session")]
     assert one.run(look) == [("", "", "session")]
 

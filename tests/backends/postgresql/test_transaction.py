@@ -2,7 +2,6 @@
 
 import random
 import threading
-from unittest.mock import Mock
 
 import psycopg
 import pytest
@@ -28,7 +27,7 @@ class Parcel(models.Model):
 @pytest.fixture
 def cluster(request, django_db_blocker):
     with django_db_blocker.unblock():
-        made = Cluster(getattr(request, "param", 2), SCHEMA)
+        made = Cluster(getattr(request, "param", 2), SCHEMA, isolation="serializable")
         try:
             with made.hosts[0].connection.schema_editor() as editor:
                 editor.create_model(Thing)
@@ -277,36 +276,6 @@ def test_get_or_create_on_several_hosts(cluster):
     cluster.assert_equal()
 
 
-@pytest.mark.parametrize("read", ["plain", "worded"])
-def test_who_gets_the_write_lock_goes_on_from_where_the_log_is(cluster, monkeypatch, read):
-    """Nobody would run this transaction again, so its first write asks for the write lock. Meanwhile, others
-    committed."""
-    one, two = cluster.hosts
-    one.run("INSERT INTO worded VALUES ('a', 1)")
-    two.catch_up()
-
-    def write_lock(*arguments, **kind):
-        one.run("UPDATE worded SET n = n + 1")
-        two.catch_up()
-        return Mock()
-
-    monkeypatch.setattr(two, "take_write_lock", write_lock)
-    outcome = "applied"
-    try:
-        with transaction.atomic(two.name):
-            two.run(f"SELECT * FROM {read}")
-            with transaction.atomic(two.name):
-                two.run("UPDATE worded SET n = n + 10")
-    except TransactionConflict as conflict:
-        outcome = str(conflict)
-    if read == "plain":
-        assert outcome == "applied"
-        assert two.run("SELECT n FROM worded") == [(12,)]
-    else:
-        assert "before its first write" in outcome
-    cluster.assert_equal()
-
-
 def test_an_unknown_outcome_is_said(cluster, monkeypatch):
     host = cluster.hosts[0]
 
@@ -322,7 +291,7 @@ def test_an_unknown_outcome_is_said(cluster, monkeypatch):
     cluster.assert_equal()
 
 
-@pytest.mark.parametrize("isolation", ["serializable", "snapshot"])
+@pytest.mark.parametrize("isolation", ["", "serializable", "snapshot"])
 @pytest.mark.parametrize("seed", range(2))
 def test_random_transactions_leave_equal_rows_on_all_hosts(django_db_blocker, seed, isolation):
     rng = random.Random(seed)
@@ -440,7 +409,7 @@ def test_a_transaction_that_is_cancelled_while_it_rolls_back_to_a_savepoint_does
     host = cluster.hosts[0]
 
     def cancelled(call):
-        raise psycopg.errors.QueryCanceled("canceling statement due to user request")
+        raise psycopg.errors.AdminShutdown("terminating connection due to administrator command")
 
     with pytest.raises(TransactionConflict, match="cancelled"), transaction.atomic(host.alias):  # noqa: PT012
         host.run("INSERT INTO worded VALUES ('a', 1)")

@@ -5,7 +5,7 @@ import threading
 from contextlib import closing
 from unittest.mock import MagicMock
 
-from raftlog.backends.postgresql.unblocker import Unblocker
+from raftlog.backends.postgresql.unblocker import PATIENCE, Unblocker
 from tests.backends import postgresql
 from tests.waiting import wait_until
 
@@ -34,17 +34,20 @@ def test_a_role_that_may_not_cancel_tries_again(caplog):
             owner.execute(f"DROP OWNED BY {role}; DROP ROLE {role}")
 
 
-def test_a_cancelled_process_is_remembered_for_one_transaction_only():
-    connection = MagicMock()
-    connection.execute.return_value.fetchall.return_value = [(7, "shop", "active", "SELECT 1", True)]
+def test_a_process_is_terminated_only_after_it_has_blocked_one_transaction_for_long(monkeypatch):
+    connection, now = MagicMock(), [0.0]
+    connection.execute.return_value.fetchall.return_value = [(7, "shop", "idle in transaction", "SELECT 1", None)]
+    monkeypatch.setattr("raftlog.runtime.clock.monotonic", lambda: now[0])
     unblocker = Unblocker(connection)
 
     def pauses():
         for _ in range(2):
             unblocker.begun()
-            yield from [False] * 3  # it notices the transaction, cancels, and ends the connection
+            for _ in range(4):  # the first time, it only notices the transaction
+                now[0] += PATIENCE * 0.6
+                yield False
         yield True
 
     unblocker._stopping = MagicMock(**{"wait.side_effect": pauses()})
     unblocker._watch(connection)
-    assert [call.args[1][0] for call in connection.execute.call_args_list] == [[], [7], [], [7]]
+    assert [call.args[1][0] for call in connection.execute.call_args_list] == [[], [], [7]] * 2

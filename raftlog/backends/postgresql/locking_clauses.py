@@ -1,0 +1,141 @@
+"""Finds the locks that SQL text asks for: FOR UPDATE and its relatives, advisory locks, and LOCK TABLE.
+
+Everything here is immutable, so all threads share it. Rule: statement locks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from raftlog.runtime.lock_modes import LockMode
+from raftlog.state_machine.tokens import Kind, Token, Words, postgresql_tokens
+
+# PostgreSQL's own mapping of the row-level modes to the table-level ones, which have the same conflicts.
+KEY_SHARE: Final = LockMode.ACCESS_SHARE
+SHARE: Final = LockMode.ROW_SHARE
+NO_KEY_UPDATE: Final = LockMode.EXCLUSIVE
+UPDATE: Final = LockMode.ACCESS_EXCLUSIVE
+ROW_MODES: Final = {"KEY SHARE": KEY_SHARE, "SHARE": SHARE, "NO KEY UPDATE": NO_KEY_UPDATE, "UPDATE": UPDATE}
+CLAUSES: Final = {mode: f"FOR {words}" for words, mode in ROW_MODES.items()}
+
+ADDED_COLUMN: Final = "raftlog_locked_row"
+
+_AFTER_FROM: Final = ("WHERE", "GROUP", "HAVING", "WINDOW", "ORDER", "LIMIT", "OFFSET", "FETCH", "FOR", ";")
+_AFTER_TABLE: Final = (
+    *_AFTER_FROM,
+    *("ON", "USING", "JOIN", "INNER", "LEFT", "RIGHT", "FULL", "CROSS", "NATURAL", "TABLESAMPLE"),
+)
+
+
+class Source(NamedTuple):
+    """A table in a FROM clause."""
+
+    table: str
+    alias: str  # as the SQL has it
+    mode: LockMode  # in which its rows are locked
+
+
+class Requests(NamedTuple):
+    """The locks that a statement or a function's body may ask for."""
+
+    rows: LockMode | None = None  # the strongest mode of its locking clauses
+    is_advisory: bool = False  # it takes or releases advisory locks
+    locks_tables: bool = False
+    may_not_wait: bool = False  # it has NOWAIT or SKIP LOCKED, or tries an advisory lock
+    # For a plain SELECT whose locking clauses are all at its end: the tables that they lock, and where FROM begins.
+    sources: tuple[Source, ...] = ()
+    from_at: int = 0
+
+    def __bool__(self) -> bool:
+        return self.rows is not None or self.is_advisory or self.locks_tables
+
+    def joined(self, other: Requests) -> Requests:
+        return Requests(
+            max(filter(None, (self.rows, other.rows)), default=None),
+            self.is_advisory or other.is_advisory,
+            self.locks_tables or other.locks_tables,
+            self.may_not_wait or other.may_not_wait,
+        )
+
+    @property
+    def added_columns(self) -> str:
+        """SQL for the end of the select list: the table's OID and the tuple ID of the row of each source."""
+        return "".join(
+            f", {each.alias}.tableoid || ' ' || {each.alias}.ctid AS {ADDED_COLUMN} " for each in self.sources
+        )
+
+
+NO_REQUESTS: Final = Requests()
+
+
+def requests_in(sql: str, words: Words) -> Requests:
+    clauses = dict(_clauses(words))
+    calls = [words.text(position) for position in range(len(words)) if words[position + 1] == "("]
+    tries = any(name.startswith("pg_try_advisory_") for name in calls)
+    found = Requests(
+        rows=max((mode for mode, _ in clauses.values()), default=None),
+        is_advisory=tries or any(name.startswith("pg_advisory_") for name in calls),
+        locks_tables=words[0] == "LOCK" or words.has(("LOCK",), ("TABLE",)),
+        may_not_wait=tries or words.has(("NOWAIT",)) or words.has(("SKIP",), ("LOCKED",)),
+    )
+    top = list(words.at_top()) if clauses and words[0] == "SELECT" else []
+    start = next((at for at in top if words[at] == "FROM" and words[at - 1] != "DISTINCT"), 0)
+    if start < 2 or not set(top) >= clauses.keys():
+        return found
+    sources = []
+    for table, name, alias in _tables(sql, words, [at for at in top if at >= start]):
+        if not table:
+            return found
+        if modes := [mode for mode, names in clauses.values() if not names or name in names]:
+            sources.append(Source(table, alias, max(modes)))
+    return found._replace(sources=tuple(sources), from_at=words.tokens[start].start)
+
+
+def requests_in_code(source: str) -> Requests:
+    """Like requests_in(), but also for the strings in it, which may be executed."""
+    words = Words(postgresql_tokens(source))
+    found = Requests().joined(requests_in(source, words))
+    for token in words.tokens:
+        if token.kind == Kind.STRING and (" " in token.text or "(" in token.text):
+            found = found.joined(requests_in_code(token.text))
+    return found
+
+
+def _name(token: Token) -> str:
+    return token.text.lower() if token.kind == Kind.WORD else token.text
+
+
+def _is_name(words: Words, position: int) -> bool:
+    return position < len(words) and words.tokens[position].kind in (Kind.WORD, Kind.NAME)
+
+
+def _clauses(words: Words) -> Iterator[tuple[int, tuple[LockMode, list[str]]]]:
+    """Yield the position of each locking clause, its mode, and the names after OF."""
+    for position in (position for position in range(len(words)) if words[position] == "FOR"):
+        for length in (1, 2, 3):
+            if mode := ROW_MODES.get(" ".join(words[position + 1 + offset] for offset in range(length))):
+                names, at = list[str](), position + 1 + length
+                while words[at] == ("," if names else "OF") and _is_name(words, at + 1):
+                    names.append(_name(words.tokens[at + 1]))
+                    at += 2
+                yield position, (mode, names)
+
+
+def _tables(sql: str, words: Words, top: list[int]) -> Iterator[tuple[str, str, str]]:
+    """Yield each item of a FROM clause as (table, its name in the query, SQL for that). "": it is not a table."""
+    for position in top:
+        if words[position] in _AFTER_FROM:
+            return
+        if position != top[0] and words[position] not in (",", "JOIN"):
+            continue
+        first = last = position + 1 + (words[position + 1] == "ONLY")
+        while words[last + 1] == ".":
+            last += 2
+        if not _is_name(words, last) or words[first] == "LATERAL" or words[last + 1] in ("(", "*"):
+            yield "", "", ""
+            continue
+        table, alias = _name(words.tokens[last]), last + 1 + (words[last + 1] == "AS")
+        if _is_name(words, alias) and words[alias] not in _AFTER_TABLE:
+            first = last = alias
+        yield table, _name(words.tokens[last]), sql[words.tokens[first].start : words.tokens[last].stop]

@@ -1,0 +1,251 @@
+"""Makes a statement wait for the locks of other hosts (rule: statement locks).
+
+Only the database knows which rows a statement uses. So the statement runs first, inside a savepoint, and the connection
+then asks the leader for the locks that it turned out to need. Usually they are free, and nobody has changed the rows
+since the statement began. Otherwise the statement is rolled back, waits, and runs again on the newer state.
+
+Runs in the connection's thread, without a lock.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any, Final, NamedTuple, Protocol
+
+import psycopg
+from psycopg import errors
+from psycopg.pq import TransactionStatus
+
+from raftlog.backends.postgresql import advisory
+from raftlog.backends.postgresql.capture import Capture, Mark
+from raftlog.backends.postgresql.lock_names import LockNames
+from raftlog.backends.postgresql.locking import Locks
+from raftlog.backends.postgresql.locking_clauses import Requests
+from raftlog.backends.postgresql.mirror import Mirror
+from raftlog.backends.postgresql.table_schema import Schema
+from raftlog.backends.postgresql.used_locks import UsedLocks
+from raftlog.client.lock_owner import LockStatus
+from raftlog.runtime import clock
+from raftlog.runtime.lock_modes import Lock, LockMode
+
+MAX_CANCELLED: Final = 3  # times that a statement may block the log, after which it locks its tables
+MAX_MIRRORED: Final = 20  # times that the same lock is mirrored in vain, after which the statement waits for it
+MIRROR_TIMEOUT: Final = "250ms"  # a statement that waits this long for a mirrored lock is not going to skip it
+
+
+class Host(Protocol):
+    """What StatementLocks needs from the connection's Transaction."""
+
+    locks: Locks
+    capture: Capture
+    schema: Schema
+
+    def position(self, before: str = "") -> tuple[int, Mark]: ...
+
+    def catch_up(self) -> bool: ...
+
+    def undone(self) -> None: ...
+
+
+class Statement(NamedTuple):
+    """One statement, as far as locks are concerned."""
+
+    run: Callable[[], object]
+    requests: Requests = Requests()
+    tables: Callable[[], Iterable[str]] = tuple  # returns the tables that it names
+    target: str = ""  # the table that it writes, even if no row matches
+    cursor: Any = None  # has the result, if `requests` has sources
+    is_deferred: bool = False  # its entry asks for its locks instead
+    checks_references: bool = False  # it runs the deferred checks of foreign keys
+
+
+class _Runs:
+    """What the runs of one statement have found out."""
+
+    def __init__(self, advisory_locks: Iterable[Lock]) -> None:
+        self.began = clock.monotonic()
+        self.advisory_before = frozenset(advisory_locks)
+        self.asked: set[Lock] = set()  # the locks that it did not have before
+        self.mirrored = Counter[Lock]()  # those that others hold, and how often it has asked for each
+        self.cancelled = 0
+        self.has_caught_up = False
+
+
+class StatementLocks:
+    """Runs the statements of one connection that may change or lock anything."""
+
+    def __init__(self, transaction: Host, cursor: psycopg.Cursor[Any]) -> None:
+        self._transaction = transaction
+        self._cursor = cursor
+        self._locks = transaction.locks
+        self.names = LockNames(cursor, transaction.schema)
+        self.used = UsedLocks(cursor, transaction.schema, self.names)
+        self.mirror = Mirror(cursor.connection)
+
+    def run(self, statement: Statement) -> None:
+        """Run the statement in the open transaction, as often as it takes to hold all locks of its last run."""
+        runs = _Runs(self._locks.advisory)
+        try:
+            while not self._run_once(statement, runs):
+                pass
+        except BaseException:
+            self._locks.release(runs.asked)
+            raise
+        finally:
+            self.names.rows.clear()
+
+    @contextmanager
+    def once(self, tables: Iterable[str]) -> Iterator[None]:
+        """Wrap a COPY into these tables. Only the application has its data, so it cannot run again."""
+        locks, runs, wanted = self._locks, _Runs(()), dict[Lock, None]()
+        if missing := self._ask([Lock(name, "", LockMode.ROW_EXCLUSIVE) for name in tables], runs):
+            locks.wait(missing)
+        base, mark = self._transaction.position()
+        yield
+        changes = self._transaction.capture.between(mark, self._transaction.position()[1])
+        locks.collect(self.names.of_changes(changes, locks.crowded), wanted)
+        self.names.rows.clear()
+        if missing := self._ask(wanted, runs):  # if a value is busy, only one of the two transactions will commit
+            locks.owner.try_lock(missing, base, queue=False)
+
+    def _run_once(self, statement: Statement, runs: _Runs) -> bool:
+        """Return whether the statement stands."""
+        base, mark = self._transaction.position(self._locks.open_statement())
+        try:
+            with self._as_elsewhere(runs):
+                statement.run()
+            if statement.is_deferred:
+                return True
+            wanted, selected = self._wanted(statement, mark)
+            missing = self._ask(wanted, runs)
+            may_skip = statement.requests.may_not_wait
+            answer = self._locks.owner.try_lock(missing, base, queue=not may_skip) if missing else None
+        except BaseException as error:
+            if self._recovers(error, statement, runs, base):
+                return False
+            raise
+        if answer is None or answer.status is LockStatus.GRANTED:
+            self._locks.keep_statement()
+            self._locks.selected.update((lock, self.names.rows[lock[:2]]) for lock in selected if lock.item)
+            # As in PostgreSQL, a row stays locked if the statement has waited for it, even if it no longer matches.
+            unused = runs.asked.difference(wanted) if may_skip else set()
+            ended = self._locks.advisory.difference(wanted) if statement.requests.is_advisory else ()
+            self._locks.release(unused.union(ended))
+            return True
+        self._undo(statement, runs)
+        if may_skip and answer.status is LockStatus.BUSY:
+            missing = self._mirror(statement, runs, missing, answer.busy)
+        if missing:
+            self._locks.wait(missing, runs.began)
+        return False
+
+    def _ask(self, wanted: Iterable[Lock], runs: _Runs) -> list[Lock]:
+        missing = self._locks.missing(wanted)
+        self._locks.note(lock for lock in missing if lock not in runs.asked)
+        runs.asked.update(missing)
+        return missing
+
+    def _wanted(self, statement: Statement, mark: Mark) -> tuple[dict[Lock, None], list[Lock]]:
+        """Return the locks that the statement has used in the local server, and those among them that its queries took.
+
+        Advisory locks come first, because they usually guard the rest.
+        """
+        locks, capture, requests = self._locks, self._transaction.capture, statement.requests
+        end = mark if statement.requests.sources else self._transaction.position()[1]
+        wanted = dict.fromkeys(advisory.held_locally(self._cursor) if requests.is_advisory else ())
+        if capture.has_statements:  # a schema change locks whole tables (migrating.py)
+            return wanted, []
+        if statement.target:
+            wanted[Lock(statement.target, "", LockMode.ROW_EXCLUSIVE)] = None
+        locks.collect(self.names.of_changes(capture.between(mark, end), locks.crowded), wanted)
+        selected: list[Lock] = []
+        if requests.sources:
+            selected += self.used.of_result(statement.cursor.pgresult, requests.sources)
+        elif requests.rows is not None:
+            written = {lock.table for lock in wanted if lock[:2] in self.names.rows}
+            selected += self.used.of_search(requests.rows, written)
+        whole = (Lock(each.table, "", LockMode.EXCLUSIVE) if each.table in locks.crowded else each for each in selected)
+        locks.collect(whole, wanted)
+        if requests.locks_tables:
+            locks.collect(self.used.of_tables(), wanted)
+        if statement.checks_references:
+            locks.collect(self.names.of_deferred(capture.between(None, end), locks.crowded), wanted)
+        return wanted, selected
+
+    def _undo(self, statement: Statement, runs: _Runs) -> None:
+        self._locks.undo_statement()
+        self._transaction.undone()
+        while statement.requests.is_advisory and (
+            taken := set(advisory.held_locally(self._cursor)) - runs.advisory_before
+        ):
+            advisory.unlock_locally(self._cursor, taken)
+
+    # Statements that do not wait
+
+    def _mirror(self, statement: Statement, runs: _Runs, asked: list[Lock], busy: list[Lock]) -> list[Lock]:
+        """Have the next run find the busy locks taken. Returns the locks to wait for, which include those it has."""
+        for lock in busy:
+            if statement.requests.locks_tables and lock.table and not lock.item:
+                self._locks.fail("55P03", f'could not obtain lock on relation "{lock.table}"')
+            runs.mirrored[lock] += 1
+            if runs.mirrored[lock] > MAX_MIRRORED or not (advisory.is_advisory(lock) or lock[:2] in self.names.rows):
+                del runs.mirrored[lock]
+        # A value may be busy only because its row is, which the next run skips.
+        waited_for = set(busy) - runs.mirrored.keys() if runs.mirrored.keys().isdisjoint(busy) else set()
+        return [lock for lock in asked if lock in waited_for or lock not in busy]
+
+    @contextmanager
+    def _as_elsewhere(self, runs: _Runs) -> Iterator[None]:
+        """Make the local server's locks match the leader's, as far as the earlier runs have met them."""
+        # Another connection of this host may have one for a moment, until the leader has told it that it is busy.
+        granted = [lock for lock in runs.asked if advisory.is_advisory(lock) and lock in self._locks.owner.held]
+        advisory.lock_locally(self._cursor, granted)
+        if not runs.mirrored:
+            yield
+        else:
+            sql = "SELECT current_setting('lock_timeout'), set_config('lock_timeout', %s, true)"
+            ((timeout, _),) = self._cursor.execute(sql, (MIRROR_TIMEOUT,)).fetchall()
+            with self.mirror.blocking({lock: self.names.rows.get(lock[:2]) for lock in runs.mirrored}):
+                yield
+            self._cursor.execute(sql, (timeout,))
+        advisory.unlock_locally(self._cursor, granted)
+
+    # Errors
+
+    def was_cancelled(self) -> bool:
+        """Return whether it was the node that cancelled the last statement (unblocker.py)."""
+        return self.mirror.was_cancelled(self._locks.owner.backend_pid)
+
+    def _recovers(self, error: BaseException, statement: Statement, runs: _Runs, base: int) -> bool:
+        """Undo the statement, and return whether to run it again. If not, Transaction.request() aborts the rest."""
+        status = self._cursor.connection.pgconn.transaction_status
+        if status not in (TransactionStatus.INTRANS, TransactionStatus.INERROR):
+            return False
+        self._undo(statement, runs)
+        return isinstance(error, psycopg.Error) and self._is_outdated(error, statement, runs, base)
+
+    def _is_outdated(self, error: psycopg.Error, statement: Statement, runs: _Runs, base: int) -> bool:
+        """Return whether the error may be due to this host's state, after waiting until that has changed."""
+        if isinstance(error, errors.LockNotAvailable) and runs.mirrored:
+            if error.diag.source_function != "ProcessInterrupts":  # NOWAIT, as opposed to MIRROR_TIMEOUT
+                return False
+            busy, runs.mirrored = list(runs.mirrored), Counter()
+            self._locks.wait(busy, runs.began)
+            return True
+        if isinstance(error, errors.UniqueViolation) and (missing := self._ask(self.names.of_duplicate(error), runs)):
+            if self._locks.owner.try_lock(missing, base, queue=True).status is LockStatus.GRANTED:
+                return False
+            self._locks.wait(missing, runs.began)  # its holder may be removing the value
+            return True
+        if isinstance(error, errors.ForeignKeyViolation) and not runs.has_caught_up:
+            runs.has_caught_up = True
+            return self._transaction.catch_up()
+        if isinstance(error, errors.QueryCanceled) and self.was_cancelled():
+            runs.cancelled += 1
+            if runs.cancelled == MAX_CANCELLED:
+                self._locks.lock_tables(statement.tables())
+            self._transaction.catch_up()
+            return runs.cancelled <= MAX_CANCELLED
+        return False

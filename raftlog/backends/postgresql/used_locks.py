@@ -1,0 +1,129 @@
+"""Asks the local server which rows and tables a statement has locked without changing them.
+
+PostgreSQL keeps a row's lock in the row itself, and lists it nowhere. A plain SELECT therefore gets an added column
+that identifies each row. After any other statement, the table is searched for them.
+
+Runs in the connection's thread, without a lock. Rule: statement locks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterator, Sequence
+from functools import reduce
+from typing import Any, Final
+
+import psycopg
+
+from raftlog.backends.postgresql.lock_names import LockNames
+from raftlog.backends.postgresql.locking import MAX_PER_TABLE
+from raftlog.backends.postgresql.locking_clauses import CLAUSES, NO_REQUESTS, Requests, Source, requests_in_code
+from raftlog.backends.postgresql.statements import StatementInfo
+from raftlog.backends.postgresql.table_schema import REPLICATED, Schema
+from raftlog.runtime.lock_modes import Lock, LockMode
+
+# The functions and views of the project and its extensions that may ask for locks, with SQL that asks for the same.
+# Parsed queries are searched as they are stored, because turning one back into SQL would lock its tables.
+_CODE: Final = r"""
+WITH parsed (name, tree) AS (
+    SELECT proname, prosqlbody::text FROM pg_proc WHERE oid >= 16384 AND prosqlbody IS NOT NULL
+    UNION ALL SELECT relname, ev_action::text FROM pg_rewrite JOIN pg_class c ON c.oid = ev_class WHERE c.oid >= 16384
+), signs (sign, source) AS (
+    VALUES (':strength 1 ', 'FOR KEY SHARE'), (':strength 2 ', 'FOR SHARE'), (':strength 3 ', 'FOR NO KEY UPDATE'),
+        (':strength 4 ', 'FOR UPDATE'), (':waitPolicy 1 ', 'SKIP LOCKED'), (':waitPolicy 2 ', 'NOWAIT')
+    UNION ALL SELECT ':funcid ' || oid || ' ', proname || '()' FROM pg_proc WHERE proname ~ '^pg_(try_)?advisory_'
+)
+SELECT name, string_agg(source, ' ') FROM parsed JOIN signs ON strpos(tree, sign) > 0 GROUP BY name
+UNION ALL SELECT proname, prosrc FROM pg_proc
+WHERE oid >= 16384 AND pronamespace <> 'raftlog'::regnamespace
+    AND prosrc ~* 'advisory_|\mlock\s+table|\mfor\s+(update|share|no|key)\M'"""
+_TABLES: Final = f"""
+SELECT c.oid::bigint, n.nspname, c.relname, l.mode, c.relminmxid::text
+FROM pg_locks l JOIN pg_class c ON c.oid = l.relation JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE l.pid = pg_backend_pid() AND l.locktype = 'relation' AND {REPLICATED} ORDER BY 2, 3, 4"""
+_LOCKED_SINCE_SAVEPOINT: Final = """
+xmax::text <> '0' AND raftlog.is_locked_since(xmax, (
+    SELECT transactionid FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'transactionid'
+    ORDER BY age(transactionid) LIMIT 1), %s::text::xid)"""
+_MODES: Final = {mode.name.title().replace("_", "") + "Lock": mode for mode in LockMode}
+
+
+def _locking_code(cursor: psycopg.Cursor[Any]) -> tuple[frozenset[str], Requests]:
+    """Return the names of the functions and views that may ask for locks themselves, and what they may ask for."""
+    found = [(name, requests_in_code(source)) for name, source in cursor.execute(_CODE).fetchall()]
+    joined = reduce(Requests.joined, (requests for _, requests in found), NO_REQUESTS)
+    return frozenset(name for name, requests in found if requests), joined
+
+
+def send_with_added_columns(
+    requests: Requests, cursor: Any, send: Callable[[str, Any], object], sql: str, parameters: Any
+) -> None:
+    """Have a locking query identify its rows, in columns that the application does not see (connection.py)."""
+    cursor.hides_columns = True
+    try:
+        send(sql[: requests.from_at] + requests.added_columns + sql[requests.from_at :], parameters)
+    finally:
+        if cursor._query is not None:  # what Django logs
+            cursor._query.query = cursor._query.query.replace(requests.added_columns.encode(), b"", 1)
+
+
+class UsedLocks:
+    """For one connection. The methods that yield locks are called right after the statement, inside its savepoint."""
+
+    def __init__(self, cursor: psycopg.Cursor[Any], schema: Schema, names: LockNames) -> None:
+        self._cursor = cursor
+        self._schema = schema
+        self._names = names
+
+    def of_all_code(self) -> Requests:
+        """Return what a statement may ask for if it runs any of the project's code, which may call any other."""
+        return self._schema.cached(_locking_code)[1]
+
+    def requests(self, info: StatementInfo, *, runs_code: bool) -> Requests:
+        """Return the locks that a statement may ask for, itself or through functions, triggers and views."""
+        requests, (names, of_code) = info.requests, self._schema.cached(_locking_code)
+        if info.word == "EXECUTE":
+            for name, sql in self._cursor.execute("SELECT name, statement FROM pg_prepared_statements").fetchall():
+                requests = requests.joined(requests_in_code(sql)) if name in info.words else requests
+        if runs_code or not info.words.isdisjoint(names):
+            return requests.joined(of_code)
+        if any(each.table in self._schema.views() for each in requests.sources):
+            return requests._replace(sources=())
+        return requests
+
+    def of_result(self, result: Any, sources: Sequence[Source]) -> Iterator[Lock]:
+        """Yield the locks on the rows of a PGresult with Requests.added_columns, in the order of the rows."""
+        found: dict[tuple[int, str, LockMode], None] = {}
+        for row in range(result.ntuples):
+            for column, source in enumerate(sources, result.nfields - len(sources)):
+                if value := result.get_value(row, column):
+                    number, tuple_id = bytes(value).decode().split()
+                    found[int(number), tuple_id, source.mode] = None
+        locks: dict[tuple[int, LockMode], dict[str, Lock]] = {}
+        for oid, mode in dict.fromkeys((oid, mode) for oid, _, mode in found):
+            if (table := self._schema.replicated(oid)) is None:
+                continue
+            is_crowded = len(found) > MAX_PER_TABLE
+            yield Lock(table.name, "", LockMode.EXCLUSIVE if is_crowded else LockMode.ROW_SHARE)
+            if not is_crowded:
+                ids = [tuple_id for of, tuple_id, _ in found if of == oid]
+                locks[oid, mode] = self._names.of_locked_rows(oid, "ctid = ANY(%s::text[]::tid[])", [ids], mode)
+        yield from filter(None, (locks.get((oid, mode), {}).get(tuple_id) for oid, tuple_id, mode in found))
+
+    def of_search(self, mode: LockMode, written: Container[str]) -> Iterator[Lock]:
+        """Yield the locks on rows that the statement has locked. In `written` tables, it has changed those."""
+        for oid, schema, table, held_mode, oldest_multixact in self._cursor.execute(_TABLES).fetchall():
+            name = self._schema.name(schema, table)
+            if _MODES.get(held_mode) is not LockMode.ROW_SHARE or name in written:
+                continue
+            # Locking them again leaves out those that a newer transaction of this host has locked.
+            condition = f"{_LOCKED_SINCE_SAVEPOINT} LIMIT {MAX_PER_TABLE + 1} {CLAUSES[mode]} SKIP LOCKED"
+            if locks := self._names.of_locked_rows(oid, condition, [oldest_multixact], mode):
+                is_crowded = len(locks) > MAX_PER_TABLE
+                yield Lock(name, "", LockMode.EXCLUSIVE if is_crowded else LockMode.ROW_SHARE)
+                yield from () if is_crowded else locks.values()
+
+    def of_tables(self) -> Iterator[Lock]:
+        """Yield the transaction's locks on tables, except for those of its plain queries."""
+        for _, schema, table, mode, _ in self._cursor.execute(_TABLES).fetchall():
+            if _MODES.get(mode, LockMode.ACCESS_SHARE) is not LockMode.ACCESS_SHARE:
+                yield Lock(self._schema.name(schema, table), "", _MODES[mode])
