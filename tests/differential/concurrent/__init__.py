@@ -3,5 +3,5 @@
 A seed gives a program, which is a fixed interleaving of the steps of two or three clients. It runs on raftlog, with
 each client on another host, and on one stock database. Results, errors, waits, final rows and keys must be the same.
 
-client.py, play.py and run.py know no engine. A package such as sqlite/ adds one: it provides run.Engine.
+client.py, play.py and run.py work with sqlite/, whose hosts are in one process. postgresql/ has real nodes.
 """

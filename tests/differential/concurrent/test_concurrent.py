@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 
 from tests.differential.concurrent.play import LONGEST
+from tests.differential.concurrent.postgresql import engine as postgresql
 from tests.differential.concurrent.run import Choices, run_steps
 from tests.differential.concurrent.sqlite.engine import opened
 from tests.differential.concurrent.sqlite.hosts import Hosts, state_of
@@ -32,6 +33,13 @@ def test_three_hosts_behave_as_one_database(engine, seed):
 def test_a_promise_that_is_turned_off_is_missed(engine, name):
     with SWITCHES[name]():
         assert any(run_steps(engine, engine.program(seed)) for seed in range(50))
+
+
+def test_three_postgresql_hosts_behave_as_one_database():
+    with postgresql.opened() as engine:
+        for seed in (*range(8), 83, 96):
+            found = engine.compare(engine.program(seed))
+            assert found is None, f"python -m tests.differential.concurrent --engine postgresql --seeds {seed}\n{found}"
 
 
 def test_a_difference_is_told_as_a_story(engine):

@@ -1,0 +1,223 @@
+"""Plays a program on one stock database and on three hosts in lockstep, and compares what each client sees.
+
+Only one client at a time waits without a limit, because PostgreSQL does not promise an order among several. Any other
+gets a lock timeout, or is the victim of the deadlock that it closes.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import select
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Any, Final
+
+from tests.backends.postgresql import connect
+from tests.differential.concurrent.play import LONGEST, POLL, Hang
+from tests.differential.concurrent.postgresql import programs
+from tests.differential.concurrent.postgresql.programs import CLIENTS
+from tests.differential.concurrent.run import Story
+from tests.differential.steps import Step
+from tests.processes.test_orm_postgresql import cluster_of, make_anew, node_databases
+
+WAITS: Final = "waits"
+TIMED_OUT: Final = "OperationalError 55P03"
+DEADLOCK: Final = "OperationalError 40P01"
+_PATIENT: Final = "SET lock_timeout = 0; SET deadlock_timeout = '1h'"
+_DETECTING: Final = "SET lock_timeout = 0; SET deadlock_timeout = 5"
+_IMPATIENT: Final = "SET lock_timeout = 150; SET deadlock_timeout = 5"
+
+
+class Client:
+    """A process of client.py."""
+
+    def __init__(self, environment: Mapping[str, str]) -> None:
+        command = [sys.executable, "-m", f"{__package__}.client"]
+        self._process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self.name = f"(process {self._process.pid})"  # in the leader's status
+        self.pid = 0  # of its connection's server process
+
+    def send(self, sql: str, limits: str = "", *, catches_up: bool = False) -> None:
+        self._process.stdin.write(json.dumps([sql, limits, catches_up]).encode() + b"\n")
+        self._process.stdin.flush()
+
+    def poll(self, seconds: float) -> str | None:
+        if not select.select([self._process.stdout], [], [], seconds)[0]:
+            return None
+        return self._process.stdout.readline().decode().strip()
+
+    def run(self, sql: str) -> str:
+        self.send(sql)
+        if (answer := self.poll(2 * LONGEST)) is None:
+            raise Hang(f"{sql} hangs")
+        return answer
+
+    def close(self) -> None:
+        self._process.kill()
+        self._process.communicate()
+
+
+class Side:
+    """The clients of one database or cluster. `waiting` returns the server processes that wait for another client."""
+
+    def __init__(self, clients: list[Client], waiting: Callable[[], set[int]]) -> None:
+        self.clients = clients
+        self._waiting = waiting
+        for client in clients:
+            client.pid = int(client.run("SELECT pg_backend_pid()").strip("[(,)]"))
+
+    def outcome(self, number: int, *, may_wait: bool) -> str:
+        client, deadline = self.clients[number], time.monotonic() + LONGEST
+        while (answer := client.poll(5 * POLL)) is None:
+            if may_wait and client.pid in self._waiting():
+                return WAITS
+            if time.monotonic() > deadline:
+                return WAITS if client.pid in self._waiting() else "hangs"
+        return answer
+
+
+class Run:
+    """One program on both sides."""
+
+    def __init__(self, stock: Side, raftlog: Side) -> None:
+        self._stock, self._raftlog = stock, raftlog
+        self.lines: list[str] = []
+        self.differs = False
+        self._depths = [0] * len(CLIENTS)  # of each client's transaction and savepoints
+        self._failed: set[int] = set()  # clients whose innermost block is aborted
+        self._waiter: tuple[int, str] | None = None  # a client and its statement
+
+    def take(self, step: Step) -> None:
+        """Run a step unless it does not fit."""
+        number, depth = step.host, self._depths[step.host]
+        if self.differs or (self._waiter and self._waiter[0] == number):
+            return
+        if step.kind in ("commit", "rollback") or number in self._failed:
+            if depth:
+                self._depths[number] -= 1
+                commits = step.kind == "commit" and number not in self._failed
+                self._failed.discard(number)
+                if depth == 1:
+                    self._send(number, "COMMIT" if commits else "ROLLBACK", is_plain=not commits)
+                else:
+                    undo = "" if commits else f"ROLLBACK TO s{depth}; "
+                    self._send(number, f"{undo}RELEASE s{depth}", is_plain=True)
+        elif step.kind == "begin":
+            self._depths[number] += 1
+            self._send(number, f"SAVEPOINT s{depth + 1}" if depth else "BEGIN", is_plain=True)
+        # Before version 17, NOWAIT fails on a table for which another client waits, even for its holder.
+        elif not step.text.startswith("LOCK") or (depth and not (self._waiter and step.text.endswith("NOWAIT"))):
+            self._send(number, step.text, catches_up=step.kind == "fresh")
+
+    def _send(self, number: int, sql: str, *, is_plain: bool = False, catches_up: bool = False) -> None:
+        waiter = self._waiter
+        limits = "" if is_plain else _IMPATIENT if waiter else _PATIENT
+        self._stock.clients[number].send(sql, limits)
+        expected = self._stock.outcome(number, may_wait=not waiter)
+        if limits == _IMPATIENT and expected != TIMED_OUT:  # a slow machine must not cause a timeout
+            limits = _DETECTING
+        self._raftlog.clients[number].send(sql, limits, catches_up=catches_up)
+        self.lines.append(f"{CLIENTS[number]}: {sql}")
+        self._compare(number, sql, expected)
+        if waiter and not self.differs:
+            self._waiter = None
+            self._compare(*waiter, self._stock.outcome(waiter[0], may_wait=True))
+
+    def _compare(self, number: int, sql: str, expected: str) -> None:
+        found = self._raftlog.outcome(number, may_wait=expected == WAITS)
+        if (expected, found) == (TIMED_OUT, DEADLOCK):  # PostgreSQL waits for the holders of a shared lock one by one
+            found = expected
+        if found != expected:
+            self.differs = True
+            self.lines += [f"    stock:   {CLIENTS[number]} {expected}", f"    raftlog: {CLIENTS[number]} {found}"]
+        elif expected != "0":
+            self.lines.append(f"    {CLIENTS[number]} {expected}")
+        if expected == WAITS:
+            self._waiter = number, sql
+        elif "Error" in expected and self._depths[number]:
+            self._failed.add(number)
+
+    def finish(self) -> None:
+        while not self.differs and (self._waiter or any(self._depths)):
+            for number in range(len(CLIENTS)):
+                self.take(Step("commit", host=number))
+                if not self._depths[number]:
+                    self.take(Step("code", "SELECT pg_advisory_unlock_all()", host=number))
+        for number in range(len(CLIENTS)):
+            self.take(Step("code", "SELECT pg_advisory_unlock_all()", host=number))
+        rows = ", ".join(f"(SELECT array_agg(t ORDER BY id)::text FROM {table} t)" for table in programs.TABLES)
+        for number in range(3):
+            self.take(Step("code", f"SELECT {rows}", host=number))
+
+
+class Engine:
+    """Both sides. After a difference, their clients are started again."""
+
+    program = staticmethod(programs.program)
+
+    def __init__(self, cluster: Any, server: Any, stock: dict[str, Any]) -> None:
+        self._cluster, self._server, self._stock = cluster, server, stock
+        self._admin = connect({**server[0], "NAME": "postgres"})
+        self._clients = ExitStack()
+        self._sides: list[Side] = []
+
+    def _start(self) -> None:
+        stock = {
+            **os.environ,
+            "DJANGO_SETTINGS_MODULE": f"{__package__}.stock_settings",
+            "TEST_POSTGRESQL": json.dumps(self._stock),
+        }
+        environments = [[stock] * len(CLIENTS), [self._cluster[host].environment for host in "abcb"]]
+        clients = [[self._clients.enter_context(closing(Client(each))) for each in side] for side in environments]
+        self._sides = [Side(clients[0], self._waiting_locally), Side(clients[1], self._waiting)]
+        for side in self._sides:
+            if side.clients[0].run("SELECT to_regclass('account') IS NULL") == "[(True,)]":
+                assert side.clients[0].run(programs.SCHEMA) == "0"
+
+    def _waiting_locally(self) -> set[int]:
+        pids = [client.pid for side in self._sides for client in side.clients]
+        sql = "SELECT pid FROM unnest(%s::int[]) AS pid WHERE pg_blocking_pids(pid) && %s::int[]"
+        return {pid for (pid,) in self._admin.execute(sql, (pids, pids))}
+
+    def _waiting(self) -> set[int]:
+        waiting = self._cluster[self._cluster.wait_for_leader(timeout=60)].status()["lock_table"]["waiting"]
+        owners = " ".join(each["owner"] for each in waiting)
+        return self._waiting_locally() | {client.pid for client in self._sides[1].clients if client.name in owners}
+
+    def compare(self, steps: Sequence[Step]) -> Story | None:
+        if not self._sides:
+            self._start()
+        run = Run(*self._sides)
+        for side in self._sides:
+            assert "Error" not in side.clients[0].run(programs.ROWS)
+        for step in steps:
+            run.take(step)
+        run.finish()
+        if not run.differs:
+            return None
+        self._clients.close()
+        self._sides = []
+        return Story(tuple(steps), "records", "\n".join(run.lines))
+
+    def close(self) -> None:
+        self._clients.close()
+        self._admin.close()
+
+
+@contextmanager
+def opened() -> Iterator[Engine]:
+    with node_databases() as server, tempfile.TemporaryDirectory() as path, ExitStack() as stack:
+        stock = {**server[0], "NAME": f"{server[1]}_stock", "OPTIONS": {}}
+        make_anew(server, stock["NAME"])
+        admin = stack.enter_context(connect({**server[0], "NAME": "postgres"}))
+        stack.callback(admin.execute, f"DROP DATABASE {stock['NAME']} WITH (FORCE)")
+        cluster = stack.enter_context(cluster_of(server, Path(path), options={"ELECTION_TIMEOUT": 3.0}))
+        cluster.start()
+        cluster.wait_for_leader(timeout=120)
+        yield stack.enter_context(closing(Engine(cluster, server, stock)))
