@@ -101,6 +101,9 @@ BEGIN
                 OR (s.mark * sign(s.increment::numeric), s.mark_is_called)
                     > (p.last * sign(s.increment::numeric), p.is_called);
         EXCEPTION WHEN lock_not_available THEN  -- a migration is altering it
+        WHEN OTHERS OR query_canceled THEN
+            PERFORM pg_advisory_unlock({_TURN}, id::oid::int);
+            RAISE;
         END;
         PERFORM pg_advisory_unlock({_TURN}, id::oid::int);
     END IF;
@@ -158,10 +161,10 @@ BEGIN
     END LOOP;
 END $$"""
 
-# Also cleans up after a begin_turn() that failed. The sequences in `own` are not put to rest. With CACHE, a sequence's
-# last value is ahead of the last one that was used.
+# If `undone`, it also releases the locks of a call that was cancelled. The sequences in `own` are not put to rest. With
+# CACHE, a sequence's last value is ahead of the last one that was used.
 _END_TURN: Final = f"""
-CREATE OR REPLACE FUNCTION raftlog.end_turn(ids oid[], has_begun boolean, own oid[])
+CREATE OR REPLACE FUNCTION raftlog.end_turn(ids oid[], has_begun boolean, undone boolean, own oid[])
 RETURNS TABLE (last bigint, is_called boolean, steals bigint, used bigint) {_OPTIONS} AS $$
 DECLARE
     id regclass;
@@ -181,10 +184,10 @@ BEGIN
             IF id <> ALL(own) AND current_setting('transaction_read_only') = 'off' THEN
                 PERFORM raftlog.rest_sequence(id, false);
             END IF;
-        ELSE
-            PERFORM pg_advisory_unlock({_TURN}, id::oid::int);
         END IF;
         PERFORM pg_advisory_unlock_shared({_TURN}, id::oid::int), pg_advisory_unlock({_MUTEX}, id::oid::int);
+        WHILE undone AND (pg_advisory_unlock({_TURN}, id::oid::int) OR pg_advisory_unlock({_MUTEX}, id::oid::int)) LOOP
+        END LOOP;
         RETURN NEXT;
     END LOOP;
 END $$"""

@@ -24,6 +24,7 @@ from raftlog.runtime.ports import Position, Span, SpanStatus
 from raftlog.runtime.ranges import MAX_AHEAD, advance, calls_between, is_beyond
 
 MAX_LIKELY: Final = 4  # if a statement names more sequences, each is only fetched once it has been used
+RELEASE: Final = "RELEASE raftlog_sequences"
 _UNDO: Final = "ROLLBACK TO raftlog_sequences"
 
 
@@ -68,7 +69,7 @@ class Turn:
     def run(self, send: Callable[[], object], own: Callable[[], Collection[int]], undone: Callable[[], None]) -> None:
         """`own` returns the sequences that the transaction has restarted, and that others cannot see yet.
 
-        `undone` is called before each further attempt.
+        `undone` is called before each further attempt. After a success, the savepoint is left for RELEASE.
         """
         attempt = 0
         while True:
@@ -89,11 +90,11 @@ class Turn:
                 self._abort(_UNDO)
                 raise
             if is_settled and failure is not None:
-                self._abort("RELEASE raftlog_sequences")
+                self._abort(RELEASE)
                 raise failure
-            self._execute("RELEASE raftlog_sequences" if is_settled else f"{_UNDO}; RELEASE raftlog_sequences")
             if is_settled:
                 return
+            self._execute(f"{_UNDO}; {RELEASE}")
             undone()
 
     def _draw(self, attempt: int) -> None:
@@ -136,13 +137,20 @@ class Turn:
         return held.start
 
     def _end(self, own: Collection[int], *, undo: bool = False, has_begun: bool = True) -> list[Any]:
-        sql = f"SELECT * FROM raftlog.end_turn({self._ids}, {has_begun}, {_array(own)})"
+        sql = f"SELECT * FROM raftlog.end_turn({self._ids}, {has_begun}, {undo}, {_array(own)})"
         return list(self._execute(f"{_UNDO}; {sql}" if undo else sql))
 
     def _give_up(self, *, has_begun: bool = True) -> None:
-        with suppress(psycopg.Error):  # a lost connection has ended the turn
-            self._end((), undo=True, has_begun=has_begun)
-        self._abort("RELEASE raftlog_sequences")
+        while True:
+            try:
+                self._end((), undo=True, has_begun=has_begun)
+            except errors.QueryCanceled:  # the turn must end, or this host could not use the sequences any more
+                has_begun = False
+                continue
+            except psycopg.Error:  # a lost connection has ended it
+                pass
+            break
+        self._abort(RELEASE)
 
     def _abort(self, first: str) -> None:
         """Leave the transaction aborted, as the statement's failure would have."""

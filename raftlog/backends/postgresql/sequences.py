@@ -22,7 +22,7 @@ from psycopg.pq import TransactionStatus
 
 from raftlog.backends.postgresql import keys, sequence_marks
 from raftlog.backends.postgresql.sequence_plan import SEQUENCES, Graph, Plan, Sequence
-from raftlog.backends.postgresql.sequence_turn import Turn
+from raftlog.backends.postgresql.sequence_turn import RELEASE, Turn
 from raftlog.backends.postgresql.statements import StatementInfo
 from raftlog.backends.statements import Kind
 from raftlog.backends.transaction import State
@@ -166,19 +166,26 @@ class Sequences:
         if plan.defers:
             before = self._deferred or Plan()
             self._deferred = Plan(before.sequences | plan.sequences, before.likely | plan.likely, recalls=plan.recalls)
-        self._run_planned(plan, send)
+        transaction = self._transaction
+        may_lock = (
+            info.kind is not Kind.READ or info.has_targets or not info.calls.isdisjoint(transaction.schema.code()[0])
+        )
+        # Whoever waits for a row of a released savepoint is not woken when the statement is undone to run again.
+        if self._run_planned(plan, send) and (transaction.migration is not None or not may_lock):
+            transaction.execute_internally(RELEASE)
 
-    def _run_planned(self, plan: Plan, send: Callable[[], object]) -> None:
+    def _run_planned(self, plan: Plan, send: Callable[[], object]) -> bool:
+        """Return whether a turn has left its savepoint."""
         transaction = self._transaction
         if transaction.log.holds_write_lock:
             send()
-            return
+            return False
         sequences, own = self._graph().sequences, self._own()
         currvals = self._recalled(sequences.values()) if plan.recalls else {}
         used = {oid: sequences[oid] for oid in (*plan.sequences, *currvals) if oid in sequences}
         if transaction.applies:
             self._run_in_command(used, currvals, send)
-            return
+            return False
         shared = {
             oid: each._replace(name=self._names.get(oid, each.name)) for oid, each in used.items() if oid not in own
         }
@@ -194,6 +201,7 @@ class Sequences:
         else:
             send()
         self._remember_moved(mine, before)
+        return bool(shared)
 
     def _put_back(self, sequences: list[Sequence], positions: list[Position]) -> None:
         for each, position in zip(sequences, positions, strict=True):
