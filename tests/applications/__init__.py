@@ -1,4 +1,4 @@
-"""Real Django applications on three hosts, compared with the same hosts sharing one stock SQLite database.
+"""Real Django applications on three hosts, compared with the same hosts sharing one stock database.
 
     python -m tests.applications [bugsink,ara] [--rounds N] [--directory DIRECTORY] [--json] [--write]
 

@@ -13,12 +13,13 @@ from pathlib import Path
 
 from django.conf import settings
 
-from tests.applications import ara, bugsink, helpdesk, page, wagtail
+from tests.applications import ara, bugsink, helpdesk, netbox, page, wagtail
 from tests.applications.application import Application
 from tests.applications.hosts import Hosts, install
 from tests.applications.run import Result, run
 
-APPLICATIONS = {module.__name__.rpartition(".")[2]: module.APPLICATION for module in (bugsink, ara, helpdesk, wagtail)}
+MODULES = (bugsink, ara, helpdesk, wagtail, netbox)
+APPLICATIONS = {module.__name__.rpartition(".")[2]: module.APPLICATION for module in MODULES}
 RUNS = {"stock": ["stock"], "raftlog": ["raftlog", "killed"]}  # the runs on each backend
 
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 from tests.applications.client import Client
 
@@ -26,9 +26,13 @@ class Application:
     files: Mapping[str, str] = field(default_factory=dict)  # to add to the project, by name
     local_databases: Sequence[str] = ()  # aliases that each host migrates for itself
     worker: Sequence[str] = ()  # the management command of the background worker
-    is_idle: Callable[[Path, sqlite3.Connection], bool] = field(default=lambda host, database: True)
+    is_idle: Callable[[Path, Any], bool] = field(default=lambda host, database: True)
     # Whether it writes after reading in a deferred transaction, which fails at times on the stock backend too.
     may_be_locked: bool = False
+    django: str = "django==5.2.20"
+    python: str = ""  # the versions that it needs, if not the one that runs this command
+    uses_postgresql: bool = False  # instead of SQLite, on the server of tests/services.py
+    uses_redis: bool = False  # all hosts share one server, whose port is in the variable REDIS_PORT
 
     @property
     def version(self) -> str:

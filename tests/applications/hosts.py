@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
+import shutil
 import signal
 import socket
 import sqlite3
@@ -11,15 +13,19 @@ import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 from raftlog.testing.processes import LAUNCHER, ProcessCluster, free_ports
+from tests import services
 from tests.applications.application import Application
 from tests.applications.client import PASSWORD
+from tests.backends.postgresql import connect
 from tests.waiting import wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
 CLIENTS = 4
-SHARED_REQUIREMENTS = ["django==5.2.20", "gunicorn==26.2.0"]
+DROP = "DROP DATABASE IF EXISTS {} WITH (FORCE)"
+SHARED_REQUIREMENTS = ["gunicorn==26.2.0"]
 SETTINGS = """
 import json, os, pathlib
 HOST = pathlib.Path(os.environ["HOST_DIRECTORY"])
@@ -27,10 +33,10 @@ HOST = pathlib.Path(os.environ["HOST_DIRECTORY"])
 SECRET_KEY = "the same on every host, and it protects nothing"
 ALLOWED_HOSTS = ["127.0.0.1"]
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]  # every round logs in
-DATABASES["default"]["NAME"] = os.environ["RAFTLOG_SQLITE_FILE"]
+DATABASES["default"] |= json.loads(os.environ["HOST_DATABASE"])
 if "RAFTLOG_OPTIONS" in os.environ:
     INSTALLED_APPS = [*INSTALLED_APPS, "raftlog"]
-    DATABASES["default"]["ENGINE"] = "raftlog.backends.sqlite3"
+    DATABASES["default"]["ENGINE"] = "raftlog.backends.{engine}"
     RAFTLOG = json.loads(os.environ["RAFTLOG_OPTIONS"])
 """
 # A response with status 500 does not say why, and the applications log in different ways or not at all.
@@ -58,16 +64,17 @@ users = [User.objects.create_superuser(f"user{{n}}", f"user{{n}}@example.org", {
 def install(application: Application, directory: Path) -> None:
     """Create `venv` and `project` in the directory. raftlog itself is imported from this checkout."""
     venv, project = directory / "venv", directory / "project"
-    uv = [sys.executable, "-m", "uv", "--quiet"]
-    subprocess.run([*uv, "venv", "--allow-existing", "--python", sys.executable, venv], check=True)
-    wanted = [*application.requirements, *SHARED_REQUIREMENTS, "-r", ROOT / "pyproject.toml"]
+    uv, python = [sys.executable, "-m", "uv", "--quiet"], application.python or sys.executable
+    subprocess.run([*uv, "venv", "--allow-existing", "--python", python, venv], check=True)
+    wanted = [*application.requirements, application.django, *SHARED_REQUIREMENTS, "-r", ROOT / "pyproject.toml"]
     subprocess.run([*uv, "pip", "install", "--python", venv, *wanted], check=True)
     if not project.exists():
         project.mkdir()
         if application.start_project:
             program, *arguments = application.start_project
             subprocess.run([venv / "bin" / program, *arguments], cwd=project, check=True, stdout=subprocess.DEVNULL)
-    (project / "host_settings.py").write_text(SETTINGS.format(application=application.settings))
+    engine = "postgresql" if application.uses_postgresql else "sqlite3"
+    (project / "host_settings.py").write_text(SETTINGS.format(application=application.settings, engine=engine))
     for name, text in {"gunicorn.conf.py": GUNICORN_CONFIG, **application.files}.items():
         (project / name).write_text(text)
 
@@ -81,7 +88,7 @@ class Hosts:
         self.programs, self.project = installed / "venv" / "bin", installed / "project"
         command = [str(self.programs / "python"), "-m", "django"]
         self.cluster = ProcessCluster(3, directory, settings_module="host_settings", command=command)
-        self.ports = free_ports(3)
+        *self.ports, self._redis_port = free_ports(4)
         self.worker_restarts = 0
         self._processes: dict[tuple[str, str], subprocess.Popen[bytes]] = {}
         for host in self.cluster:
@@ -89,14 +96,31 @@ class Hosts:
             host.environment |= {"HOST_DIRECTORY": str(host.directory), "PYTHONPATH": f"{self.project}:{ROOT}"}
             if not replicated:
                 host.database = self.cluster["a"].database
-                host.environment["RAFTLOG_SQLITE_FILE"] = str(host.database)
                 del host.environment["RAFTLOG_OPTIONS"]
+            database = self._postgresql(host.node_id) if application.uses_postgresql else {"NAME": str(host.database)}
+            host.environment |= {"HOST_DATABASE": json.dumps(database), "REDIS_PORT": str(self._redis_port)}
+
+    def _postgresql(self, name: str) -> dict[str, Any]:
+        database = f"raftlog_test_{os.getpid()}_{name if self.replicated else 'a'}"
+        return services.postgresql("public") | {"NAME": database, "OPTIONS": {}}
+
+    def _for_each_database(self, *statements: str) -> None:
+        for name in {self._postgresql(host.node_id)["NAME"] for host in self.cluster}:
+            with connect(services.postgresql("public")) as admin:
+                for statement in statements:
+                    admin.execute(statement.format(name).encode())
 
     def start(self) -> None:
+        if self.application.uses_postgresql:
+            self._for_each_database(DROP, "CREATE DATABASE {}")
+        if self.application.uses_redis:
+            redis = shutil.which("redis-server") or sys.exit(f"{self.application.name} needs redis-server on the PATH")
+            self._start("a", "redis", [redis, "--port", str(self._redis_port), "--save", ""])
+            wait_until(lambda: _listens(self._redis_port), "Redis listens")
         if self.replicated:
             self.cluster.start()
             self.cluster.wait_for_leader(120)
-        self.cluster["a"].manage("migrate", timeout=900)
+        self.cluster["a"].manage("migrate", timeout=3600)
         self.cluster["a"].manage("shell", "-c", CREATE_USERS + self.application.prepare, timeout=300)
         for host, port in zip(self.cluster, self.ports, strict=True):
             for alias in self.application.local_databases:
@@ -136,8 +160,12 @@ class Hosts:
         return True
 
     @contextlib.contextmanager
-    def database(self, name: str) -> Iterator[sqlite3.Connection]:
-        """Open a host's file without Django or raftlog."""
+    def database(self, name: str) -> Iterator[Any]:
+        """Open a host's database without Django or raftlog."""
+        if self.application.uses_postgresql:
+            with connect(self._postgresql(name)) as connection:
+                yield connection
+            return
         uri = f"file:{self.cluster[name].database}?mode=ro"
         with contextlib.closing(sqlite3.connect(uri, uri=True, timeout=60)) as database:
             yield database
@@ -159,6 +187,8 @@ class Hosts:
                 os.killpg(process.pid, signal.SIGKILL)
                 process.wait()
         self.cluster.close()
+        if self.application.uses_postgresql:
+            self._for_each_database(DROP)
 
 
 def _listens(port: int) -> bool:
