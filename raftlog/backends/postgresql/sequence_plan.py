@@ -92,6 +92,12 @@ LEFT JOIN pg_depend d ON (d.classid, d.objid, d.refclassid, d.deptype) = (f.tabl
 WHERE coalesce(i.objid, d.refobjid) IS NOT NULL
     AND NOT EXISTS (SELECT FROM pg_class o WHERE o.relname = c.relname AND o.oid <> c.oid)
 GROUP BY 1 HAVING count(*) = 1"""
+_LEADING: Final = """
+SELECT EXISTS (SELECT FROM pg_proc WHERE proname = ANY(%(words)s::name[]) AND oid >= 16384)
+    OR EXISTS (SELECT FROM pg_type WHERE typname = ANY(%(words)s::name[]) AND typdefaultbin IS NOT NULL)
+    OR EXISTS (SELECT FROM pg_class WHERE relname = ANY(%(words)s::name[]) AND oid >= 16384
+               AND (relkind IN ('S', 'v', 'm') OR relrowsecurity))"""
+_OWN_WORDS: Final = frozenset(word.lower() for word in (*_FUNCTIONS, *_ALTERS, "LASTVAL", "EXECUTE"))
 
 
 class Sequence(NamedTuple):
@@ -188,18 +194,27 @@ def _actions(sql: str, *, may_write: bool = True) -> Iterator[_Action]:
             yield from _actions(token.text)
 
 
+def key_sequences(cursor: psycopg.Cursor[Any]) -> dict[str, str]:
+    """Return the name of the sequence of each table's auto-increment key."""
+    names = {row[0]: row[1] for row in cursor.execute(SEQUENCES.encode()).fetchall()}
+    return {table: names[oid] for table, oid in cursor.execute(_KEYS).fetchall() if oid in names}
+
+
+def may_lead_to_sequences(cursor: psycopg.Cursor[Any], words: frozenset[str]) -> bool:
+    """Tell without a Graph whether a statement that writes to no table could have a plan."""
+    return not words.isdisjoint(_OWN_WORDS) or bool(cursor.execute(_LEADING, {"words": list(words)}).fetchall()[0][0])
+
+
 class Graph:
     """The sequences as of one schema entry, and all that leads to them."""
 
     def __init__(self, cursor: psycopg.Cursor[Any]) -> None:
-        cursor.execute(f"{SEQUENCES}; {_EDGES}; {_BODIES}; {_KEYS}".encode(), prepare=False)
+        cursor.execute(f"{SEQUENCES}; {_EDGES}; {_BODIES}".encode(), prepare=False)
         results = [cursor.fetchall()]
         while cursor.nextset():
             results.append(cursor.fetchall())
-        sequences, edges, bodies, keys = results
+        sequences, edges, bodies = results
         self.sequences = {row[0]: Sequence(*row) for row in sequences}
-        # Table -> the name of the sequence of its auto-increment key.
-        self.keys: dict[str, str] = {name: self.sequences[oid].name for name, oid in keys if oid in self.sequences}
         self._named: dict[str, list[int]] = {}
         for sequence in self.sequences.values():
             self._named.setdefault(sequence.word, []).append(sequence.oid)

@@ -21,7 +21,14 @@ from psycopg.copy import Copy, Writer
 from psycopg.pq import TransactionStatus
 
 from raftlog.backends.postgresql import keys, sequence_marks
-from raftlog.backends.postgresql.sequence_plan import SEQUENCES, Graph, Plan, Sequence
+from raftlog.backends.postgresql.sequence_plan import (
+    SEQUENCES,
+    Graph,
+    Plan,
+    Sequence,
+    key_sequences,
+    may_lead_to_sequences,
+)
 from raftlog.backends.postgresql.sequence_turn import RELEASE, Turn
 from raftlog.backends.postgresql.statements import StatementInfo
 from raftlog.backends.statements import Kind
@@ -85,7 +92,7 @@ class Sequences:
         with transaction.internal():
             if transaction.applies:
                 transaction.ensure_open()
-                name = self._graph().keys.get(table)
+                name = transaction.schema.cached(key_sequences).get(table)
                 values = sequence_marks.take(self._cursor, name, count) if name else None
             elif self._may_own or transaction.capture.has_statements or self._has_failed:
                 return None  # the leader does not know the sequences as this transaction does
@@ -108,10 +115,11 @@ class Sequences:
     def _current_keys(self) -> dict[str, str]:
         if not self._transaction.look():
             return {}
-        found, version = self._graph().keys, self._transaction.schema.version
+        schema = self._transaction.schema
+        found: dict[str, str] = schema.cached(key_sequences)
         if len(_known_keys) >= MAX_DATABASES:
             _known_keys.clear()
-        _known_keys[self._key] = version, found
+        _known_keys[self._key] = schema.version, found
         return found
 
     def _remember(self, drawn: dict[str, int]) -> None:
@@ -143,13 +151,20 @@ class Sequences:
             return None
         if info.word == "SET":
             return self._deferred if "immediate" in info.words else None
-        if info.kind is Kind.READ:
-            is_possible = bool(info.calls) or "analyze" in info.words or self._graph().is_named_in(info.words)
-        else:
-            is_possible = info.kind in (Kind.WRITE, Kind.CODE)
+        if info.kind is Kind.SCHEMA:
             adds_column = "add" in info.words and "constraint" not in info.words  # its type may have a default
-            is_possible |= info.kind is Kind.SCHEMA and (adds_column or not info.words.isdisjoint(_EVALUATES))
+            is_possible = (adds_column or not info.words.isdisjoint(_EVALUATES)) and self._may_lead(info)
+        elif info.kind is not Kind.READ or not info.words.isdisjoint(("insert", "merge", "delete", "update")):
+            is_possible = info.kind in (Kind.WRITE, Kind.CODE, Kind.READ)
+        elif self._transaction.capture.has_statements:
+            is_possible = self._may_lead(info)
+        else:
+            is_possible = bool(info.calls) or self._graph().is_named_in(info.words)
         return self._graph().plan(info.sql) if is_possible else None
+
+    def _may_lead(self, info: StatementInfo) -> bool:
+        """A migration would otherwise load the graph again after each of its statements."""
+        return may_lead_to_sequences(self._cursor, info.words)
 
     def run(self, info: StatementInfo, send: Callable[[], object], cursor: Any = None) -> None:
         """Call `send`, perhaps repeatedly, to run a statement in the open transaction."""
