@@ -74,8 +74,6 @@ class StatementInterceptor(Transaction):
         super().__init__(*arguments, **keywords)
         # The session's own values for the settings that are overridden while entries are applied.
         self._own_settings: dict[str, str] = {}
-        # Words that may be names of settings that the project has changed in this session. The set only grows.
-        self._setting_names: set[str] = set()
 
     def automatic_keys(self, table: str, count: int) -> list[int] | None:
         keys = self.sequences.keys(table, count)
@@ -99,8 +97,10 @@ class StatementInterceptor(Transaction):
             self._leave_entries()
             if info.kind not in (Kind.ROLLBACK, Kind.ROLLBACK_TO):
                 self.check_locks()
+            if info.kind is Kind.SCHEMA and not self.applies:
+                info, send = self.temporary.as_write(info, partial(self._merged, sql, parameters), send)
             self._handle(Call(sql, parameters, info, cursor, send, is_many))
-            if info.word in upkeep.WORDS and not self.applies:
+            if info.word in upkeep.WORDS and not (self.applies or self.temporary.are_named(info)):
                 upkeep.after_statement(self, self._merged(sql, parameters))
 
     def _leave_entries(self) -> None:
@@ -255,8 +255,10 @@ class StatementInterceptor(Transaction):
             self._run(call)
             ((after,),) = self.execute_internally(EFFECTS_OF_CODE)
         if after != before:
+            has_made_some = self.temporary.outlast_code(call.info, call.sql)
             self.execute_internally("ROLLBACK TO raftlog_code; RELEASE raftlog_code")
             self.after_rollback_to_savepoint()
+            self.temporary.refuse_code(has_made_some=has_made_some)
             self.replay_in_entry(partial(self._replay, call), call.sql)
         elif (
             self.migration is not None
@@ -274,6 +276,8 @@ class StatementInterceptor(Transaction):
             self._try(call)
         if info.sets_context:
             self.context.set(call.sql, call.parameters, lasts=info.lasts)
+        if info.word == "DISCARD" and self.temporary.is_used:
+            self.temporary.note(call.sql, set(), set())
         for name in info.lasting_names or ():  # rerunning the statement could write, or set a different value
             (setting,) = self._cursor.execute("SELECT %s::text, current_setting(%s)", (name, name))
             self.context.set("SELECT set_config(%s, %s, false)", setting, lasts=True)

@@ -77,10 +77,6 @@ CURSOR_REFUSAL: Final = (
     "a cursor that locks rows is refused, because it would lock them only on this host; use a plain SELECT, or "
     "select_for_update().iterator()"
 )
-_TEMPORARY: Final = (
-    "a temporary table would be lost, because the local transaction is rolled back when it is proposed; use a "
-    "permanent table or a WITH clause"
-)
 _UNLOGGED: Final = "an unlogged table would be emptied on a host that crashes, but not on the others; remove UNLOGGED"
 TWO_PHASE_REFUSAL: Final = (
     "a two-phase commit would be decided on this host alone; use atomic(), whose transaction all hosts commit"
@@ -230,7 +226,6 @@ def _refusal(word: str, words: Words) -> str:
     changes_schema = word in ("CREATE", "ALTER", "DROP")
     is_prepared = words[1] == "PREPARED" or (words[0] == "PREPARE" and words[1] == "TRANSACTION")
     reasons = (
-        (_makes_temporary(word, words), _TEMPORARY),
         (changes_schema and words.has(("CREATE", "SET"), ("UNLOGGED",)), _UNLOGGED),
         (changes_schema and words[1] in _SERVER_OBJECTS and words[2] != "MAPPING", _OTHER_CONNECTION),
         (is_prepared, TWO_PHASE_REFUSAL),
@@ -266,14 +261,6 @@ def _switches_triggers_off(words: Words) -> bool:
         return True
     position = words.find(("ENABLE", "DISABLE"), ("TRIGGER",))
     return position >= 0 and (words[position + 2] in ("ALL", "USER") or words.text(position + 2).startswith("raftlog_"))
-
-
-def _makes_temporary(word: str, words: Words) -> bool:
-    position = 1
-    while words[position] in ("OR", "REPLACE", "LOCAL", "GLOBAL"):
-        position += 1
-    into = words.find(("INTO",), ("TEMP", "TEMPORARY"), ("TABLE", ""))
-    return (word == "CREATE" and words[position] in ("TEMP", "TEMPORARY")) or (word == "SELECT" and into >= 0)
 
 
 def _lasting_names(words: Words) -> tuple[str, ...] | None:

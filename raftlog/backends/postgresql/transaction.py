@@ -31,6 +31,7 @@ from raftlog.backends.postgresql.read_set import ReadSet
 from raftlog.backends.postgresql.sequences import Sequences
 from raftlog.backends.postgresql.setup import ADVISORY_KEY
 from raftlog.backends.postgresql.statement_locks import StatementLocks
+from raftlog.backends.postgresql.temporary import TemporaryTables
 from raftlog.backends.postgresql.unblocker import Unblocker
 from raftlog.backends.transaction import MAX_ATTEMPTS, BaseTransaction, State
 from raftlog.client import effects
@@ -90,6 +91,9 @@ class Transaction(BaseTransaction):
         # Whether a statement has violated a constraint since the transaction began or last rolled back to a savepoint.
         self._has_collided = False
         self.context = Context()
+        # Words that may be names of settings that the project has changed in this session. The set only grows.
+        self._setting_names: set[str] = set()
+        self.temporary = TemporaryTables(self._cursor, self._setting_names)
         self._attempt = 0  # the attempt number in _run_alone(), otherwise 0
         # Only the state machine's connection has one. ApplyPort.cancel_blockers() sets it.
         self.unblocker: Unblocker | None = None
@@ -239,8 +243,12 @@ class Transaction(BaseTransaction):
         else:
             self.check_locks()
             settings = self.context.settings()
+            if self.temporary.before_commit(lambda: self.capture.has_changes):
+                self._reset()
+                return
             self._commit_changes()
             self._send_again(settings)
+            self.temporary.restore()
 
     def _send_again(self, statements: Iterable[tuple[str, Any]]) -> None:
         for sql, parameters in statements:
@@ -283,7 +291,9 @@ class Transaction(BaseTransaction):
         return error
 
     def _gather(self) -> WriteSet | None:
-        return self.gatherer.write_set()
+        write_set = self.gatherer.write_set()
+        self.temporary.save()
+        return write_set
 
     def _run_alone(self, run: Callable[[], None], attempt: int) -> None:
         self._attempt, self.gatherer.defers_locks = attempt, attempt == 1
