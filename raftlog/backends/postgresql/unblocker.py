@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import threading
 from collections.abc import Iterator
@@ -26,12 +27,24 @@ _CANCELLING: Final = 0x7261_6674
 WAS_CANCELLED: Final = f"""
 SELECT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 2 AND classid = {_CANCELLING}
                    AND objid::bigint = %s)"""
+# A transaction that has only read, such as that of pg_dump, and that is not one of raftlog's, which may be waiting for
+# this very entry. Those read raftlog_appliedindex, and unlike pg_dump never raftlog_fragments.
+_IS_READER: Final = """
+SELECT a.backend_xid IS NULL AND bool_and(granted AND mode = 'AccessShareLock')
+    AND (bool_or(relname = 'raftlog_fragments') OR NOT bool_or(relname = 'raftlog_appliedindex')) AS is_reader
+FROM pg_locks l JOIN pg_class c ON c.oid = l.relation WHERE l.pid = a.pid"""
+# Such readers get as long as they would on a standby of PostgreSQL's own replication, where -1 means no limit.
 _UNBLOCK: Final = f"""
 SELECT a.pid, coalesce(a.application_name, ''), a.state, left(a.query, 200),
-    CASE WHEN a.pid = ANY(%s) THEN pg_terminate_backend(a.pid)
+    CASE WHEN is_reader AND %(spares_readers)s
+         THEN CASE WHEN delay >= 0 AND (%(waited)s::jsonb ->> a.pid::text)::float >= delay
+                   THEN pg_terminate_backend(a.pid) END
+         WHEN a.pid = ANY(%(overdue)s) THEN pg_terminate_backend(a.pid)
          WHEN a.state = 'active' AND a.query_start < clock_timestamp() - interval '{CHECK_INTERVAL} s'
          THEN CASE WHEN pg_try_advisory_lock_shared({_CANCELLING}, a.pid) THEN pg_cancel_backend(a.pid) END END
-FROM pg_stat_activity a WHERE a.pid = ANY(pg_blocking_pids(%s))
+FROM pg_stat_activity a, LATERAL ({_IS_READER}) AS reader,
+    (SELECT setting::float / 1000 AS delay FROM pg_settings WHERE name = 'max_standby_streaming_delay') AS standby
+WHERE a.pid = ANY(pg_blocking_pids(%(pid)s))
     -- This role may not see the type of another role's process.
     AND coalesce(a.backend_type, 'client backend') = 'client backend'"""
 
@@ -61,6 +74,7 @@ class Unblocker(threading.Thread):
         # A new object for each open transaction; None: none is open. The connection's thread assigns it, with no lock.
         self._open: object = None
         self.patience = PATIENCE  # likewise, for that transaction
+        self._spares_readers = True
 
     def begun(self, patience: float = PATIENCE) -> None:
         self._open, self.patience = object(), patience
@@ -74,6 +88,7 @@ class Unblocker(threading.Thread):
     @contextmanager
     def watching(self) -> Iterator[None]:
         """Run the thread for the duration of one block."""
+        self._spares_readers = False
         self.start()
         self.begun(0.0)
         try:
@@ -107,8 +122,10 @@ class Unblocker(threading.Thread):
                 cancelled_at = inf
                 connection.execute("SELECT pg_advisory_unlock_all()")
             if seen is not None and seen is self._open:
-                overdue = [pid for pid, since in blocking_since.items() if now - since >= self.patience]
-                blockers = connection.execute(_UNBLOCK, (overdue, self._pid)).fetchall()
+                waited = {pid: now - since for pid, since in blocking_since.items()}
+                overdue = [pid for pid, seconds in waited.items() if seconds >= self.patience]
+                arguments = {"overdue": overdue, "waited": json.dumps(waited), "spares_readers": self._spares_readers}
+                blockers = connection.execute(_UNBLOCK, arguments | {"pid": self._pid}).fetchall()
             blocking_since = {pid: blocking_since.get(pid, now) for pid, *_ in blockers}
             seen = self._open
             for pid, name, state, query, was_signalled in blockers:

@@ -1,10 +1,15 @@
 """The thread that cancels what blocks the state machine goes on, whatever PostgreSQL answers."""
 
+import json
 import os
 import threading
-from contextlib import closing
+from contextlib import ExitStack, closing, suppress
 from unittest.mock import MagicMock
 
+import psycopg
+import pytest
+
+from raftlog.backends.postgresql import unblocker as unblocking
 from raftlog.backends.postgresql.unblocker import PATIENCE, Unblocker
 from tests.backends import postgresql
 from tests.waiting import wait_until
@@ -50,4 +55,31 @@ def test_a_process_is_terminated_only_after_it_has_blocked_one_transaction_for_l
 
     unblocker._stopping = MagicMock(**{"wait.side_effect": pauses()})
     unblocker._watch(connection)
-    assert [call.args[1][0] for call in connection.execute.call_args_list] == [[], [], [7]] * 2
+    assert [call.args[1]["overdue"] for call in connection.execute.call_args_list] == [[], [], [7]] * 2
+
+
+@pytest.mark.parametrize(
+    ("sql", "waited", "is_spared"),
+    [
+        ("SELECT * FROM item", 0.0, True),
+        ("LOCK item, raftlog_appliedindex, raftlog_fragments IN ACCESS SHARE MODE", 0.0, True),  # as pg_dump does
+        ("SELECT * FROM item", 1e9, False),
+        ("SELECT * FROM item, raftlog_appliedindex", 0.0, False),
+        ("SELECT * FROM item FOR UPDATE", 0.0, False),
+    ],
+)
+def test_a_reader_that_is_not_raftlogs_gets_the_delay_of_a_standby(sql, waited, is_spared):
+    tables = "; ".join(f"CREATE TABLE {name} (a int)" for name in ("item", "raftlog_appliedindex", "raftlog_fragments"))
+    database = postgresql.settings(1, tables)
+    with ExitStack() as stack:
+        reader, applying, watcher = (stack.enter_context(closing(postgresql.connect(database))) for _ in range(3))
+        pid, applying_pid = reader.info.backend_pid, applying.info.backend_pid
+        reader.execute(f"BEGIN; {sql}")
+        migration = threading.Thread(target=applying.execute, args=("ALTER TABLE item ADD b int",))
+        migration.start()
+        arguments = {"overdue": [pid], "waited": json.dumps({pid: waited}), "spares_readers": True, "pid": applying_pid}
+        [blocker] = wait_until(lambda: watcher.execute(unblocking._UNBLOCK, arguments).fetchall())
+        assert (blocker[0], not blocker[-1]) == (pid, is_spared)
+        with suppress(psycopg.OperationalError):
+            reader.execute("COMMIT")
+        migration.join(30)
