@@ -4,21 +4,16 @@ A transaction runs *optimistically*, without the lock, only if raftlog would ret
 statement, or a request or function that has not committed anything yet. Every other transaction takes the lock, and so
 does a retry, unless row locks can prevent its conflict (client/contention.py).
 
-On SQLite the lock stands for the database's own, and is taken at the same moments. On PostgreSQL it only makes
-conflicts rare, so it *yields*: it ends if it keeps others waiting for long, and a transaction can continue without it.
-
-A schema change holds the lock across any number of transactions. This is called the schema lock. On
-PostgreSQL it locks only its tables instead (postgresql/locking.py).
+The lock stands for SQLite's own, and is taken at the same moments. A schema change holds it across any number of
+transactions. This is called the schema lock. PostgreSQL uses the leader's lock table instead (postgresql/locking.py).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
-from raftlog.client import effects, retry
-from raftlog.client.exceptions import DatabaseLocked
+from raftlog.client import effects
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.write_lock import HeldWriteLock, lost
 from raftlog.runtime import forks
@@ -36,10 +31,9 @@ class TransactionWriteLock:
         timeout: Returns the seconds to wait for other holders.
     """
 
-    def __init__(self, log: TransactionLog, timeout: Callable[[], float], *, yields: bool) -> None:
+    def __init__(self, log: TransactionLog, timeout: Callable[[], float]) -> None:
         self._log = log
         self._timeout = timeout
-        self._yields = yields
         # The lock of the open transaction, and that of an open schema editor.
         self._own: HeldWriteLock | None = None
         self._schema_lock: HeldWriteLock | None = None
@@ -76,36 +70,30 @@ class TransactionWriteLock:
         work = effects.current()
         if work is None or not work.can_retry:
             return can_conflict
-        is_hot = self._yields and retry.conflicted_lately(work.contention.work)
-        return is_hot or work.contention.needs_write_lock(work.attempt)
+        return work.contention.needs_write_lock(work.attempt)
 
     def take(self, *, is_schema_lock: bool = False) -> None:
         """Take the lock until the transaction ends."""
         if self.is_settled:
             return
-        with suppress(*[DatabaseLocked] if self._yields and not is_schema_lock else []):
-            self._own = self._take(is_schema_lock=is_schema_lock)
+        self._own = self._take(is_schema_lock=is_schema_lock)
         self._was_asked = True
 
     def take_to_commit(self, holder: str) -> None:
         """Queue for the lock, because the leader has refused the transaction's entry in favour of `holder`."""
-        if not self._yields and (self._was_asked or self.has_schema_lock):
+        if self._was_asked or self.has_schema_lock:
             raise lost(holder)
-        self._release_own()
         self._own, self._was_asked, self._was_late = self._take(is_schema_lock=False), True, True
 
     @property
     def rules_out_conflicts(self) -> bool:
         """Whether the transaction has written under the lock, so that a conflict means that it has lost the lock."""
-        return self._own is not None and not (self._yields or self._was_late)
+        return self._own is not None and not self._was_late
 
     def _take(self, *, is_schema_lock: bool) -> HeldWriteLock | None:
         timeout = max(self._timeout(), SCHEMA_LOCK_TIMEOUT if is_schema_lock else 0.0)
-        return self._ask(timeout, is_schema_lock=is_schema_lock, yields=self._yields)
-
-    def _ask(self, timeout: float, **kind: Any) -> HeldWriteLock | None:
         with forks.using_node:
-            held = self._log.take_write_lock(self, timeout, **kind)
+            held = self._log.take_write_lock(self, timeout, is_schema_lock=is_schema_lock)
             if held is not None:
                 forks.using_node.__enter__()  # until release_lock()
         return held
@@ -117,11 +105,8 @@ class TransactionWriteLock:
 
     def release(self) -> None:
         """Release the lock at the end of the transaction."""
-        self._release_own()
-        self._was_asked = self._was_late = False
-
-    def _release_own(self) -> None:
         held, self._own = self._own, None
+        self._was_asked = self._was_late = False
         release_lock(held)
 
     def lock_schema(self) -> None:

@@ -18,7 +18,7 @@ from typing import Any, Final
 from raftlog.backends.altering import BaseAltering
 from raftlog.backends.freshness import Freshness
 from raftlog.backends.locking import TransactionWriteLock
-from raftlog.client import effects, retry
+from raftlog.client import effects
 from raftlog.client.exceptions import (
     DatabaseLocked,
     NotReplicable,
@@ -117,14 +117,12 @@ class BaseTransaction(ABC):
     connection's lock.
     """
 
-    # Whether the cluster's write lock only makes conflicts rare (see locking.py).
-    lock_yields: bool
     altering: BaseAltering
     applier: Any
 
     def __init__(self, log: TransactionLog, *, max_bytes: int, snapshot_isolation: bool) -> None:
         self.log = log
-        self.cluster = TransactionWriteLock(log, self.lock_timeout, yields=self.lock_yields)
+        self.cluster = TransactionWriteLock(log, self.lock_timeout)
         self.freshness = Freshness()
         self.max_bytes = max_bytes
         self.snapshot_isolation = snapshot_isolation
@@ -205,16 +203,14 @@ class BaseTransaction(ABC):
 
     # Statements in autocommit mode
 
-    def alone(self, run: Callable[[], None], sql: str, parameters: Any = ()) -> None:
+    def alone(self, run: Callable[[], None], parameters: Any = ()) -> None:
         """Run a statement in a transaction of its own, and retry it if it conflicts."""
         is_hot = has_large_values(parameters)  # those are costly to repeat
-        is_hot |= self.lock_yields and retry.conflicted_lately(sql)
         for attempt in range(1, MAX_ATTEMPTS + 1):
             try:
                 self._run_alone(run, attempt + is_hot)
                 return
             except TransactionConflict:
-                retry.note_conflict(sql)
                 if attempt == MAX_ATTEMPTS or not self._may_try_again(attempt):
                     raise
 
@@ -226,14 +222,14 @@ class BaseTransaction(ABC):
         """Return whether to retry after a conflict. This may wait, so that the transactions do not collide again."""
         return True
 
-    def replay_in_entry(self, run: Callable[[], None], sql: str) -> None:
+    def replay_in_entry(self, run: Callable[[], None]) -> None:
         """Run a statement that is replicated as SQL, which requires an exclusive lock (rule: schema entries)."""
         if not self.in_autocommit:
             self._begin_schema_change()
             run()
         else:
             with self.changing_schema():
-                self.alone(run, sql)
+                self.alone(run)
 
     @contextmanager
     def changing_schema(self) -> Iterator[None]:

@@ -29,7 +29,7 @@ def is_contested(what: Hashable) -> bool:
 
 
 class Contention:
-    """What the attempts at one piece of work have conflicted on. For `work`, see retry.note_conflict()."""
+    """What the attempts at one piece of work have conflicted on. `work` is a function, or a method and a path."""
 
     def __init__(self, work: Hashable = None) -> None:
         self.work = work

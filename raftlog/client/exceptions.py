@@ -51,10 +51,6 @@ class DatabaseLocked(exceptions.RaftlogError, OperationalError):
     """
 
 
-class LockDelayed(DatabaseLocked):
-    """A table is locked, or this host is applying a long entry. On PostgreSQL the backend waits and asks again."""
-
-
 class WriteLockLost(TransactionConflict):
     """The transaction's process was stopped or its host was cut off, so it lost its lock. It was rolled back."""
 

@@ -60,16 +60,12 @@ class NodeLog:
             effects.note_failure(failure)
             raise failure from error
 
-    def take_write_lock(
-        self, user: object, timeout: float, *, is_schema_lock: bool, yields: bool, tables: tuple[str, ...] = ()
-    ) -> HeldWriteLock | None:
-        covering = self._write_locks.schema_lock(tables)
+    def take_write_lock(self, user: object, timeout: float, *, is_schema_lock: bool) -> HeldWriteLock | None:
+        covering = self._write_locks.schema_lock()
         if covering is not None and (not is_schema_lock or covering.thread is threading.current_thread()):
             return None
         try:
-            return self._write_locks.take(
-                user, timeout, self.timeout, is_schema_lock=is_schema_lock, yields=yields, tables=tables
-            )
+            return self._write_locks.take(user, timeout, self.timeout, is_schema_lock=is_schema_lock)
         except TransactionNotProposed as failure:
             effects.note_failure(failure)
             raise

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import functools
 import random
-from collections.abc import Callable, Hashable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from typing import Any, Final, ParamSpec, TypeVar
 
@@ -27,12 +27,6 @@ from raftlog.state_machine.tokens import Words, postgresql_tokens, sqlite_tokens
 ATTEMPTS: Final = 10
 FIRST_PAUSE: Final = 0.002  # seconds; doubled with each attempt, times a random factor below one
 LAST_PAUSE: Final = 0.25
-# PostgreSQL has no row locks. For this many seconds after a conflict, even a first attempt takes the write lock there.
-CONTENDED_FOR: Final = 1.0
-MAX_NOTED: Final = 1024  # conflicts that are remembered
-
-# Work -> when it last conflicted in this process. There is no lock, because a lost update only costs one more attempt.
-_conflicted_at: dict[Hashable, float] = {}
 
 # Statements that change no rows.
 _HARMLESS: Final = ("SELECT", "SAVEPOINT", "RELEASE", "ROLLBACK", "BEGIN", "COMMIT")
@@ -72,7 +66,6 @@ def retry_on_conflict(function: Callable[Parameters, Result]) -> Callable[Parame
                 try:
                     return function(*args, **kwargs)
                 except TransactionConflict:
-                    note_conflict(function)
                     if effects.count:
                         raise
                     forget_keys(effects.inserted)
@@ -82,19 +75,6 @@ def retry_on_conflict(function: Callable[Parameters, Result]) -> Callable[Parame
         raise AssertionError("the last attempt neither returned nor raised: this is a bug in raftlog")
 
     return wrapper
-
-
-def note_conflict(work: Hashable) -> None:
-    """Remember that `work` conflicted. It is a statement's text, a function, or a request's method and path."""
-    if len(_conflicted_at) >= MAX_NOTED:
-        _conflicted_at.clear()
-    _conflicted_at[work] = clock.monotonic()
-
-
-def conflicted_lately(work: Hashable) -> bool:
-    """Return whether a first attempt on PostgreSQL should take the write lock, because it would probably conflict."""
-    at = _conflicted_at.get(work)
-    return at is not None and clock.monotonic() - at < CONTENDED_FOR
 
 
 def refuse_inside_atomic(name: str) -> None:

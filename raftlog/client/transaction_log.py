@@ -41,16 +41,13 @@ class TransactionLog(Protocol):
         Raises TransactionOutcomeUnknown, TransactionNotProposed, or WriteLockHeld if another transaction has the lock.
         """
 
-    def take_write_lock(
-        self, user: object, timeout: float, *, is_schema_lock: bool, yields: bool, tables: tuple[str, ...] = ()
-    ) -> HeldWriteLock | None:
+    def take_write_lock(self, user: object, timeout: float, *, is_schema_lock: bool) -> HeldWriteLock | None:
         """Take the cluster's write lock for as long as `user` exists, with all earlier rows applied on this host.
 
         Returns None if no lock is needed, because this process has the schema lock. Do not call this while holding the
         host's write lock, or if `holds_write_lock` is true.
 
-        Raises DatabaseLocked after waiting `timeout` seconds for other holders, LockDelayed, or TransactionNotProposed.
-        For `tables`, see runtime.ports.Claim.
+        Raises DatabaseLocked after waiting `timeout` seconds for other holders, or TransactionNotProposed.
 
         Rule: cluster's write lock.
         """

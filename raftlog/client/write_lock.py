@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from raftlog.client import propose
-from raftlog.client.exceptions import DatabaseLocked, LockDelayed, TransactionNotProposed, WriteLockLost
+from raftlog.client.exceptions import DatabaseLocked, TransactionNotProposed, WriteLockLost
 from raftlog.client.session import ANSWER_GRACE, ClientSession
 from raftlog.consensus.entries import proposal_key
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError
@@ -27,7 +27,6 @@ RENEWED_EVERY: Final = 0.5  # seconds
 TRUSTED_FOR: Final = 1.0  # seconds after a renewal until a statement must wait for the next one
 MAX_ASKED: Final = 48  # concurrent lock requests per process; further threads wait here
 RETRY_INTERVAL: Final = 0.05  # seconds between attempts to reach a node that is restarting
-SQLITE_TIMEOUT: Final = "OPTIONS['timeout']"
 
 Result = TypeVar("Result")
 
@@ -88,19 +87,16 @@ class HeldWriteLock:
             self.claim, self._renewed_at = replace(self.claim, granted_at=answer.index), asked_at
         return answer
 
-    def acquire(self, timeout: float, setting: str) -> None:
+    def acquire(self, timeout: float) -> None:
         """Raises DatabaseLocked, NotProposed."""
         answer = self.ask(timeout)
         self.is_fresh = answer.is_fresh
         if answer.status is ClaimStatus.HELD:
             return
-        if answer.status is ClaimStatus.TABLE_LOCKED:
-            raise LockDelayed(answer.reason)
-        is_delayable = answer.status is ClaimStatus.UNAVAILABLE or self.claim.yields
-        if is_delayable and self._proposer.is_being_applied(LONG_ENTRY, ANSWER_GRACE):
-            raise LockDelayed(*locked("this host is applying a long transaction", self.claim.timeout, setting).args)
+        if answer.status is ClaimStatus.UNAVAILABLE and self._proposer.is_being_applied(LONG_ENTRY, ANSWER_GRACE):
+            raise locked("this host is applying a long transaction", self.claim.timeout)
         if answer.status is ClaimStatus.LOCKED:
-            raise locked(answer.reason, self.claim.timeout, setting)
+            raise locked(answer.reason, self.claim.timeout)
         raise NotProposed(f"there is no write lock: {answer.reason}; see `manage.py raft status`")
 
     def renew(self) -> None:
@@ -165,11 +161,10 @@ class ClusterWriteLocks:
         self._stopping = threading.Event()  # wakes the renewer early
         self._asking = threading.BoundedSemaphore(MAX_ASKED)
 
-    def schema_lock(self, tables: tuple[str, ...] = ()) -> HeldWriteLock | None:
-        """Return the schema lock on these tables that a thread of this process holds, if any."""
+    def schema_lock(self) -> HeldWriteLock | None:
+        """Return the schema lock that a thread of this process holds, if any."""
         with self._lock:
-            held = [each for each in self._held if each.claim.is_schema_lock and not each.is_released]
-        return next((each for each in held if each.claim.tables == tables), None)
+            return next((each for each in self._held if each.claim.is_schema_lock and not each.is_released), None)
 
     def take(self, user: object, timeout: float, patience: float, **kind: Any) -> HeldWriteLock:
         """See TransactionLog.take_write_lock()."""
@@ -184,18 +179,17 @@ class ClusterWriteLocks:
 
     def _take(self, user: object, timeout: float, patience: float, **kind: Any) -> HeldWriteLock:
         gives_up_at = clock.monotonic() + timeout
-        setting = "RAFTLOG['PROPOSAL_TIMEOUT']" if kind.get("yields") or kind.get("tables") else SQLITE_TIMEOUT
         if not self._asking.acquire(timeout=timeout):
-            raise locked(f"{MAX_ASKED} threads of this process are waiting for the write lock", timeout, setting)
+            raise locked(f"{MAX_ASKED} threads of this process are waiting for the write lock", timeout)
         try:
             session = propose.lasting_session()
             sequence = session.reserve()
             claim = Claim(proposal_key(session.session_id, sequence), self._program, timeout, patience, **kind)
             held = HeldWriteLock(session, sequence, claim)
-            if claim.is_schema_lock or claim.is_table_lock:  # it must not keep other proposals unacknowledged
+            if claim.is_schema_lock:  # it must not keep other proposals unacknowledged
                 session.forget(sequence)
             try:
-                held.acquire(max(gives_up_at - clock.monotonic(), 0.0), setting)
+                held.acquire(max(gives_up_at - clock.monotonic(), 0.0))
             except BaseException:
                 held.release()
                 raise
@@ -238,8 +232,8 @@ class ClusterWriteLocks:
                     write_lock.renew()
 
 
-def locked(reason: str, timeout: float, setting: str = SQLITE_TIMEOUT) -> DatabaseLocked:
+def locked(reason: str, timeout: float) -> DatabaseLocked:
     return DatabaseLocked(
         f"database is locked: {reason}, and this connection waits for {timeout:g} s. Shorten that transaction, or "
-        f"raise {setting}"
+        "raise OPTIONS['timeout']"
     )

@@ -17,7 +17,6 @@ from raftlog.consensus.configuration import configuration_as_data
 from raftlog.exceptions import RaftlogError
 from raftlog.program import reword
 from raftlog.runtime import clock
-from raftlog.runtime.write_lock_queue import name_of_lock
 from raftlog.storage.data_directory import read_last_end
 
 HAS_LEADER, NO_LEADER, UNREACHABLE = 0, 1, 2
@@ -387,17 +386,14 @@ def _some(names: list[str]) -> str:
 def write_lock_sentence(report: dict[str, Any]) -> str:
     """Name the holders of locks and those who wait, or return "" if there is none or it is unknown."""
     write_lock = report["write_lock"] or {}
-    sentences = [
-        f"{each['program']} (node {each['node']}) has held {name_of_lock(each.get('tables', ()))}"
-        f"{' for a schema change' if each['schema_lock'] else ''} for {each['seconds']:.1f} s."
-        for each in filter(None, [*write_lock.get("table_locks", ()), write_lock.get("holder")])
-    ]
-    if not sentences:
+    if not (holder := write_lock.get("holder")):
         return _lock_table_sentence(report)
+    purpose = " for a schema change" if holder["schema_lock"] else ""
+    held = f"has held the write lock{purpose} for {holder['seconds']:.1f} s."
     waiting = [f"{each['program']} (node {each['node']}, {each['seconds']:.1f} s)" for each in write_lock["waiting"]]
     more = f" and {len(waiting) - WAITERS_SHOWN} more" if len(waiting) > WAITERS_SHOWN else ""
     queue = f" Waiting: {', '.join(waiting[:WAITERS_SHOWN])}{more}." if waiting else ""
-    return " ".join(sentences) + queue
+    return f"{holder['program']} (node {holder['node']}) {held}{queue}"
 
 
 def snapshot_of(row: dict[str, Any]) -> dict[str, Any] | None:

@@ -17,7 +17,7 @@ from raftlog.client.contention import Contention
 from raftlog.client.effects import Effects, SavedFiles
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.new_instances import forget_keys
-from raftlog.client.retry import ATTEMPTS, note_conflict, other_databases_watched, pause
+from raftlog.client.retry import ATTEMPTS, other_databases_watched, pause
 from raftlog.exceptions import RaftlogError
 from raftlog.middleware.unavailable import is_unavailable, unavailable
 
@@ -73,7 +73,6 @@ class RetryConflictsMiddleware:
                 failure = None if run.has_raised else hidden_failure(request, response, effects)
                 return response if failure is None else unavailable(request, failure, effects)
             has_destroyed_file = effects.has_destroyed_file
-            note_conflict(contention.work)
             start_over(request, before)
             forget_keys(effects.inserted)
             pause(attempt)

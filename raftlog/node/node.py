@@ -55,7 +55,7 @@ from raftlog.snapshots.unreplicated import refuse_unreplicated
 from raftlog.state_machine import features
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata.position import check_position
-from raftlog.state_machine.transactions.write_set import locking_of, tables_used
+from raftlog.state_machine.transactions.write_set import locking_of
 from raftlog.storage import Storage, open_storage
 from raftlog.storage.data_directory import METADATA, MemberCommands, load_members, save_members
 from raftlog.storage.interest import Interest
@@ -338,7 +338,7 @@ class Node:
         files = Files(settings, service, machine.last_applied)
         yield files
         service.is_applying = lambda: machine.healthy and not (machine.waits_for() or files.problem)
-        service.state.proposals.serve_database(tables_used, locking_of)
+        service.state.proposals.serve_database(locking_of)
         self._count_sessions = lambda: machine.session_count
         remembered = load_members(storage.filesystem, storage.directory)
         state = service.state

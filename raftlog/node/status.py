@@ -141,9 +141,6 @@ def _write_lock(state: ConsensusState, now: float) -> dict[str, Any]:
 
     return {
         "holder": described(holder) if holder else None,
-        "table_locks": [
-            described(each) | {"tables": list(each.claim.tables)} for each in write_locks.table_holders.values()
-        ],
         "waiting": list(map(described, write_locks.waiting.values())),
         "held_back": sum(len(each.payloads) for each in write_locks.held_back),
     }

@@ -63,22 +63,10 @@ class Claim(msgspec.Struct, array_like=True, frozen=True):
     patience: float
     # A schema lock covers all entries of its session, and only a release ends it.
     is_schema_lock: bool = False
-    # Whether the lock ends if it keeps others waiting for long. On PostgreSQL it only makes conflicts rare.
-    yields: bool = False
     # The index at which the lock was granted, or 0 until then.
     granted_at: int = 0
-    # PostgreSQL: the tables to lock instead of the whole database. A claim that yields only waits until they are free.
-    tables: tuple[str, ...] = ()
     # The rows to lock instead of the whole database, and whether each is locked exclusively (rule: row locks).
     rows: tuple[tuple[RowName, bool], ...] = ()
-
-    @property
-    def is_table_lock(self) -> bool:
-        """Whether it locks only `tables`, in which case only a release ends it (rule: table locks)."""
-        return bool(self.tables) and not self.yields
-
-
-SCHEMA_CHANGES: Final = ""  # in place of a table: the name that a schema change locks to exclude all others
 
 
 class ClaimStatus(enum.IntEnum):
@@ -87,7 +75,6 @@ class ClaimStatus(enum.IntEnum):
     LOST = 2  # it has lapsed, and others have used it or written since
     UNAVAILABLE = 3  # there is no leader, or this host is behind or has diverged
     STOPPING = 4  # ask again when the node has restarted
-    TABLE_LOCKED = 5  # another transaction has locked one of its tables: ask again later
 
 
 class ClaimAnswer(msgspec.Struct, array_like=True, frozen=True):
@@ -116,8 +103,8 @@ class WriteLockHolder(Message, frozen=True, tag="lh"):
     description: str
     sent_at: float
     is_fresh: bool  # see ClaimAnswer
-    # The same for claims that table or row locks decide: key -> (index, "") or (0, description of the holder).
-    others: dict[bytes, tuple[int, str]] = {}
+    # The index at which each claim to rows was granted, or 0 while it waits.
+    rows: dict[bytes, int] = {}
 
 
 # The leader's sequences (sequences.py)

@@ -38,7 +38,7 @@ from raftlog.runtime.lock_leader import LockLeader
 from raftlog.runtime.lock_modes import Locking
 from raftlog.runtime.measures import Histogram
 from raftlog.runtime.ports import UNKNOWN, Done, ForwardProposals, ForwardResponse, Outcome, Proposal, not_proposed
-from raftlog.runtime.write_lock_queue import HOLD_LIMIT, Tables, WriteLockQueue
+from raftlog.runtime.write_lock_queue import HOLD_LIMIT, WriteLockQueue
 
 MAX_FORWARD_BYTES: Final = 1 << 20  # payload bytes in one ForwardProposals. A larger payload is sent on its own
 RETRY_INTERVAL: Final = 0.05  # seconds until a refused proposal is placed again with the same leader
@@ -103,10 +103,8 @@ class Proposals:
     def __len__(self) -> int:
         return len(self.waiters)
 
-    def serve_database(
-        self, tables_of: Callable[[bytes], Tables], locking_of: Callable[[bytes], Locking | None]
-    ) -> None:
-        self.keeps_committed, self.write_locks.tables_of, self.locks.locking_of = True, tables_of, locking_of
+    def serve_database(self, locking_of: Callable[[bytes], Locking | None]) -> None:
+        self.keeps_committed, self.locks.locking_of = True, locking_of
 
     # From callers
 
@@ -226,7 +224,8 @@ class Proposals:
         answered: DeferredCalls = []
         for refused in self.write_locks.expire(now):
             keys = [payload[KEY] for payload in refused.payloads]
-            holder = (self.write_locks.holder_against(refused) or self.write_locks.holders[0]).describe(now)
+            assert self.write_locks.holder is not None
+            holder = self.write_locks.holder.describe(now)
             if refused.peer:
                 _, earlier = self._unfinished.pop((refused.peer, refused.request_id), ([], {}))
                 response = self._forward_response(refused.peer, refused.request_id, 0, "locked", keys, holder)

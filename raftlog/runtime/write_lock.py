@@ -59,7 +59,6 @@ class _Claimed:
     confirmed_at: float = -inf
     # The description of another holder, if the leader has named one.
     blocker: str = ""
-    is_table_locked: bool = False  # whether that is the holder of a table lock
     is_lost: bool = False
     is_fresh: bool = False  # see ClaimAnswer
 
@@ -125,7 +124,7 @@ class WriteLocks:
         self._to_answer.clear()
         self.report_at = -inf
         for claimed in self.claims.values():
-            claimed.index, claimed.blocker, claimed.is_table_locked = 0, "", False
+            claimed.index, claimed.blocker = 0, ""
             if not claimed.claim.granted_at:  # or an election would use up the time that it waits for other holders
                 claimed.locked_at = now + claimed.claim.timeout
 
@@ -161,8 +160,8 @@ class WriteLocks:
         """On the leader: grant the lock if it is free, and return the answers that other nodes are owed."""
         raft = self._raft
         last_index = raft.log.last_index
-        grants: list[Queued | RowClaim | None] = [*self._queue.grant_tables(last_index, now)]
-        grants += [self._queue.grant(last_index, now), *self._queue.rows.grant(last_index, now)]
+        grants: list[Queued | RowClaim | None] = [self._queue.grant(last_index, now)]
+        grants += self._queue.rows.grant(last_index, now)
         for granted in filter(None, grants):
             self._to_answer.add(granted.node_id)
             raft.expect_commit(granted.node_id, granted.index)  # the holder begins once its host has applied that
@@ -179,7 +178,7 @@ class WriteLocks:
                 description,
                 report.sent_at,
                 self._leads(report, now),
-                self._others(report, now),
+                {claim.key: self._queue.rows.granted_at(claim.key) for claim in report.claims if claim.rows},
             )
             for node_id, report in self._reports.items()
             if node_id in self._to_answer
@@ -190,17 +189,6 @@ class WriteLocks:
                 self.receive_holder(answer, now)
         return [answer for answer in answers if answer.recipient != raft.node_id]
 
-    def _others(self, report: ClaimsReport, now: float) -> dict[bytes, tuple[int, str]]:
-        queue, decided = self._queue, {}
-        for claim in report.claims:
-            if claim.rows:
-                decided[claim.key] = queue.rows.granted_at(claim.key), ""
-            elif (holder := queue.table_holders.get(claim.key)) is not None:
-                decided[claim.key] = holder.index, ""
-            elif (queue.holder is None or queue.holder.claim.key != claim.key) and (holder := queue.blocker_of(claim)):
-                decided[claim.key] = 0, holder.describe(now)
-        return decided
-
     def _leads(self, report: ClaimsReport, now: float) -> bool:
         """Whether no other leader can have committed anything before the report was sent."""
         return has_lease(self._raft, now) or proves_leadership(self._raft, report, report.incarnation)
@@ -209,7 +197,7 @@ class WriteLocks:
         if holder.term != self._raft.current_term:
             return
         for key, claimed in self.claims.items():
-            index, locker = (holder.index, "") if key == holder.key else holder.others.get(key, (0, ""))
+            index = holder.index if key == holder.key else holder.rows.get(key, 0)
             # A delayed report can make the leader grant a lapsed lock again, after writes that its holder has not seen.
             if index and claimed.claim.granted_at in (0, index):
                 if not claimed.index and not claimed.claim.granted_at:
@@ -219,10 +207,8 @@ class WriteLocks:
             elif holder.sent_at < claimed.since or claimed.claim.rows:
                 continue
             elif claimed.claim.granted_at:
-                claimed.is_lost, claimed.blocker = True, locker or ("" if index else holder.description)
-            elif locker:
-                claimed.index, claimed.blocker, claimed.is_table_locked = 0, locker, True
-            elif holder.key and not claimed.claim.is_table_lock:
+                claimed.is_lost, claimed.blocker = True, "" if index else holder.description
+            elif holder.key:
                 claimed.index, claimed.blocker, claimed.deadline = 0, holder.description, now + claimed.patience
 
     # Completion
@@ -249,14 +235,8 @@ class WriteLocks:
         raft, granted_at = self._raft, claimed.claim.granted_at
         if claimed.is_lost:
             return ClaimAnswer(ClaimStatus.LOST, reason=claimed.blocker)
-        if claimed.is_table_locked:
-            return ClaimAnswer(ClaimStatus.TABLE_LOCKED, reason=claimed.blocker)
-        if claimed.claim.is_table_lock:  # an entry that only reserves keys uses its table too
-            is_visible = 0 < claimed.index <= raft.last_applied
-        else:
-            is_visible = 0 < claimed.index <= raft.commit_index and changes_no_rows(
-                raft.log, raft.last_applied, claimed.index
-            )
+        is_committed = 0 < claimed.index <= raft.commit_index
+        is_visible = is_committed and changes_no_rows(raft.log, raft.last_applied, claimed.index)
         if (granted_at or is_visible) and now < claimed.confirmed_at + CONFIRMED_FOR:
             return ClaimAnswer(ClaimStatus.HELD, granted_at or claimed.index, is_fresh=claimed.is_fresh)
         if claimed.blocker and claimed.locked_at <= now:

@@ -40,7 +40,7 @@ class Host:
         self.cluster.entries.append(body)
         return self.catch_up()
 
-    def take_write_lock(self, user, timeout, *, is_schema_lock, yields):
+    def take_write_lock(self, user, timeout, *, is_schema_lock):
         """Locks nothing, because these tests are about conflicts."""
 
     def lock_rows(self, user, rows, timeout):

@@ -15,7 +15,7 @@ from django.urls import path
 
 from raftlog import retry_on_conflict
 from raftlog.backends.locking import TransactionWriteLock
-from raftlog.client import effects, retry
+from raftlog.client import effects
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
@@ -205,7 +205,6 @@ requests_settings = override_settings(ROOT_URLCONF=__name__, MIDDLEWARE=[RETRY],
 @pytest.fixture(autouse=True)
 def _no_earlier_runs():
     RUNS.clear()
-    retry._conflicted_at.clear()
 
 
 def post(url, data=None, **options):
@@ -305,7 +304,7 @@ class WriteLockLog:
         self.apply_results = list(apply_results)
         self.events = []
 
-    def take_write_lock(self, user, timeout, *, is_schema_lock, yields):
+    def take_write_lock(self, user, timeout, *, is_schema_lock):
         self.events.append("exclusive lock" if is_schema_lock else "write lock")
         return Mock(loss="", release=lambda: self.events.append("end"))
 
@@ -328,7 +327,7 @@ def write_locks(database):
     def make(conflicts=0):
         local = database.local_transaction
         local.log = WriteLockLog(database.log, [ApplyStatus.CONFLICT] * conflicts)
-        local.cluster = TransactionWriteLock(local.log, local.lock_timeout, yields=False)
+        local.cluster = TransactionWriteLock(local.log, local.lock_timeout)
         return local.log.events
 
     return make
@@ -391,25 +390,6 @@ def test_a_single_statement_takes_the_write_lock_when_it_is_run_again(database, 
     events = write_locks(conflicts=2)
     database.run(sql)
     assert events == ["commit", "write lock", "commit", "end", "write lock", "commit", "end"]
-
-
-@pytest.mark.parametrize("is_postgresql", [False, True])
-@pytest.mark.parametrize("is_alone", [False, True])
-def test_only_on_postgresql_work_that_conflicted_lately_takes_the_write_lock_at_once(
-    database, write_locks, monkeypatch, is_postgresql, is_alone
-):
-    events, local = write_locks(conflicts=1), database.local_transaction
-    local.lock_yields = local.cluster._yields = is_postgresql
-    run = database.run if is_alone else retry_on_conflict(transaction.atomic(ALIAS)(database.run))
-    run(UPDATE)
-    events.clear()
-    database.run(INSERT)
-    run(UPDATE)
-    assert events == ["commit", *(["write lock", "commit", "end"] if is_postgresql else ["commit"])]
-    events.clear()
-    monkeypatch.setattr(retry, "CONTENDED_FOR", 0.0)
-    run(UPDATE)
-    assert events == ["commit"]
 
 
 @pytest.mark.parametrize("sql", ["UPDATE worded SET n = 5 WHERE word = 'none'", "INSERT INTO worded VALUES ('w', 1)"])

@@ -14,7 +14,7 @@ from django.test import Client, RequestFactory, override_settings
 from django.urls import path
 
 import raftlog
-from raftlog.client import propose, retry
+from raftlog.client import propose
 from raftlog.client.exceptions import TransactionOutcomeUnknown
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
@@ -153,7 +153,6 @@ MIDDLEWARE = [
 def project(tmp_path, django_db_blocker):
     RUNS.clear()
     RESPONSE.update(status=200, headers={})
-    retry._conflicted_at.clear()
     use_log("default", InlineLog())
     settings = override_settings(ROOT_URLCONF=__name__, MIDDLEWARE=MIDDLEWARE, ALLOWED_HOSTS=["*"])
     with django_db_blocker.unblock(), sqlite_database(tmp_path, "raftlog.backends.sqlite3"), settings:

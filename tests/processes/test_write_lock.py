@@ -11,7 +11,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from raftlog.runtime.write_lock_queue import LEASE, YIELD_AFTER
+from raftlog.runtime.write_lock_queue import LEASE
 from raftlog.testing.processes import ProcessCluster
 from tests.processes.shelf.holder import Application
 from tests.processes.test_orm import contents
@@ -140,7 +140,7 @@ def test_a_holder_keeps_its_lock_while_it_computes_or_idles_and_status_names_it(
     def has_waited_long():
         assert [reader.run(READ) for reader in readers] == [[[before]]] * 3
         (waiting,) = leader.status()["write_lock"]["waiting"]
-        return waiting["seconds"] > max(leader.settings.proposal_timeout, YIELD_AFTER) + 0.5
+        return waiting["seconds"] > max(leader.settings.proposal_timeout, LEASE) + 0.5
 
     wait_until(has_waited_long, "the waiter has outlasted every other time limit")
     assert holder.answer() is True

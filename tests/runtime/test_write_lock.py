@@ -15,7 +15,7 @@ from tests.runtime.cluster import Cluster
 from tests.runtime.test_proposals import FakeRaft
 from tests.runtime.test_write_lock_queue import MINE, OTHERS, claim, payload, report
 
-HELD, LOCKED, LOST, UNAVAILABLE, STOPPING, TABLE_LOCKED = ClaimStatus
+HELD, LOCKED, LOST, UNAVAILABLE, STOPPING = ClaimStatus
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ import pytest
 
 from raftlog.consensus.entries import COMMAND, KEY, OPEN_SESSION, RESERVE, SCHEMA, TRANSACTION, client_payload
 from raftlog.runtime.ports import Claim
-from raftlog.runtime.write_lock_queue import HOLD_LIMIT, LEASE, RECONNECT_WITHIN, YIELD_AFTER, WriteLockQueue
+from raftlog.runtime.write_lock_queue import HOLD_LIMIT, LEASE, RECONNECT_WITHIN, WriteLockQueue
 
 MINE, OTHERS = b"m" * 16, b"o" * 16
 
@@ -48,9 +48,8 @@ def test_the_lock_is_granted_in_the_order_of_the_first_reports():
 @pytest.mark.parametrize(
     ("kind", "of_others", "of_its_process"),
     [
-        ({}, {TRANSACTION, SCHEMA, COMMAND, RESERVE}, {TRANSACTION, SCHEMA, COMMAND}),
-        ({"yields": True}, {TRANSACTION, SCHEMA, RESERVE}, {TRANSACTION, SCHEMA}),
-        ({"is_schema_lock": True}, {TRANSACTION, SCHEMA, COMMAND, RESERVE}, set()),
+        ({}, {TRANSACTION, SCHEMA, COMMAND}, {TRANSACTION, SCHEMA, COMMAND}),
+        ({"is_schema_lock": True}, {TRANSACTION, SCHEMA, COMMAND}, set()),
     ],
 )
 def test_what_a_lock_holds_back(kind, of_others, of_its_process):
@@ -68,18 +67,6 @@ def test_a_lock_lasts_as_long_as_it_is_reported_however_long_others_wait():
         queue.expire(now)
         assert queue.grant(7, now) is None
     assert queue.holder.describe(3599) == "program m (node b) has held the write lock for 3599.0 s"
-
-
-def test_a_lock_that_yields_ends_only_after_others_have_waited():
-    queue = held(yields=True)
-    for now in range(100 + int(YIELD_AFTER)):
-        report(queue, "b", claim(MINE, granted_at=7), now=now)
-        report(queue, "c", *[claim(OTHERS)] * (now >= 100), now=now)
-        queue.expire(now)
-        assert queue.holder
-    queue.expire(100 + YIELD_AFTER)
-    report(queue, "b", claim(MINE, granted_at=7), now=now)
-    assert queue.grant(7, now).node_id == "c"
 
 
 def test_a_claim_that_is_still_reported_after_its_entry_is_not_a_new_one():
@@ -166,53 +153,3 @@ def test_the_number_and_the_bytes_of_held_payloads_are_limited(monkeypatch):
             patch.setattr(f"raftlog.runtime.write_lock_queue.{name}", limit)
             assert queue.has_room([entry])
             assert not queue.has_room([entry, entry])
-
-
-# Table locks
-
-
-def holding_tables(**kind):
-    """Each payload's body is the name of the table that it uses."""
-    queue = WriteLockQueue()
-    queue.tables_of = lambda payload: None if payload[0] == COMMAND else [payload[-1:].decode()]
-    report(queue, "b", claim(MINE, tables=("x",), **kind))
-    assert [each.index for each in queue.grant_tables(7, 0.0)] == [7]
-    return queue
-
-
-def test_a_table_lock_holds_back_commands_and_the_entries_for_its_tables():
-    queue, elsewhere = holding_tables(), payload(OTHERS, 2) + b"y"
-    assert all(queue.holds_back(payload(OTHERS, 1, kind)) for kind in (TRANSACTION, SCHEMA, RESERVE, COMMAND))
-    assert not queue.holds_back(elsewhere)
-    assert queue.holds_back(payload(MINE, 2))
-    assert not holding_tables(is_schema_lock=True).holds_back(payload(MINE, 2))
-    queue.hold([payload(OTHERS)], "c", 1, 0.0)
-    queue.hold([elsewhere], "c", 2, 0.0)
-    assert [each.request_id for each in iter(queue.take_released, None)] == [2]
-    report(queue, "b")
-    assert queue.take_released().request_id == 1
-
-
-def test_only_claims_for_other_tables_are_granted_beside_a_table_lock():
-    queue = holding_tables()
-    claims = [
-        claim(OTHERS, number, tables=(table,), yields=yields)
-        for number, (table, yields) in enumerate([("x", True), ("x", False), ("y", True), ("z", False)])
-    ]
-    report(queue, "c", *claims)
-    assert [each.claim for each in queue.grant_tables(8, 0.0)] == [claims[3]]
-    assert queue.grant(8, 0.0).claim == claims[2]
-    assert not queue.waiting
-    assert queue.blocker_of(claims[0]).describe(2.0) == "program m (node b) has held a lock on x for 2.0 s"
-
-
-def test_a_table_lock_ends_with_its_reports_and_a_new_leader_resumes_it_first():
-    queue = holding_tables()
-    queue.expire(LEASE)
-    assert queue.is_idle
-    queue.start_over(["b", "c"], 9.0)
-    report(queue, "c", claim(OTHERS, tables=("x",)))
-    assert queue.grant_tables(8, 0.0) == []
-    report(queue, "b", claim(MINE, tables=("x",), granted_at=7), is_intact=False)
-    assert queue.grant_tables(8, 0.0) == []
-    assert list(queue.table_holders) == [claim(MINE).key]

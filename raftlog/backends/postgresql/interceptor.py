@@ -117,7 +117,7 @@ class StatementInterceptor(Transaction):
             case Kind.SCHEMA if call.info.is_concurrent:
                 self._run_concurrently(call)
             case Kind.SCHEMA:
-                self.replay_in_entry(partial(self._replay, call), call.sql)
+                self.replay_in_entry(partial(self._replay, call))
             case Kind.BEGIN:
                 self.raise_if_dead()
                 if self.state is State.IDLE:
@@ -130,7 +130,7 @@ class StatementInterceptor(Transaction):
             case Kind.SAVEPOINT | Kind.RELEASE | Kind.ROLLBACK_TO:
                 self._savepoint(call)
             case _ if self.in_autocommit:
-                self.alone(partial(self._inside, call), call.sql)
+                self.alone(partial(self._inside, call))
             case _:
                 self._inside(call)
 
@@ -259,7 +259,7 @@ class StatementInterceptor(Transaction):
             self.execute_internally("ROLLBACK TO raftlog_code; RELEASE raftlog_code")
             self.after_rollback_to_savepoint()
             self.temporary.refuse_code(has_made_some=has_made_some)
-            self.replay_in_entry(partial(self._replay, call), call.sql)
+            self.replay_in_entry(partial(self._replay, call))
         elif (
             self.migration is not None
         ):  # otherwise it ends with the statement's own savepoint (Locks.open_statement())
@@ -417,7 +417,7 @@ class StatementInterceptor(Transaction):
             with self.changing_schema():
                 if not index.exists(self._cursor) and self._build_ahead(index):
                     return
-        self.replay_in_entry(partial(self._replay, call._replace(sql=replayable(sql), parameters=None)), sql)
+        self.replay_in_entry(partial(self._replay, call._replace(sql=replayable(sql), parameters=None)))
         if index.obstacle and not is_alone:
             index.warn("", index.obstacle)
 

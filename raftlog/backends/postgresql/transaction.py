@@ -56,7 +56,6 @@ class Transaction(BaseTransaction):
 
     altering: Altering
     applier: TransactionApplier
-    lock_yields = False
 
     def __init__(
         self,

@@ -166,7 +166,7 @@ class StatementInterceptor:
             transaction.check_end(has_changes=True)
             self._read(cursor, sql, parameters, info)  # the state machine's own preparations
         else:
-            transaction.replay_in_entry(partial(self._writer.replay, cursor, sql, parameters, info), sql)
+            transaction.replay_in_entry(partial(self._writer.replay, cursor, sql, parameters, info))
 
     @contextmanager
     def reading_to_write(self) -> Iterator[None]:

@@ -59,7 +59,6 @@ class Transaction(BaseTransaction):
 
     altering: Altering
     applier: TransactionApplier
-    lock_yields = False
 
     def __init__(
         self, connection: Connection, write_lock: WriteLock, log: TransactionLog, file: DatabaseFile, **options: Any

@@ -63,7 +63,7 @@ class Writer:
 
         if is_alone:
             with transaction.row_locks.alone(info, runs):
-                transaction.alone(run, sql, runs[0] if runs else ())
+                transaction.alone(run, runs[0] if runs else ())
             return
         if transaction.state is not State.WRITING:
             transaction.start_writing()

@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftlog.consensus.entries import HEADER_BYTES, SCHEMA, TRANSACTION, WRITE_SET_KINDS
+from raftlog.consensus.entries import HEADER_BYTES, SCHEMA, TRANSACTION
 from raftlog.exceptions import InvalidEntry
 from raftlog.runtime.lock_modes import Locking
 from raftlog.runtime.ports import Position
@@ -308,9 +308,7 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
     locked_tables: list[str] = []
     locked_rows: list[list[Any]] = []
     drawn: list[DrawnFrom] = []
-    # PostgreSQL (rule: table locks). The tables that applying it uses, except for those that its origin has locked.
-    uses: list[str] | None = None
-    # For a migration: each table that it has locked, and the entry as of which it saw that table.
+    # For a migration on PostgreSQL: each table that it has locked, and the entry as of which it saw that table.
     bases: dict[str, int] | None = None
     # If set, the steps, `read_rows`, `locked_rows` and `altered` are in these fragments instead.
     fragments: Fragments | None = None
@@ -342,10 +340,6 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
 
 _write_set_encoder = msgspec.msgpack.Encoder()
 _write_set_decoder = msgspec.msgpack.Decoder(WriteSet)
-_BEFORE_USES: Final = [(name, msgspec.Raw) for name in takewhile("uses".__ne__, WriteSet.__struct_fields__)]
-_uses_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(
-    msgspec.defstruct("Uses", [*_BEFORE_USES, ("uses", list[str] | None)], array_like=True)
-)
 _BEFORE_LOCKING: Final = [(name, msgspec.Raw) for name in takewhile("locking".__ne__, WriteSet.__struct_fields__)]
 _locking_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(
     msgspec.defstruct("Locks", [*_BEFORE_LOCKING, ("locking", Locking | None)], array_like=True)
@@ -376,14 +370,6 @@ def decode_write_set(body: bytes) -> WriteSet:
 def reservation(step: Reserve | Checksum) -> bytes:
     """Return the body of a RESERVE entry. It has no base, so it never conflicts."""
     return encode_write_set(WriteSet(FORMAT, 0, 0, [], [step], [], []))
-
-
-def tables_used(payload: bytes) -> list[str] | None:
-    """Return the `uses` of an entry without decoding its rows, or None if it may use any table."""
-    try:
-        return _uses_decoder.decode(memoryview(payload)[HEADER_BYTES:]).uses if payload[0] in WRITE_SET_KINDS else None
-    except msgspec.MsgspecError:
-        return None
 
 
 def locking_of(payload: bytes) -> Locking | None:

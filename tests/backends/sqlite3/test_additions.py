@@ -39,7 +39,6 @@ class Tally(models.Model):
 
 @pytest.fixture
 def cluster(request, tmp_path, django_db_blocker, monkeypatch):
-    monkeypatch.setattr("raftlog.client.retry.CONTENDED_FOR", 0.0)
     monkeypatch.setattr("raftlog.backends.sqlite3.hold_limit.HOLD_LIMIT", 60.0)
     with django_db_blocker.unblock():
         made = Cluster(tmp_path, 2, **getattr(request, "param", {}))

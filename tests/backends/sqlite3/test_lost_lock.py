@@ -16,9 +16,7 @@ def test_two_holders_do_not_both_commit_even_if_their_rows_differ(tmp_path, djan
         cut_off.run("CREATE TABLE u (a integer PRIMARY KEY)")
         other.catch_up()
         for host, table in ((cut_off, "t"), (other, "u")):
-            host.take_write_lock = lambda *arguments, **kind: Mock(
-                loss="", claim=Mock(is_schema_lock=False, yields=False)
-            )
+            host.take_write_lock = lambda *arguments, **kind: Mock(loss="", claim=Mock(is_schema_lock=False))
             host.run("BEGIN IMMEDIATE")
             host.run(f"INSERT INTO {table} VALUES (1)")
         other.run("COMMIT")
@@ -32,7 +30,7 @@ def test_a_schema_editor_that_loses_the_lock_after_its_commit_succeeds(tmp_path,
     """The editor switches foreign keys on again after its commit, while it still counts as the holder."""
     with django_db_blocker.unblock(), closing(Cluster(tmp_path, 1)) as cluster:
         (host,) = cluster.hosts
-        held = Mock(loss="", claim=Mock(is_schema_lock=True, yields=False))
+        held = Mock(loss="", claim=Mock(is_schema_lock=True))
         host.take_write_lock = lambda *arguments, **kind: held
         with host.connection.schema_editor() as editor:
             editor.execute("CREATE TABLE t (a integer PRIMARY KEY)")

@@ -91,7 +91,7 @@ def _lock_has_time_limit() -> list[Patch]:
     def report(self: Any, *arguments: Any) -> None:
         original(self, *arguments)
         if self.holder is not None:
-            self.holder.yields_at = self.holder.since + write_lock_queue.LEASE
+            self.holder.lease_until = self.holder.since + write_lock_queue.LEASE
 
     original = write_lock_queue.WriteLockQueue.report
     return [(write_lock_queue.WriteLockQueue, "report", report)]
