@@ -30,6 +30,9 @@ in atomic(), get_or_create(), bulk_create(), deletes). Money must be conserved a
 transaction be there once, and some serial order explain all that was read. No read may be stale, keys
 must be in order, and transactions that begin with BEGIN IMMEDIATE must neither overlap nor conflict without a fault.
 
+--engine postgresql: the same at READ COMMITTED, with select_for_update() and advisory locks, on the server that PGHOST
+and PGPORT name. No advisory lock may have two holders whose connections both work. The network is one of proxies.
+
 Network namespaces (--network netns; root on Linux) lose what is cut; proxies hold it back. No fault touches the machine
 itself: disks fill up, slow down and fail by a file system that their settings put in place (disk_faults.py).
 
@@ -79,6 +82,7 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--seed", type=int, help="of the schedule (default: a fresh one; it is printed)")
     made.add_argument("--network", choices=("auto", "netns", "proxy"), default="auto", help="how pairs are cut")
     made.add_argument("--workload", choices=("commands", "orm"), default="commands", help="what clients do")
+    made.add_argument("--engine", choices=("sqlite", "postgresql"), default="sqlite", help="with --workload orm")
     made.add_argument(
         "--mutation", default="", help="a bug, with --workload orm, that must be found; see --list-mutations"
     )
@@ -97,7 +101,7 @@ def parser() -> argparse.ArgumentParser:
 def main(arguments: list[str] | None = None) -> int:
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.torture.torture_site.settings")
     from tests.torture.run import Options, torture
-    from tests.torture.schedule import BY_NAME, KINDS
+    from tests.torture.schedule import KINDS, kinds_for
     from tests.torture.torture_site.mutations import MUTATIONS
 
     made = parser()
@@ -110,8 +114,10 @@ def main(arguments: list[str] | None = None) -> int:
         return 0
     if given.mutation and (given.workload != "orm" or given.mutation not in MUTATIONS):
         made.error("--mutation: one of --list-mutations, with --workload orm")
-    kinds = tuple(given.faults.split(",")) if given.faults else tuple(BY_NAME)
-    unknown = [name for name in kinds if name not in BY_NAME]
+    if given.engine != "sqlite" and (given.workload != "orm" or given.mutation or given.network == "netns"):
+        made.error("--engine postgresql needs --workload orm, and works neither with --mutation nor with netns")
+    kinds = tuple(given.faults.split(",")) if given.faults else kinds_for(given.engine)
+    unknown = [name for name in kinds if name not in kinds_for(given.engine)]
     if unknown:
         made.error(f"--faults: {', '.join(unknown)} not known; see --list-faults")
     if given.minutes <= 0 or not 1 <= given.nodes <= 9 or given.clients < 1 or given.threads < 1:
@@ -120,11 +126,12 @@ def main(arguments: list[str] | None = None) -> int:
         minutes=given.minutes,
         seed=secrets.randbelow(1 << 31) if given.seed is None else given.seed,
         nodes=given.nodes,
-        network=given.network,
+        network=given.network if given.engine == "sqlite" else "proxy",
         clients=given.clients,
         threads=given.threads,
         kinds=kinds,
         workload=given.workload,
+        engine=given.engine,
         tls=given.tls,
         mutation=given.mutation,
         directory=given.directory,

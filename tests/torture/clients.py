@@ -71,7 +71,8 @@ class Clients:
         if self._orm:
             orm_work = OrmWork(name, self._seed, node.node_id, record, threads=self._threads)
             orm_work.only_skew = "RAFTLOG_TORTURE_MUTATION" in node.environment
-            return "tests.torture.orm_client", orm_work
+            is_postgresql = "RAFTLOG_TORTURE_POSTGRESQL" in node.environment
+            return f"tests.torture.{'postgresql' if is_postgresql else 'orm'}_client", orm_work
         work = Work(
             client=name,
             seed=self._seed,

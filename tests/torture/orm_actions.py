@@ -7,7 +7,7 @@ reference of the transaction that wrote it.
 from __future__ import annotations
 
 from django.db import close_old_connections, connection, transaction
-from django.db.models import F, Value
+from django.db.models import F, QuerySet, Value
 
 from raftlog.runtime import clock
 from tests.torture import orm_rows
@@ -34,8 +34,9 @@ def insert(attempt: Attempt, way: str) -> None:
     began_at = clock.monotonic()
     if way == orm_rows.RAW_SQL:
         with connection.cursor() as cursor:
-            cursor.execute("INSERT INTO torture_marker (reference) VALUES (%s)", [attempt.reference])
-            keys = [cursor.lastrowid]
+            returning = "" if connection.vendor == "sqlite" else " RETURNING id"
+            cursor.execute(f"INSERT INTO torture_marker (reference) VALUES (%s){returning}", [attempt.reference])
+            keys = [cursor.fetchone()[0] if returning else cursor.lastrowid]
     elif way == orm_rows.BULK_CREATE:
         markers = [Marker(reference=attempt.reference + suffix) for suffix in ("", "+1", "+2")]
         keys = [marker.pk for marker in Marker.objects.bulk_create(markers)]
@@ -85,11 +86,11 @@ def transfer(attempt: Attempt) -> None:
     mark(attempt)
 
 
-def transfer_by_save(attempt: Attempt) -> None:
+def transfer_by_save(attempt: Attempt, accounts: QuerySet[Account] | None = None) -> None:
     """Read, modify, write."""
     pks = attempt.rng.sample(range(1, ACCOUNTS + 1), 2)
     amount = attempt.rng.randrange(1, 20)
-    source, target = (Account.objects.get(pk=pk) for pk in pks)
+    source, target = ((Account.objects if accounts is None else accounts).get(pk=pk) for pk in pks)
     is_enough = source.balance >= amount
     for row, change in ((source, -amount), (target, amount)):
         attempt.read(f"account {row.pk}", version(row))
@@ -105,9 +106,10 @@ def _save(attempt: Attempt, row: Account | Joint, key: str, balance: int) -> Non
     attempt.write(key, f"{row.reference}:{balance}")
 
 
-def draw(attempt: Attempt) -> None:
+def draw(attempt: Attempt, joints: QuerySet[Joint] | None = None) -> None:
     """Draw from one account of a pair, if both together have enough. Snapshot isolation would allow mistakes here."""
-    rows = list(Joint.objects.filter(pair=attempt.rng.randrange(1, PAIRS + 1)).order_by("pk"))
+    pair = attempt.rng.randrange(1, PAIRS + 1)
+    rows = list((Joint.objects if joints is None else joints).filter(pair=pair).order_by("pk"))
     for row in rows:
         attempt.read(f"joint {row.pk}", version(row))
     total = sum(row.balance for row in rows)
@@ -140,8 +142,8 @@ def make_jobs(attempt: Attempt) -> None:
     mark(attempt)
 
 
-def take_job(attempt: Attempt) -> None:
-    waiting = list(Job.objects.order_by("pk")[:8])
+def take_job(attempt: Attempt, jobs: QuerySet[Job] | None = None) -> None:
+    waiting = list((Job.objects if jobs is None else jobs).order_by("pk")[:8])
     for job in attempt.rng.sample(waiting, min(len(waiting), attempt.rng.randrange(1, 4))):
         attempt.read(f"job {job.pk}", job.reference)
         attempt.write(f"job {job.pk}", f"taken by {attempt.reference}")
@@ -162,3 +164,25 @@ def audit(attempt: Attempt) -> None:
         attempt.broken(f"{len(accounts)} accounts hold {total}, it should be {ACCOUNTS * BALANCE} in {ACCOUNTS}")
     slot = attempt.slot
     attempt.scan(slot, list(Booking.objects.filter(slot=slot).values_list("reference", flat=True)))
+
+
+# The same at READ COMMITTED, with the locks that an application needs on PostgreSQL
+
+
+def transfer_locked(attempt: Attempt) -> None:
+    """It locks the accounts in any order, so two transfers can deadlock."""
+    transfer_by_save(attempt, Account.objects.select_for_update())
+
+
+def draw_locked(attempt: Attempt) -> None:
+    draw(attempt, Joint.objects.select_for_update())
+
+
+def book_locked(attempt: Attempt) -> None:
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT pg_advisory_xact_lock(hashtext(%s))", [attempt.slot])
+    book(attempt)
+
+
+def take_job_locked(attempt: Attempt) -> None:
+    take_job(attempt, Job.objects.select_for_update(skip_locked=True))

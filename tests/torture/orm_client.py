@@ -113,7 +113,8 @@ class Worker:
 
     def _called(self, action: str, way: str) -> Called:
         number = self.recorder.number()
-        reference = "" if action in ("audit", "read") else f"{self.work.client}-{number}"
+        reference = "" if action in ("audit", "read", "advisory") else f"{self.work.client}-{number}"
+        action = action.removesuffix("_locked")  # the checks are the same
         called = Called(number, clock.monotonic(), self.number, action, self.work.node, way, reference)
         self.recorder.write(called)
         return called

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from tests.torture import records
-from tests.torture.orm_rows import IMMEDIATE, IN_A_LOOP, NEWEST
+from tests.torture.orm_rows import IMMEDIATE, IN_A_LOOP, NEWEST, READ_COMMITTED
 from tests.torture.records import Call
 
 SHOWN: Final = 5  # examples of one kind of mistake
@@ -142,16 +142,35 @@ def _held_until(call: Call) -> float:
     return last.at if last is not None else math.inf
 
 
+def one_advisory_holder(calls: Sequence[Call]) -> Checked:
+    """Once an advisory lock is granted, no statement that an earlier holder begins may succeed."""
+    checked = Checked()
+    last: dict[str, tuple[float, Call]] = {}  # by key: the holder that was the last to work, and when
+    for call in sorted(
+        (each for each in calls if records.LOCKED in each.notes), key=lambda c: c.notes[records.LOCKED].at
+    ):
+        key, granted_at = call.called.argument, call.notes[records.LOCKED].at
+        checked.counts["released" if call.end == records.APPLIED else "lost or killed"] += 1
+        until, holder = last.get(key, (-math.inf, call))
+        if granted_at < until:
+            checked.mistakes.append(
+                f"{_name(call)} got the lock {until - granted_at:.3f} s before {_name(holder)} worked"
+            )
+        if (working := call.notes.get(records.WORKING)) and working.at > until:
+            last[key] = working.at, call
+    return checked
+
+
 def lock_errors(calls: Sequence[Call], faults: Sequence[tuple[float, float]]) -> Checked:
-    """After BEGIN IMMEDIATE, a conflict or a lost lock needs a fault. `faults` lists when each began and ended."""
+    """With locks, a conflict or a lost lock needs a fault. `faults` lists when each began and ended."""
     checked = Checked()
     for call in calls:
-        if call.called.argument != IMMEDIATE or (ended := call.ended) is None:
+        if call.called.argument not in (IMMEDIATE, READ_COMMITTED) or (ended := call.ended) is None:
             continue
         checked.counts[ended.error or "no error"] += 1
         if ended.error in CONFLICTS:
             if not any(began < ended.at and call.called.at < healed for began, healed in faults):
                 checked.mistakes.append(f"{_name(call)} conflicted at {ended.at:.3f} without a fault: {ended.message}")
-        elif ended.error and ended.error not in LOCK_ERRORS:
+        elif ended.error and call.called.argument == IMMEDIATE and ended.error not in LOCK_ERRORS:
             checked.mistakes.append(f"{_name(call)} failed with {ended.error}: {ended.message}")
     return checked

@@ -15,6 +15,8 @@ NEWEST: Final = 20  # markers that a read fetches
 OPTIMISTIC: Final = "retry_on_conflict"
 DEFERRED: Final = "atomic()"
 IMMEDIATE: Final = "BEGIN IMMEDIATE"
+READ_COMMITTED: Final = "READ COMMITTED"
+ADVISORY_KEYS: Final = ("first", "second")
 # How a statement outside a transaction inserts.
 CREATE: Final = "create()"
 RAW_SQL: Final = "raw SQL"

@@ -64,10 +64,14 @@ def judge(calls: Sequence[Call], database: Path, at: float, strikes: Sequence[St
 
 def _promises(calls: Sequence[Call], final: Final, strikes: Sequence[Strike]) -> dict[str, orm_promises.Checked]:
     stops = [(each.victims[0], each.started_at) for each in strikes if each.kind in ("pause_client", "pause_holder")]
+    if any(call.called.action == "advisory" for call in calls):
+        holders = orm_promises.one_advisory_holder(calls)
+    else:
+        holders = orm_promises.one_holder(calls, final.markers(), stops)
     return {
         "fresh reads": orm_promises.fresh_reads(calls),
         "keys in order": orm_promises.keys_in_order(calls, {key: reference for reference, key in final.marker_rows}),
-        "one holder of the lock": orm_promises.one_holder(calls, final.markers(), stops),
+        "one holder of the lock": holders,
         "errors under the lock": orm_promises.lock_errors(calls, [(s.started_at, s.ended_at) for s in strikes]),
     }
 

@@ -24,7 +24,8 @@ NOTHING: Final = "nothing"  # the call has no effect, now or later
 UNANSWERED: Final = "unknown"
 
 # The moments that a transaction notes.
-LOCKED: Final = "locked"  # BEGIN IMMEDIATE has returned
+LOCKED: Final = "locked"  # BEGIN IMMEDIATE has returned, or an advisory lock was granted
+WORKING: Final = "working"  # a statement began, which the holder of an advisory lock then ran
 INSERTING: Final = "inserting"  # the INSERT of its markers is about to begin
 COMMITTING: Final = "committing"  # COMMIT is about to begin
 

@@ -21,7 +21,7 @@ from tests.torture.nemesis import Nemesis
 from tests.torture.network import Network, make_network
 from tests.torture.records import Records
 from tests.torture.report import Report, unavailability
-from tests.torture.schedule import BY_NAME, Round, Schedule
+from tests.torture.schedule import BY_NAME, Round, Schedule, kinds_for
 from tests.torture.workloads import Commands, Orm, Workload
 
 SETTINGS = "tests.torture.torture_site.settings"
@@ -44,6 +44,7 @@ class Options:
     threads: int = 3
     kinds: tuple[str, ...] = tuple(BY_NAME)
     workload: str = "commands"  # or "orm"
+    engine: str = "sqlite"  # or "postgresql", with "orm"
     tls: bool = False  # wss:// between the nodes
     mutation: str = ""  # one of torture_site.mutations
     directory: Path | None = None  # None: a temporary folder, which stays only after a violation
@@ -59,11 +60,13 @@ class Options:
             parts.append(f"--clients {self.clients} --threads {self.threads}")
         if self.workload != "commands":
             parts.append(f"--workload {self.workload}")
+        if self.engine != "sqlite":
+            parts.append(f"--engine {self.engine}")
         if self.tls:
             parts.append("--tls")
         if self.mutation:
             parts.append(f"--mutation {self.mutation}")
-        if self.kinds != tuple(BY_NAME):
+        if self.kinds != kinds_for(self.engine):
             parts.append(f"--faults {','.join(self.kinds)}")
         return " ".join(parts)
 
@@ -105,6 +108,10 @@ class _Run:
         self._network = network
         self._tell = tell
         self._workload: Workload = Orm(options.mutation) if options.workload == "orm" else Commands()
+        if options.engine == "postgresql":
+            from tests.torture.postgresql_workload import OrmOnPostgresql  # it needs psycopg
+
+            self._workload = OrmOnPostgresql()
         names = node_names(options.nodes)
         disks = Disks(directory, names)
         scheme = "wss:" if options.tls else "ws:"
@@ -164,6 +171,7 @@ class _Run:
             self._clients.close()
             self._machines.close()
             self._cluster.close()
+            self._workload.close()
         return self._report
 
     def _start(self) -> None:
@@ -279,7 +287,7 @@ class _Run:
 
     def _judge(self, started_at: float, ended_at: float) -> None:
         report, records, nemesis = self._report, self._records, self._nemesis
-        databases = {node.node_id: node.database for node in self._cluster}
+        databases = self._workload.databases(self._cluster)
         self._tell("comparing the databases")
         differences, report.applied_index = verify.compare_databases(databases)
         report.databases_equal = not differences

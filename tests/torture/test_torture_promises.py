@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.torture import orm_rows, orm_verify
+from tests.torture import orm_promises, orm_rows, orm_verify
 from tests.torture.nemesis import Strike
-from tests.torture.records import APPLIED, COMMITTING, INSERTING, LOCKED, NOTHING, Call, Called, Ended, Noted
+from tests.torture.records import APPLIED, COMMITTING, INSERTING, LOCKED, NOTHING, WORKING, Call, Called, Ended, Noted
 from tests.torture.test_torture_orm import make_database
 
 
@@ -92,3 +92,10 @@ def test_the_cases_are_counted(judge):
         "one holder of the lock": {"committed": 1, "stopped while holding it": 1},
         "errors under the lock": {"WriteLockLost": 1, "no error": 1},
     }
+
+
+@pytest.mark.parametrize(("key", "granted_at", "mistakes"), [("first", 2.9, 1), ("first", 3.1, 0), ("second", 2.9, 0)])
+def test_an_advisory_lock_is_not_granted_while_its_holder_can_still_work(key, granted_at, mistakes):
+    holder = call(1, "advisory", "first", 0, 9, notes=[Noted(1, LOCKED, 1), Noted(1, WORKING, 3)])
+    other = call(2, "advisory", key, 0, 9, notes=[Noted(2, LOCKED, granted_at)])
+    assert len(orm_promises.one_advisory_holder([holder, other]).mistakes) == mistakes

@@ -31,14 +31,22 @@ class Workload(Protocol):
         """A leader has been elected."""
         ...
 
+    def databases(self, cluster: ProcessCluster) -> dict[str, Path]:
+        """The SQLite file with each node's rows at the end."""
+        return {node.node_id: node.database for node in cluster}
+
     def judge(
         self, report: Report, records: Records, databases: dict[str, Path], directory: Path, strikes: list[Strike]
     ) -> list[str]:
         """Fill in the report; returns violations."""
         ...
 
+    def close(self) -> None:
+        """Remove what lies outside the run's directory."""
+        return
 
-class Commands:
+
+class Commands(Workload):
     """`@command`s on the stock backend, from clients that speak to any node."""
 
     orm = False
@@ -77,7 +85,7 @@ class Commands:
         return [*ledger.problems(), *histories.problems()]
 
 
-class Orm:
+class Orm(Workload):
     """Transactions of plain ORM code on raftlog.backends.sqlite3, from application processes beside the nodes."""
 
     orm = True
@@ -102,7 +110,7 @@ class Orm:
         self, report: Report, records: Records, databases: dict[str, Path], directory: Path, strikes: list[Strike]
     ) -> list[str]:
         judgement = orm_verify.judge(records.calls, next(iter(databases.values())), clock.monotonic(), strikes)
-        differences = orm_verify.compare_fingerprints(databases)
+        differences = self.compare_fingerprints(databases)
         take_ledger(report, judgement.ledger)
         report.databases_equal = report.databases_equal and not differences
         report.serializable = not judgement.serializable.anomalies
@@ -112,6 +120,9 @@ class Orm:
         report.checked = judgement.checked
         report.without_effect -= judgement.conflicts
         return [*judgement.problems, *differences]
+
+    def compare_fingerprints(self, databases: dict[str, Path]) -> list[str]:
+        return orm_verify.compare_fingerprints(databases)
 
 
 def take_ledger(report: Report, ledger: verify.Ledger) -> None:

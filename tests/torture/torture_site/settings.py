@@ -1,8 +1,10 @@
 """Settings of the nodes and clients of torture runs and trials, with faults of disks and clocks on demand.
 
-RAFTLOG_ENGINE=raftlog.backends.sqlite3 replicates the writes of plain ORM code too.
+RAFTLOG_ENGINE=raftlog.backends.sqlite3 replicates the writes of plain ORM code too. RAFTLOG_TORTURE_POSTGRESQL has
+the settings of a PostgreSQL database instead, as JSON.
 """
 
+import json
 import os
 
 from raftlog.testing.node_settings import *  # noqa: F403
@@ -26,3 +28,4 @@ if DATABASES["default"]["ENGINE"] == STOCK:
     }
 else:
     DATABASES["default"]["CONN_MAX_AGE"] = None  # close_old_connections() must not need a new connection to be fresh
+DATABASES["default"] |= json.loads(os.environ.get("RAFTLOG_TORTURE_POSTGRESQL", "{}"))

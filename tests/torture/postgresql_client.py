@@ -1,0 +1,112 @@
+"""An application process of `--workload orm --engine postgresql`. It records its calls as orm_client does.
+
+Transactions run at READ COMMITTED and are never retried. Only their row and advisory locks keep them serializable.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from raftlog.runtime import clock
+from tests.torture import orm_rows, records
+from tests.torture.orm_client import INSERTS, READS, OrmWork, Worker
+from tests.torture.records import Called, Noted, Recorder
+from tests.torture.worker_threads import client_main, run_threads
+
+MIX: Final = (
+    ("transfer_locked", 30),
+    ("draw_locked", 14),
+    ("book_locked", 12),
+    ("make_jobs", 6),
+    ("take_job_locked", 8),
+    ("register", 8),
+    ("hit", 6),
+    ("insert", 10),
+    ("read", 8),
+    ("advisory", 8),
+)
+
+
+class PostgresqlWorker(Worker):
+    """One thread: one transaction after the other."""
+
+    def run(self, stopping: Callable[[], bool]) -> None:
+        from django.db import connection
+
+        while not stopping():
+            action = self._draw(MIX)
+            ways = {"insert": INSERTS, "read": READS, "advisory": orm_rows.ADVISORY_KEYS}.get(action, ("",))
+            if hasattr(self, f"_{action}"):
+                self._alone(action, getattr(self, f"_{action}"), self.rng.choice(ways))
+            else:
+                self._transaction(action, orm_rows.READ_COMMITTED)
+            if self.rng.random() < 0.05:
+                connection.close()
+            clock.sleep(self.work.think * self.rng.uniform(0.2, 1.8))
+        connection.close()
+
+    def _in_atomic(self, called: Called, function: Callable[[records.Attempt], None]) -> None:
+        from django.db import transaction
+
+        with transaction.atomic():
+            function(attempt := self._attempt(called))
+            clock.sleep(self.rng.choices((0.0, 0.2, 1.5), (94, 5, 1))[0] * self.rng.random())
+            self._linger_if_asked()
+            self.recorder.write(records.Prepared(called.number, attempt.steps))
+
+    def _advisory(self, called: Called) -> None:
+        """Hold a session's lock, and note when each statement began that the connection still ran."""
+        from django.db import connection
+
+        try:
+            with connection.cursor() as cursor:
+                cursor.execute("SELECT pg_try_advisory_lock(hashtext(%s))", [called.argument])
+                if not cursor.fetchone()[0]:
+                    if self.rng.random() < 0.8:  # or all threads would soon be waiting here
+                        return
+                    cursor.execute("SELECT pg_advisory_lock(hashtext(%s))", [called.argument])
+                self.recorder.write(Noted(called.number, records.LOCKED, clock.monotonic()))
+                for _ in range(self.rng.choices((1, 10, 100), (75, 20, 5))[0]):
+                    clock.sleep(0.03)
+                    self._linger_if_asked()
+                    began_at = clock.monotonic()
+                    cursor.execute("SELECT 1")
+                    self.recorder.write(Noted(called.number, records.WORKING, began_at))
+                cursor.execute("SELECT pg_advisory_unlock(hashtext(%s))", [called.argument])
+                if not cursor.fetchone()[0]:
+                    self.broken(f"the connection works, but no longer has the advisory lock {called.argument}")
+        except BaseException:
+            connection.close()
+            raise
+
+    def _ends(self, called: Called, function: Callable[[], Any]) -> None:
+        """A deadlock and a connection that has lost its advisory locks are errors of PostgreSQL too."""
+        from django.db import OperationalError, connection
+
+        from raftlog import NotProposed
+
+        def converted() -> Any:
+            try:
+                return function()
+            except OperationalError as error:
+                if getattr(error.__cause__, "sqlstate", None) == "40P01" or "lost its advisory locks" in str(error):
+                    with suppress(OperationalError):
+                        connection.close()
+                    raise NotProposed(str(error)) from error
+                raise
+
+        super()._ends(called, converted)
+
+
+def run(work: OrmWork, stopping: Callable[[], bool]) -> None:
+    """Work in `work.threads` threads, and read in one more, until `stopping()`."""
+    recorder = Recorder(Path(work.record))
+    *workers, reader = (PostgresqlWorker(number, work, recorder) for number in range(work.threads + 1))
+    run_threads([*(worker.run for worker in workers), reader.only_read], stopping, recorder)
+
+
+if __name__ == "__main__":
+    client_main(OrmWork, run)

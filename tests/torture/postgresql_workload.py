@@ -1,0 +1,75 @@
+"""The workload "orm" on PostgreSQL: a database for each node on the tests' server, which no fault strikes."""
+
+from __future__ import annotations
+
+import json
+import os
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+from typing import Any, Final
+
+from raftlog.runtime import clock
+from raftlog.state_machine.transactions.table_schema import NODE_LOCAL_TABLES
+from raftlog.testing.processes import ProcessCluster
+from tests import services
+from tests.backends.postgresql import Replica, connect
+from tests.torture.verify import STABLE_WITHIN
+from tests.torture.workloads import Orm
+
+_TABLES: Final = "SELECT tablename FROM pg_tables WHERE schemaname = 'public' AND tablename <> ALL(%s)"
+
+
+class OrmOnPostgresql(Orm):
+    """Transactions of plain ORM code on raftlog.backends.postgresql (postgresql_client.py)."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._server: dict[str, Any] = services.postgresql("public") | {"OPTIONS": {}}
+        self._settings: dict[str, dict[str, Any]] = {}  # by node
+
+    def before_start(self, cluster: ProcessCluster) -> None:
+        with connect(self._server) as admin:
+            for node in cluster:
+                name = f"raftlog_torture_{os.getpid()}_{node.node_id}"
+                admin.execute(f"CREATE DATABASE {name}")
+                settings = self._server | {"ENGINE": "raftlog.backends.postgresql", "NAME": name}
+                self._settings[node.node_id] = settings
+                node.environment["RAFTLOG_TORTURE_POSTGRESQL"] = json.dumps(settings)
+
+    def databases(self, cluster: ProcessCluster) -> dict[str, Path]:
+        """Copy the rows to SQLite files, which the checks read and which remain after a violation."""
+        files, deadline = super().databases(cluster), clock.monotonic() + STABLE_WITHIN
+        while len({_copy(self._settings[name], path) for name, path in files.items()}) > 1:
+            if clock.monotonic() > deadline:
+                break  # comparing the files reports it
+        return files
+
+    def compare_fingerprints(self, databases: dict[str, Path]) -> list[str]:
+        found = []
+        for name, settings in self._settings.items():
+            with closing(Replica(settings, makes_tables=False)) as replica:
+                try:
+                    replica.assert_fingerprints()
+                except AssertionError as table:
+                    found.append(f"{name} keeps other fingerprints than its rows have, of {table}")
+        return found
+
+    def close(self) -> None:
+        with connect(self._server) as admin:
+            for settings in self._settings.values():
+                admin.execute(f"DROP DATABASE {settings['NAME']} WITH (FORCE)")
+
+
+def _copy(settings: dict[str, Any], path: Path) -> int:
+    """Returns the applied index."""
+    path.unlink(missing_ok=True)
+    with connect(settings) as source, closing(sqlite3.connect(path)) as target, target:
+        source.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+        for (table,) in source.execute(_TABLES, [list(NODE_LOCAL_TABLES)]).fetchall():
+            rows = source.execute(f"SELECT * FROM {table} AS r ORDER BY r")
+            names = [f'"{column.name}"' for column in rows.description or ()]
+            target.execute(f"CREATE TABLE {table} ({', '.join(names)})")
+            values = ([each if isinstance(each, int | bytes | None) else str(each) for each in row] for row in rows)
+            target.executemany(f"INSERT INTO {table} VALUES ({', '.join('?' * len(names))})", values)
+        return int(target.execute("SELECT applied_index FROM raftlog_appliedindex").fetchone()[0])
