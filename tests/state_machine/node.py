@@ -9,6 +9,7 @@ from raftlog.client.inline_locks import InlineLocks
 from raftlog.consensus.entries import KEY
 from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime.ports import NOT_PROPOSED, UNKNOWN, ClaimAnswer, ClaimStatus, DrawnKeys, Outcome
+from raftlog.runtime.ranges import Ranges
 from raftlog.state_machine.apply import DatabaseStateMachine
 from tests.state_machine.log import START, batch, configuration
 
@@ -24,6 +25,7 @@ class OneNode:
         self.write_locks: list[tuple[bytes, bool]] = []
         self.released: list[bytes] = []
         self._sequences: dict[tuple[str, int], int] = {}  # (table, epoch) -> the last key that was drawn
+        self._ranges = Ranges("the only leader")  # PostgreSQL's sequences
         self._drawing = threading.Lock()
         # Faults. Each takes the payloads of one proposal and says whether it strikes.
         self.unavailable = False
@@ -84,6 +86,8 @@ class OneNode:
 
     def draw_keys(self, draw, timeout):
         with self._drawing:
+            if draw.move is not None:
+                return DrawnKeys(0, 1, self._ranges.move(draw.table, draw.count, draw.move))
             first = max(draw.counter, self._sequences.get((draw.table, draw.epoch), 0)) + 1
             self._sequences[draw.table, draw.epoch] = first + draw.count - 1
         return DrawnKeys(first, 1)
@@ -145,6 +149,8 @@ class OneNode:
             text = msgspec.msgpack.encode(("OutcomeUnknown", "no answer"))
             done([Outcome(key=p[KEY], status=UNKNOWN, index=0, result=text) for p in payloads])
         else:
+            with self._drawing:
+                self._ranges.appended(payloads, self.machine.last_applied + len(payloads))
             outcomes = self.machine.apply(batch(payloads, self.machine.last_applied + 1, log_time=self.log_time))
             if not self.lose_answer(payloads):
                 done(outcomes)
