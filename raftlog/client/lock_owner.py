@@ -73,6 +73,7 @@ class _Tenure:
         self.must_reclaim = False  # whether the node may lack a request, or all of them
         self.has_reclaimed = False  # since its last entry, which the node may then not know of
         self.is_over = False
+        forks.using_node.__enter__()  # until end(), or uWSGI's master would stop the node that has its locks
 
     def ask(
         self, operation: Acquire | Release | None = None, timeout: float | None = None, detect: Detect | None = None
@@ -105,10 +106,12 @@ class _Tenure:
         self.end()
 
     def end(self) -> None:
-        self.is_over = True
+        was_over, self.is_over = self.is_over, True
         _keeper.tenures.pop(self, None)
         if (owner_ended := getattr(self.service, "owner_ended", None)) is not None:
             owner_ended(self.id)
+        if not was_over:
+            forks.using_node.__exit__()
 
 
 class LockOwner:
@@ -334,7 +337,7 @@ class _Keeper:
 
     def _stop(self) -> None:
         """End the thread now, unless locks are held."""
-        if (thread := self._thread) is not None and not self.tenures:
+        if (thread := self._thread) is not None and thread is not threading.current_thread() and not self.tenures:
             self._stopping.set()
             thread.join(VISITED_EVERY)
             self._stopping.clear()
