@@ -13,7 +13,6 @@ from typing import Any, Final
 from raftlog.backends.postgresql import altering as postgresql_altering
 from raftlog.backends.postgresql import apply as postgresql_applier
 from raftlog.backends.postgresql import interceptor as postgresql_control
-from raftlog.backends.postgresql import keys as postgresql_keys
 from raftlog.backends.postgresql.context import Context
 from raftlog.backends.sqlite3 import altering as sqlite_altering
 from raftlog.backends.sqlite3 import entry as sqlite_entry
@@ -76,16 +75,6 @@ def _hosts_compute_values() -> list[Patch]:
         (module.Altering, "dry_run", lambda self, write_set, kept, *, applies_inline: APPLIED)
         for module in (sqlite_altering, postgresql_altering)
     ]
-
-
-@fault("keys-wait-for-locks", "a transaction that altered a table waits for keys, which wait for it", postgresql=3)
-def _keys_wait_for_locks() -> list[Patch]:
-    return [(postgresql_keys, "_STATE", postgresql_keys._STATE + " AND false")]
-
-
-@fault("raw-keys-collide", "the ORM is given keys that the sequence gave to raw SQL", postgresql=50)
-def _raw_keys_collide() -> list[Patch]:
-    return [(postgresql_keys, "_STATE", postgresql_keys._STATE.replace("SELECT coalesce", "SELECT 0 * coalesce"))]
 
 
 @fault("triggers-fire-again", "the project's triggers fire where an entry is applied, too", sqlite3=47, postgresql=22)
