@@ -51,10 +51,12 @@ class Worker:
         self._reasons: Counter[str] = Counter()  # the exceptions that attempts have raised
         self._is_raftlog = hasattr(settings, "RAFTLOG")
         if self._is_raftlog:
-            from raftlog.client import retry, write_lock
+            from raftlog.backends.transaction import BaseTransaction
+            from raftlog.client import write_lock
 
             self._count_calls(write_lock.ClusterWriteLocks, "take", "locks")  # not locks on rows
-            self._count_calls(retry, "note_conflict", "retries")  # of single statements, which no middleware sees
+            # No middleware sees the retries of single statements. On PostgreSQL those are waits for a lock instead.
+            self._count_calls(BaseTransaction, "_may_try_again", "retries")
 
     def _count_calls(self, owner: Any, attribute: str, name: str) -> None:
         function = getattr(owner, attribute)
