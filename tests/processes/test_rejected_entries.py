@@ -21,18 +21,18 @@ pytestmark = pytest.mark.processes
 BOUND = 90.0  # seconds
 SETTINGS = "tests.processes.gate_settings"
 KINDS = ["transaction", "command", "schema", "session"]
+STATE = "(SELECT shobj_description(oid, 'pg_database') FROM pg_database WHERE datname = current_database())"
 TABLES = {
     "sqlite": [
         "CREATE TABLE gated (name text PRIMARY KEY CHECK (gate()))",
         "CREATE TABLE ungated (id integer PRIMARY KEY AUTOINCREMENT, name text)",
     ],
     "postgresql": [
-        "CREATE SEQUENCE gate_state",
         # Only the connection that applies the log has synchronous_commit off.
         f"""CREATE FUNCTION gate() RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
             IF current_setting('synchronous_commit') = 'off' THEN
-                WHILE (SELECT last_value FROM public.gate_state) = {WAITS} LOOP PERFORM pg_sleep(0.02); END LOOP;
-                IF (SELECT last_value FROM public.gate_state) = {REJECTS} THEN RAISE 'the gate is shut'; END IF;
+                WHILE {STATE} = '{WAITS}' LOOP PERFORM pg_sleep(0.02); END LOOP;
+                IF {STATE} = '{REJECTS}' THEN RAISE 'the gate is shut'; END IF;
             END IF;
             RETURN true;
         END $$""",
@@ -71,7 +71,7 @@ class Site:
     def set_gate(self, names, state):
         for name in names:
             if self.server:
-                self.sql(name, f"SELECT setval('gate_state', {state})")
+                self.sql(name, f"COMMENT ON DATABASE {self.server[1]}_{name} IS '{state}'")
             else:
                 new = self.cluster[name].directory / "gate.new"
                 new.write_text(str(state))

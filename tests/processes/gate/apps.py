@@ -1,4 +1,4 @@
-"""Registers gate() on SQLite, where its state is a file beside the database. PostgreSQL keeps it in a sequence."""
+"""Registers gate() on SQLite, where its state is a file beside the database. PostgreSQL keeps it in a comment."""
 
 import threading
 import time
