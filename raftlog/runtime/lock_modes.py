@@ -29,7 +29,7 @@ CONFLICTS: Final = tuple(
 
 
 class Lock(NamedTuple):
-    """`table` is "" for advisory keys and the schema lock. `item` is "" for the table itself, and otherwise opaque."""
+    """`table` is "" for advisory keys. `item` is "" for the table itself, and otherwise opaque."""
 
     table: str
     item: str

@@ -27,7 +27,8 @@ from raftlog.runtime import clock
 from raftlog.runtime.lock_modes import Lock, LockMode
 from raftlog.state_machine.transactions.write_set import Deletes, Inserts, Updates, WriteSet
 
-SCHEMA_LOCK: Final = Lock("", "schema changes", LockMode.EXCLUSIVE)  # schema changes exclude each other
+# Schema changes exclude each other. They are certified, so this is named like a row, which a new leader grants at once.
+SCHEMA_LOCK: Final = Lock("raftlog", "schema changes", LockMode.EXCLUSIVE)
 MAX_PER_TABLE: Final = 10_000  # locks on rows and values, beyond which a transaction locks their table
 MAX_DEPTH: Final = 16  # open savepoints of statements. Each takes a slot in the server's shared memory
 
