@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from raftlog.client.exceptions import conflict
 from raftlog.client.transaction_log import TransactionLog
+from raftlog.runtime import forks
 from raftlog.runtime.ports import Draw, Move, Position, Reserved, Span, SpanStatus
 from raftlog.state_machine.transactions.certify import ApplyStatus
 from raftlog.state_machine.transactions.write_set import Reserve
@@ -30,6 +31,7 @@ def set_position(log: TransactionLog, name: str, span: Span, position: Position,
     return reserved is not None and _ask(log, name, 0, Move(reserved)) is not None
 
 
+@forks.using_node  # a node that restarts in between is a new leader, which cannot use the reservation
 def _ask(log: TransactionLog, name: str, count: int, request: Move) -> Span | None:
     """Raises TransactionNotProposed."""
     while True:

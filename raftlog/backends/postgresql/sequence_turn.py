@@ -20,6 +20,7 @@ from psycopg import errors
 from raftlog.backends.postgresql import keys
 from raftlog.backends.postgresql.sequence_plan import Plan, Sequence
 from raftlog.client.transaction_log import TransactionLog
+from raftlog.runtime import forks
 from raftlog.runtime.ports import Position, Span, SpanStatus
 from raftlog.runtime.ranges import MAX_AHEAD, advance, calls_between, is_beyond
 
@@ -66,6 +67,7 @@ class Turn:
         self._held: dict[int, _Held | None] = {}  # None: the log does not know the sequence
         self.drawn: dict[str, int] = {}  # the last value that the statement took from each sequence
 
+    @forks.using_node
     def run(self, send: Callable[[], object], own: Callable[[], Collection[int]], undone: Callable[[], None]) -> None:
         """`own` returns the sequences that the transaction has restarted, and that others cannot see yet.
 
