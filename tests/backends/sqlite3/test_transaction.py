@@ -72,7 +72,7 @@ def apply(database, body):
     """Apply the entry at the next index, here and on the replica. Both must give the same verdict."""
     with database.local_transaction.internal():
         database.local_transaction.capture.sink.muted = True
-        apply_result = database.log.commit(None, body, database.local_transaction.applier, None)
+        apply_result = database.log.commit(decode_write_set(body), body, database.local_transaction.applier, None)
         database.local_transaction.capture.sink.muted = False
     database.assert_equal()
     return apply_result.kind
