@@ -12,6 +12,7 @@ from django.db import IntegrityError, transaction
 
 from raftlog.client.exceptions import TransactionConflict, UniqueConflict
 from raftlog.state_machine.transactions.certify import ApplyStatus
+from raftlog.state_machine.transactions.write_set import decode_write_set
 
 ALIAS = "replicated"
 UPDATE_BY_ID = 'UPDATE "parent" SET "rank" = %s WHERE "parent"."id" = %s'
@@ -277,7 +278,7 @@ def test_a_single_statement_is_run_again_until_it_fits(database):
                 self.left -= 1
                 other = decode_write_set(body)
                 other.steps[0].rows[0][-1] += 100  # another transaction increments the same row
-                database.log.commit(None, encode_write_set(other), applier, None)
+                database.log.commit(other, encode_write_set(other), applier, None)
             return database.log.commit(write_set, body, applier, lock)
 
     from raftlog.state_machine.transactions.write_set import decode_write_set, encode_write_set
