@@ -31,4 +31,4 @@ def run_alone(
     }
     # Since 3.12 Python warns of forks in a process that has threads.
     run = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", program]
-    return subprocess.run(run, env=environment, capture_output=True, text=True, timeout=180, check=False)
+    return subprocess.run(run, env=environment, capture_output=True, text=True, timeout=60, check=False)

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.processes
 GEVENT = "from gevent import monkey; monkey.patch_all()\nimport gevent\n"
 SETUP = """
 import ctypes, os, signal, sys, threading, django
-signal.alarm(170)  # ends a process that hangs
+signal.alarm(50)  # ends a process that hangs
 django.setup()
 from django.contrib.auth.models import Group
 from django.core.management import call_command
