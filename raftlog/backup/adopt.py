@@ -163,7 +163,7 @@ def _drop_own_tables(alias: str) -> None:
         with contextlib.closing(sqlite3.connect(connection.settings_dict["NAME"])) as file:
             file.executescript(f"BEGIN IMMEDIATE; {drops}; COMMIT")
     else:
-        from raftlog.backends.postgresql.notifications import restore_definitions
+        from raftlog.backends.postgresql.rewriting import restore_definitions
         from raftlog.backends.postgresql.sequence_functions import REST_ALL
         from raftlog.snapshots.postgresql import connected
 

@@ -10,7 +10,7 @@ dropped. An extension that is not relocatable, such as PostGIS, is dropped and r
 that point. If the role may not move an extension, as is usual for a non-superuser, the transaction instead drops the
 project's objects at the start, and all readers block until it ends.
 
-The `raftlog` schema (functions and sequences) is local to this host, so it is neither dumped nor replaced. Owners,
+The `raftlog` schema is local to this host, so it is neither dumped nor replaced. Owners,
 privileges, tablespaces and publications are also host-specific and are left out.
 
 These functions are stateless. Each runs on the caller's thread and opens its own connection.
@@ -94,15 +94,20 @@ WHERE d.refclassid = 'pg_namespace'::regclass AND d.deptype = 'n' AND object.sch
         SELECT 1 FROM pg_depend part
         WHERE (part.classid, part.objid, part.objsubid) = (d.classid, d.objid, 0) AND part.deptype IN ('e', 'i'))"""
 # The objects in the `raftlog` schema that a dump refers to. The backend replaces them when it first applies an entry.
-_PLACEHOLDERS: Final = """DO $$ DECLARE name text; BEGIN
+_PLACEHOLDERS: Final = """DO $$ DECLARE name text; own record; BEGIN
     IF to_regnamespace('raftlog') IS NULL THEN CREATE SCHEMA raftlog; END IF;
     CREATE SEQUENCE IF NOT EXISTS raftlog.newest MINVALUE 0;
     IF to_regprocedure('raftlog.count_down()') IS NULL THEN
         CREATE FUNCTION raftlog.count_down() RETURNS boolean LANGUAGE sql AS 'SELECT true';
     END IF;
-    IF to_regprocedure('raftlog.pg_notify(text, text)') IS NULL THEN
-        CREATE FUNCTION raftlog.pg_notify(text, text) RETURNS void LANGUAGE sql AS 'SELECT pg_notify($1, $2)';
-    END IF;
+    CREATE TABLE IF NOT EXISTS raftlog.no_rows ();
+    FOR own IN SELECT * FROM pg_proc WHERE proname ~ '^pg_(notify$|advisory_unlock)' AND oid < 16384 LOOP
+        name := format('%s(%s)', own.proname, oidvectortypes(own.proargtypes));
+        IF to_regprocedure('raftlog.' || name) IS NULL THEN
+            EXECUTE format('CREATE FUNCTION raftlog.%s RETURNS %s LANGUAGE sql AS $f$SELECT pg_catalog.%s(%s)$f$', name,
+                           own.prorettype::regtype, own.proname, (ARRAY['', '$1', '$1, $2'])[own.pronargs + 1]);
+        END IF;
+    END LOOP;
     FOREACH name IN ARRAY ARRAY['raftlog.capture()', 'raftlog.capture_truncate()', 'raftlog.watch()'] LOOP
         IF to_regprocedure(name) IS NULL THEN
             EXECUTE format('CREATE FUNCTION %s RETURNS trigger LANGUAGE plpgsql AS %L', name,

@@ -62,16 +62,17 @@ def postgresql_tokens(sql: str) -> list[Token]:
 
 
 def postgresql_statements(sql: str, tokens: Sequence[Token]) -> tuple[str, ...]:
-    """Split `sql` into statements, keeping their comments. A BEGIN ATOMIC … END body stays with its function."""
+    """Split `sql` into statements, keeping their comments. A BEGIN ATOMIC body or a rule's actions are not split."""
     parts: list[str] = []
-    start = depth = 0
+    start = depth = parentheses = 0
     before = ""
     is_empty = True
     for token in tokens:
         word = token.text if token.kind in (Kind.WORD, Kind.OTHER) else ""
         depth += (before == "BEGIN" and word == "ATOMIC") or (depth > 0 and word == "CASE")
         depth -= depth > 0 and word == "END"
-        if word == ";" and not depth:
+        parentheses += (word == "(") - (word == ")")
+        if word == ";" and not depth and parentheses <= 0:
             if not is_empty:
                 parts.append(sql[start : token.start])
             start, is_empty = token.stop, True

@@ -116,6 +116,22 @@ def test_a_database_from_a_snapshot_can_have_a_snapshot_of_its_own(database, tmp
         raw.execute("UPDATE other.word SET text = 'by hand' WHERE id = 3")
 
 
+def test_rewritten_definitions_are_restored_into_a_database_that_is_new_to_raftlog(database, tmp_path):
+    stand_at(database, 7)
+    log_for(ALIAS).observers.clear()
+    database.run(
+        "CREATE RULE wake AS ON INSERT TO plain DO NOTIFY work, 'rule'; CREATE VIEW unlocking AS SELECT "
+        "pg_advisory_unlock(1) AS a, pg_advisory_unlock_shared(1, 2) AS b, pg_advisory_unlock_all()::text AS c"
+    )
+    snapshot_of(tmp_path / "snapshot")
+    with postgresql.connect(postgresql.settings(0)) as listener:
+        snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+        listener.execute("LISTEN work")
+        database.run("INSERT INTO plain VALUES ('a')")
+        assert [each.payload for each in listener.notifies(timeout=60, stop_after=1)] == ["rule"]
+    assert database.run("TABLE unlocking") == [(False, False, "")]
+
+
 @pytest.mark.parametrize("is_in_snapshot", [True, False])
 def test_an_extension_that_cannot_change_its_schema_is_there_after_a_snapshot(database, tmp_path, is_in_snapshot):
     """PostGIS is such an extension, too."""

@@ -16,7 +16,7 @@ from typing import Any, Final
 import psycopg
 from psycopg import errors
 
-from raftlog.backends.postgresql import notifications, sequence_marks
+from raftlog.backends.postgresql import notifications, rewriting, sequence_marks
 from raftlog.backends.postgresql.pipeline import CHANGES_A_ROW, Pipeline
 from raftlog.backends.postgresql.proof import run_proved
 from raftlog.backends.postgresql.references import References, violated_constraint
@@ -346,7 +346,7 @@ class _Entry(TransactionEntry):
         self.applier.is_entered, self.applier.path = True, None
         self.cursor.execute("SELECT raftlog.install(), set_config('raftlog.rows', '+', true)")
         self.cursor.execute(sequence_marks.FORGET_DROPPED)
-        notifications.rewrite_definitions(self.cursor)
+        rewriting.rewrite_definitions(self.cursor)
         self.schema.forget()
         self.references.forget()
 

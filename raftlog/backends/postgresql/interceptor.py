@@ -21,7 +21,7 @@ from psycopg.rows import tuple_row
 
 from raftlog.backends import large_statements
 from raftlog.backends.conditions import Equal, analyse
-from raftlog.backends.postgresql import notifications, upkeep
+from raftlog.backends.postgresql import rewriting, upkeep
 from raftlog.backends.postgresql.concurrent_index import ConcurrentIndex
 from raftlog.backends.postgresql.locking_clauses import NO_REQUESTS
 from raftlog.backends.postgresql.pooling import has_pooler, read_only
@@ -351,9 +351,9 @@ class StatementInterceptor(Transaction):
     def _send_call(self, call: Call) -> None:
         if call.info.word == "NOTIFY" and not call.is_many:  # the application's cursor gets the usual result
             call.send(call.sql, call.parameters)
-            self.execute_internally(notifications.rewritten(self._merged(call.sql, call.parameters)))
+            self.execute_internally(rewriting.rewritten(self._merged(call.sql, call.parameters)))
         else:
-            call.send(notifications.rewritten(call.sql) if call.info.notifies else call.sql, call.parameters)
+            call.send(rewriting.rewritten(call.sql) if call.info.is_rewritten else call.sql, call.parameters)
 
     def _failed(self, error: psycopg.Error, info: StatementInfo) -> None:
         """Record a failed statement, and raise a more helpful error if there is one. request() handles conflicts."""
@@ -447,7 +447,7 @@ class StatementInterceptor(Transaction):
         with self.sequences.replaying(call.info), self.altering.statement(text), self.capture.paused():
             self._try(call._replace(sql=text, parameters=None))
         self.execute_internally("SELECT raftlog.install()")
-        notifications.rewrite_definitions(self._cursor)
+        rewriting.rewrite_definitions(self._cursor)
         self.capture.note(Statement(text, [], settings))
 
     # Transaction control

@@ -20,7 +20,7 @@ from typing import Final
 
 import psycopg
 
-from raftlog.backends.postgresql import lock_functions, notifications, sequence_functions
+from raftlog.backends.postgresql import advisory, lock_functions, notifications, rewriting, sequence_functions
 from raftlog.backends.postgresql.table_schema import REPLICATED
 
 # SQLSTATEs of the triggers' messages and of their error.
@@ -232,12 +232,13 @@ def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> No
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.edits")
         for statement in (_ADD, _CAPTURE, _CAPTURE_TRUNCATE, _ROW_TEXT, _COUNT_DOWN, _WATCH, _INSTALL):
             cursor.execute(statement.encode())
-        cursor.execute("; ".join((*sequence_functions.STATEMENTS, *notifications.FUNCTIONS)).encode())
+        cursor.execute("; ".join((*sequence_functions.STATEMENTS, *rewriting.STATEMENTS)).encode())
+        cursor.execute("; ".join((notifications.FUNCTION, *advisory.FUNCTIONS)).encode())
         cursor.execute(_MISPREDICTED)
         for statement in (lock_functions.KEY_TEXT.format(settings=_SETTINGS), *lock_functions.OTHERS):
             cursor.execute(statement.encode())
         cursor.execute("SELECT raftlog.install()")
-        notifications.rewrite_definitions(cursor)
+        rewriting.rewrite_definitions(cursor)
         make_versions()
         cursor.execute(*in_own_schema)
         cursor.execute(_UNCOMPRESSED)

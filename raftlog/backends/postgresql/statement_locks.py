@@ -83,6 +83,7 @@ class StatementLocks:
         self.names = LockNames(cursor, transaction.schema)
         self.used = UsedLocks(cursor, transaction.schema, self.names)
         self.mirror = Mirror(cursor.connection)
+        self._released = advisory.reported_unlocks(cursor.connection)  # by the current run
 
     def run(self, statement: Statement) -> None:
         """Run the statement in the open transaction, as often as it takes to hold all locks of its last run."""
@@ -113,6 +114,7 @@ class StatementLocks:
     def _run_once(self, statement: Statement, runs: _Runs) -> bool:
         """Return whether the statement stands."""
         base, mark = self._transaction.position(self._locks.open_statement())
+        self._released.clear()
         try:
             with self._as_elsewhere(runs):
                 statement.run()
@@ -132,7 +134,7 @@ class StatementLocks:
             # As in PostgreSQL, a row stays locked if the statement has waited for it, even if it no longer matches.
             unused = runs.asked.difference(wanted) if may_skip else set()
             ended = self._locks.advisory.difference(wanted) if statement.requests.is_advisory else ()
-            self._locks.release(unused.union(ended))
+            self._locks.release(unused.union(ended, self._released))
             return True
         self._undo(statement, runs)
         if may_skip and answer.status is LockStatus.BUSY:
@@ -154,7 +156,10 @@ class StatementLocks:
         """
         locks, capture, requests = self._locks, self._transaction.capture, statement.requests
         end = mark if statement.requests.sources else self._transaction.position()[1]
-        wanted = dict.fromkeys(advisory.held_locally(self._cursor) if requests.is_advisory else ())
+        held = advisory.held_locally(self._cursor) if requests.is_advisory or self._released else ()
+        wanted = dict.fromkeys((*self._released, *held))
+        for lock in held:
+            self._released.pop(lock, None)
         if capture.has_statements:  # a schema change locks whole tables (migrating.py)
             return wanted, []
         if statement.target:

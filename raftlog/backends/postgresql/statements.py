@@ -12,7 +12,7 @@ from typing import Final
 
 from raftlog.backends.large_statements import may_be_large
 from raftlog.backends.postgresql.locking_clauses import NO_REQUESTS, Requests, requests_in, requests_in_code
-from raftlog.backends.postgresql.notifications import RULE_REFUSAL, notifies
+from raftlog.backends.postgresql.rewriting import is_rewritten, notifies
 from raftlog.backends.statements import KINDS, Kind
 from raftlog.state_machine.tokens import Kind as TokenKind
 from raftlog.state_machine.tokens import Words, postgresql_statements, postgresql_tokens, without_comments
@@ -85,7 +85,6 @@ _OTHER_CONNECTION: Final = (
     "it affects the server, not the replicated database; run it on each server through a separate connection"
 )
 _OWN_TABLES: Final = {f"raftlog_{name}" for name in ("appliedindex", "tables", "rows", "sequences", "fragments")}
-_ACTIONS: Final = ("DO", "ALSO", "INSTEAD", ";")  # what precedes an action of a rule
 _SERVER_OBJECTS: Final = ("DATABASE", "TABLESPACE", "ROLE", "USER", "GROUP", "SYSTEM")
 _LARGE_OBJECTS: Final = ("LO_CREATE", "LO_CREAT", "LO_IMPORT", "LO_PUT", "LO_FROM_BYTEA", "LO_UNLINK", "LOWRITE")
 
@@ -130,6 +129,7 @@ class StatementInfo:
     # The settings that its set_config() calls set for the session, or None if the SQL doesn't reveal them.
     lasting_names: tuple[str, ...] | None = ()
     notifies: bool = False  # it has NOTIFY or pg_notify(), and is not a definition
+    is_rewritten: bool = False  # see rewriting.py
     is_concurrent: bool = False  # a schema statement with CONCURRENTLY
     # A schema statement about something other than a table, such as a type, which may affect tables without a lock.
     may_change_any_table: bool = False
@@ -178,6 +178,7 @@ def describe(sql: str) -> StatementInfo:
         and not (word == "SET" and words[words.main_keyword() + 1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION")),
         lasting_names=_lasting_names(words) if words.has(("SET_CONFIG",)) else (),
         notifies=_kind(word, words) is not Kind.SCHEMA and notifies(words),
+        is_rewritten=_kind(word, words) is not Kind.SCHEMA and is_rewritten(words),
         is_concurrent=_concurrently(words) >= 0,
         may_change_any_table=word == "DO" or (word in ("ALTER", "DROP") and words[1] not in _OF_ONE_TABLE),
         words=frozenset(names.values()),
@@ -229,7 +230,6 @@ def _refusal(word: str, words: Words) -> str:
         (changes_schema and words.has(("CREATE", "SET"), ("UNLOGGED",)), _UNLOGGED),
         (changes_schema and words[1] in _SERVER_OBJECTS and words[2] != "MAPPING", _OTHER_CONNECTION),
         (is_prepared, TWO_PHASE_REFUSAL),
-        (word == "CREATE" and "RULE" in (words[1], words[3]) and words.has(_ACTIONS, ("NOTIFY",)), RULE_REFUSAL),
         (words.has(_LARGE_OBJECTS, ("(",)), "large objects are not captured; use a bytea column"),
         (_switches_triggers_off(words), "change capture and foreign keys rely on triggers; leave them enabled"),
         (_writes_to_own(word, words), "the table or schema belongs to raftlog, and only raftlog may write to it"),

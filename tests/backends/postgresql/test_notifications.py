@@ -5,8 +5,8 @@ from contextlib import ExitStack
 import pytest
 from django.db import transaction
 
-from raftlog.backends.postgresql.notifications import restore_definitions, rewritten
-from raftlog.client.exceptions import NotReplicable, TransactionConflict
+from raftlog.backends.postgresql.rewriting import restore_definitions, rewritten
+from raftlog.client.exceptions import TransactionConflict
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from tests.backends.postgresql import Cluster, connect, settings
 from tests.backends.postgresql.test_sequences import outcome
@@ -17,7 +17,9 @@ CREATE TABLE job (id int PRIMARY KEY);
 CREATE FUNCTION wake() RETURNS trigger LANGUAGE plpgsql AS
 $$ BEGIN PERFORM pg_catalog.pg_notify('work', NEW.id::text); NOTIFY "Other", 'it''s 100%'; RETURN NULL; END $$;
 CREATE TRIGGER wake AFTER INSERT ON job FOR EACH ROW EXECUTE FUNCTION wake();
-CREATE VIEW waking AS SELECT pg_notify('work', 'view')::text"""
+CREATE VIEW waking AS SELECT pg_notify('work', 'view')::text;
+CREATE TABLE ruled (id int PRIMARY KEY);
+CREATE RULE old AS ON UPDATE TO ruled DO ALSO NOTIFY "Other", 'it''s; (old)'"""
 LISTEN = 'LISTEN work; LISTEN "Other"; LISTEN done'
 SCRIPTS = {
     "statements": [
@@ -48,6 +50,17 @@ SCRIPTS = {
         "CREATE CONSTRAINT TRIGGER late AFTER UPDATE ON job INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION wake()",
         *("INSERT INTO job VALUES (2)", "UPDATE job SET id = id"),
     ],
+    "rules": [
+        "CREATE RULE new AS ON INSERT TO ruled DO ALSO NOTIFY Work",
+        *("INSERT INTO ruled VALUES (1), (2)", "INSERT INTO ruled SELECT 1 WHERE false", "UPDATE ruled SET id = -id"),
+        *("UPDATE ruled SET id = 0 WHERE false", "UPDATE ruled SET id = id RETURNING id", "UPDATE ruled SET id = 1"),
+        "CREATE VIEW jobs AS TABLE job",
+        "CREATE RULE i AS ON INSERT TO jobs DO INSTEAD (INSERT INTO job VALUES (NEW.id); NOTIFY a, 'a'; NOTIFY work)",
+        "CREATE RULE d AS ON DELETE TO jobs DO INSTEAD NOTIFY work, 'kept'",
+        *("INSERT INTO jobs VALUES (1), (2)", "DELETE FROM jobs", "TABLE job"),
+        *("CREATE SEQUENCE s", "INSERT INTO ruled SELECT nextval('s') FROM job", "SELECT nextval('s')"),
+        *("BEGIN", "UPDATE ruled SET id = id", "ROLLBACK"),
+    ],
 }
 
 
@@ -77,15 +90,22 @@ def received(connection, database):
     raise AssertionError("the last notification has not arrived")
 
 
+def results(connection, script):
+    def run(sql):
+        cursor = connection.execute(sql)
+        return cursor.rowcount, cursor.description and cursor.fetchall()
+
+    return [outcome(run, sql) for sql in script]
+
+
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_every_host_sends_what_one_server_sends(cluster, name):
-    def errors(run):
-        return [found if isinstance(found := outcome(run, sql), str) else None for sql in SCRIPTS[name]]
-
     databases = [settings(2, TABLES), *(host.connection.settings_dict for host in cluster.hosts)]
     with ExitStack() as stack:
         listeners = [stack.enter_context(listener(database)) for database in databases]
-        assert errors(cluster.hosts[0].run) == errors(stack.enter_context(connect(databases[0])).execute)
+        cluster.hosts[0].connection.ensure_connection()
+        stock = stack.enter_context(connect(databases[0]))
+        assert results(cluster.hosts[0].connection.connection, SCRIPTS[name]) == results(stock, SCRIPTS[name])
         cluster.hosts[1].catch_up()
         expected, *found = map(received, listeners, databases)
     assert len(expected) > 5
@@ -108,18 +128,16 @@ def test_a_transaction_that_listens_receives_its_own_notifications_unless_it_fai
 
 def test_the_definitions_work_without_raftlog_again(cluster):
     host = cluster.hosts[0]
-    host.run(SCRIPTS["functions"][2])
-    with listener(host.connection.settings_dict) as raw:
+    script = "; ".join([SCRIPTS["functions"][2], *(sql for sql in SCRIPTS["rules"] if sql.startswith("CREATE"))])
+    rules = "SELECT definition FROM pg_rules WHERE schemaname = 'public' ORDER BY rulename"
+    host.run(script)
+    with listener(host.connection.settings_dict) as raw, connect(settings(2, f"{TABLES}; {script}")) as stock:
         with raw.transaction():
             restore_definitions(raw.cursor())
             raw.execute("DROP SCHEMA raftlog CASCADE")
         raw.execute("INSERT INTO job VALUES (1); TABLE waking; SELECT c('work')")
         assert len(received(raw, host.connection.settings_dict)) == 7
-
-
-def test_a_rule_with_notify_is_refused(cluster):
-    with pytest.raises(NotReplicable, match="use a trigger"):
-        cluster.hosts[0].run("CREATE RULE r AS ON DELETE TO job DO ALSO NOTIFY work")
+        assert raw.execute(rules).fetchall() == stock.execute(rules).fetchall()
 
 
 @pytest.mark.parametrize(
