@@ -92,7 +92,9 @@ def test_equal_notifications_of_different_entries_are_not_folded(tmp_path, log):
             log.raw(client_payload(TRANSACTION, SESSION, number, 0, encode_write_set(write_set)))
         for number in (4, 5):
             log.add(commands.run_sql, sequence=number, sql="SELECT pg_notify('work', 'd'), pg_notify('work', 'd')")
+        for number in (6, 7):  # these cannot be rewritten
+            log.add(commands.run_sql, sequence=number, sql="DO $$ BEGIN EXECUTE 'NOT' || 'IFY work, ''e'''; END $$")
         assert {outcome.status for outcome in applied(log, [FIRST + 2])} == {APPLIED}
         other.execute("NOTIFY work, '.'")
         with closing(other.notifies(timeout=60)) as received:
-            assert "".join(takewhile(".".__ne__, (each.payload for each in received))) == "abcbddd"
+            assert "".join(takewhile(".".__ne__, (each.payload for each in received))) == "abcbdddee"

@@ -88,11 +88,12 @@ class Gatherer:
                 transaction.execute_internally("ROLLBACK TO raftlog_commit")  # this host may only be behind
         base, _ = transaction.position()
         check = partial(transaction.sequences.run_deferred, partial(transaction.execute_internally, _CHECK_DEFERRED))
-        if transaction.migration is None:
-            self._statements.run(Statement(check, self._statements.used.of_all_code()))
-        else:  # its entry does not check foreign keys, so their tables must be locked too
-            transaction.migration.run(_CHECK_DEFERRED, describe(""), check)
-            transaction.migration.lock(transaction.altering.redefined())  # a rename also alters referring tables
+        with transaction.notify_trace.deferred():
+            if transaction.migration is None:
+                self._statements.run(Statement(check, self._statements.used.of_all_code()))
+            else:  # its entry does not check foreign keys, so their tables must be locked too
+                transaction.migration.run(_CHECK_DEFERRED, describe(""), check)
+                transaction.migration.lock(transaction.altering.redefined())  # a rename also alters referring tables
         return base, transaction.position()[1]
 
     def _find_needs(self, end: Mark, *, has_entry: bool) -> None:

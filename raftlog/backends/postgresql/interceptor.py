@@ -24,7 +24,7 @@ from raftlog.backends.conditions import Equal, analyse
 from raftlog.backends.postgresql import rewriting, upkeep
 from raftlog.backends.postgresql.concurrent_index import ConcurrentIndex
 from raftlog.backends.postgresql.locking_clauses import NO_REQUESTS
-from raftlog.backends.postgresql.pooling import has_pooler, read_only
+from raftlog.backends.postgresql.pooling import has_pooler
 from raftlog.backends.postgresql.proof import run_proved
 from raftlog.backends.postgresql.replayable import as_replay
 from raftlog.backends.postgresql.settings import own_names
@@ -146,8 +146,9 @@ class StatementInterceptor(Transaction):
     def _read_alone(self, call: Call) -> None:
         if call.info.kind is Kind.READ:
             self.wait_until_fresh()
+        is_query = call.info.kind is Kind.READ and call.info.word != "LOCK"
         try:
-            with read_only(self._cursor) if call.info.kind is Kind.READ and call.info.word != "LOCK" else nullcontext():
+            with self.notify_trace.reading(call.info, call.cursor) if is_query else nullcontext():
                 call.send(call.sql, call.parameters)
             if call.info.word in ("RESET", "DISCARD") and not has_pooler(self.connection):
                 self._cursor.execute(READ_ONLY)
@@ -164,10 +165,11 @@ class StatementInterceptor(Transaction):
         if info.kind is Kind.SEVERAL:
             self.gatherer.defers_locks = False
             self._run_several(call)
-        elif self.applies or self.connection.pgconn.transaction_status == TransactionStatus.INERROR:
+        elif self.connection.pgconn.transaction_status == TransactionStatus.INERROR:
             self._run(call)
         else:
-            self._with_locks(call)
+            with self.notify_trace.statement(info, call.cursor):
+                (self._run if self.applies else self._with_locks)(call)
 
     # Locks
 
@@ -379,15 +381,17 @@ class StatementInterceptor(Transaction):
                 self.ensure_open(writes=info.kind is Kind.WRITE)
                 self.read_set.before_change()
                 self.read_set.add(info, None)
+                tracing = self.notify_trace.statement(info)
                 if self.migration is not None:
                     self.migration.lock_named(info)
                 elif info.kind is Kind.WRITE and not self.applies:
                     around = self.statement_locks.once(self.schema.named(info.words))
             else:
                 self.wait_until_fresh()
-                around = read_only(self._cursor)
+                self.look()
+                tracing = self.notify_trace.reading(info)
             try:
-                with around:
+                with tracing, around:
                     yield info
             except BaseException as error:
                 if is_alone:
@@ -448,6 +452,7 @@ class StatementInterceptor(Transaction):
             self._try(call._replace(sql=text, parameters=None))
         self.execute_internally("SELECT raftlog.install()")
         rewriting.rewrite_definitions(self._cursor)
+        self.notify_trace.channels.clear()  # every host sends those as it runs the statement
         self.capture.note(Statement(text, [], settings))
 
     # Transaction control

@@ -40,9 +40,9 @@ def has_pooler(connection: psycopg.Connection[Any]) -> bool:
 
 
 @contextmanager
-def read_only(cursor: psycopg.Cursor[Any]) -> Iterator[None]:
+def read_only(cursor: psycopg.Cursor[Any], *, in_transaction: bool = False) -> Iterator[None]:
     """Keep a statement in autocommit mode from writing. Without a pooler, the session's default does that."""
-    if not has_pooler(cursor.connection):
+    if not (in_transaction or has_pooler(cursor.connection)):
         yield
         return
     cursor.execute("BEGIN READ ONLY")

@@ -226,6 +226,7 @@ class Graph:
             self._bodies.setdefault(name, []).append((body, is_volatile))
         self._leading = {*self._named, *self._bodies, *(name for event, name in self._edges if event == "use")}
         self._plans: dict[str, Plan | None] = {}
+        self._reached: dict[str, frozenset[str]] = {}
 
     def is_named_in(self, words: frozenset[str]) -> bool:
         """Whether a statement that writes to no table and calls nothing may still lead to a sequence."""
@@ -238,15 +239,27 @@ class Graph:
         except KeyError:
             if len(self._plans) >= MAX_PLANS:
                 self._plans.clear()
-            plan = self._plans[sql] = self._follow(set(_actions(sql)))
+            plan = self._plans[sql] = self._plan_for(self._follow(sql))
             return plan
 
-    def _follow(self, seen: set[_Action]) -> Plan | None:
+    def reached(self, sql: str) -> frozenset[str]:
+        """Return names among which are those of the relations and functions that a statement may use."""
+        if (names := self._reached.get(sql)) is None:
+            if len(self._reached) >= MAX_PLANS:
+                self._reached.clear()
+            names = self._reached[sql] = frozenset(name for _, name, _ in self._follow(sql))
+        return names
+
+    def _follow(self, sql: str) -> set[_Action]:
+        seen = set(_actions(sql))
         due = list(seen)
         while due:
             found = set(self._consequences(*due.pop())) - seen
             seen |= found
             due += found
+        return seen
+
+    def _plan_for(self, seen: set[_Action]) -> Plan | None:
         flags = {action for action, _, _ in seen}
         likely = {oid for action, name, _ in seen if action == "use" for oid in self._named.get(name, ())}
         sequences = self.sequences if "any" in flags else {oid: self.sequences[oid] for oid in likely}

@@ -27,6 +27,7 @@ from raftlog.backends.postgresql.gathering import Gatherer, RunAgain
 from raftlog.backends.postgresql.locking import SCHEMA_LOCK, Locks
 from raftlog.backends.postgresql.migrating import Migration
 from raftlog.backends.postgresql.notifications import send_listening
+from raftlog.backends.postgresql.notify_trace import NotifyTrace
 from raftlog.backends.postgresql.read_set import ReadSet
 from raftlog.backends.postgresql.sequences import Sequences
 from raftlog.backends.postgresql.setup import ADVISORY_KEY
@@ -81,6 +82,7 @@ class Transaction(BaseTransaction):
         self.sequences = Sequences(self, self._cursor, database)
         self.locks = Locks(log.lock_owner(), self._cursor)
         self.statement_locks = StatementLocks(self, self._cursor)
+        self.notify_trace = NotifyTrace(self, self._cursor)
         # The isolation level that a BEGIN or SET TRANSACTION has chosen, and whether the open transaction has a
         # snapshot. `snapshot_isolation` is false only at SERIALIZABLE.
         self.chosen_isolation = ""

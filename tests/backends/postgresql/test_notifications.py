@@ -2,6 +2,7 @@
 
 from contextlib import ExitStack
 
+import psycopg
 import pytest
 from django.db import transaction
 
@@ -78,9 +79,9 @@ def listener(database):
     return connection
 
 
-def received(connection, database):
+def received(connection):
     """Notifications arrive in order, so a last one shows that all others have arrived."""
-    with connect(database) as other:
+    with psycopg.connect(connection.info.dsn, autocommit=True) as other:
         other.execute("NOTIFY done")
     found = []
     for each in connection.notifies(timeout=60):
@@ -107,7 +108,7 @@ def test_every_host_sends_what_one_server_sends(cluster, name):
         stock = stack.enter_context(connect(databases[0]))
         assert results(cluster.hosts[0].connection.connection, SCRIPTS[name]) == results(stock, SCRIPTS[name])
         cluster.hosts[1].catch_up()
-        expected, *found = map(received, listeners, databases)
+        expected, *found = map(received, listeners)
     assert len(expected) > 5
     assert found == [expected, expected]
     sources = "SELECT prosrc FROM pg_proc WHERE pronamespace = 'public'::regnamespace ORDER BY proname"
@@ -119,7 +120,7 @@ def test_a_transaction_that_listens_receives_its_own_notifications_unless_it_fai
     with transaction.atomic(host.name):
         host.run("LISTEN work; LISTEN done; NOTIFY work, %s", "own")
         host.run("SELECT pg_notify(%s, '100%%')", "work")
-    assert received(host.connection.connection, host.connection.settings_dict) == [("work", "own"), ("work", "100%")]
+    assert received(host.connection.connection) == [("work", "own"), ("work", "100%")]
     monkeypatch.setattr(host, "commit", lambda *entry: ApplyResult(ApplyStatus.CONFLICT, "another entry was first"))
     with pytest.raises(TransactionConflict), transaction.atomic(host.name):
         host.run("UNLISTEN work; LISTEN more; NOTIFY work")
@@ -136,7 +137,7 @@ def test_the_definitions_work_without_raftlog_again(cluster):
             restore_definitions(raw.cursor())
             raw.execute("DROP SCHEMA raftlog CASCADE")
         raw.execute("INSERT INTO job VALUES (1); TABLE waking; SELECT c('work')")
-        assert len(received(raw, host.connection.settings_dict)) == 7
+        assert len(received(raw)) == 7
         assert raw.execute(rules).fetchall() == stock.execute(rules).fetchall()
 
 
