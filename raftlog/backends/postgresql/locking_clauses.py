@@ -5,6 +5,7 @@ Everything here is immutable, so all threads share it. Rule: statement locks.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
@@ -20,11 +21,30 @@ ROW_MODES: Final = {"KEY SHARE": KEY_SHARE, "SHARE": SHARE, "NO KEY UPDATE": NO_
 CLAUSES: Final = {mode: f"FOR {words}" for words, mode in ROW_MODES.items()}
 
 ADDED_COLUMN: Final = "raftlog_locked_row"
+ANY_TABLE: Final = "*"
 
 _AFTER_FROM: Final = ("WHERE", "GROUP", "HAVING", "WINDOW", "ORDER", "LIMIT", "OFFSET", "FETCH", "FOR", ";")
 _AFTER_TABLE: Final = (
     *_AFTER_FROM,
     *("ON", "USING", "JOIN", "INNER", "LEFT", "RIGHT", "FULL", "CROSS", "NATURAL", "TABLESAMPLE"),
+)
+
+# The ways in which a job queue changes exactly the rows that a query, written @, has locked. See _outline().
+_CHANGE: Final = (
+    r"(?:update|delete from) (?:only )?(?:\w+ \. )?(?P<table>\w+) (?:as )?(?:\w+ )??"
+    r"(?:set (?:(?!(?:from|where) )\S+ )+)?"
+)
+_COLUMN: Final = r"where (?:\w+ \. )?(?P<column>\w+)"
+_JOINED: Final = r"(?:as )?(?:\w+ )?where (?P<left>\w+) \. (?P<column>\w+) = (?!(?P=left) )\w+ \. (?P=column)"
+_WITH: Final = r"with (?P<query>\w+) as (?:materialized )?@"
+_CLAIMS: Final = tuple(
+    re.compile(rf" {pattern}(?: returning | \)|$)")
+    for pattern in (
+        rf"{_CHANGE}{_COLUMN} (?:in @|= @|= any @|= any \( array @ \))",
+        rf"{_CHANGE}(?:from|using) @ {_JOINED}",
+        rf"{_WITH} {_CHANGE}(?:from|using) (?P=query) {_JOINED}",
+        rf"{_WITH} {_CHANGE}{_COLUMN} (?:in|=) \( select (?:\w+ \. )?(?P=column) from (?P=query) \)",
+    )
 )
 
 
@@ -46,6 +66,10 @@ class Requests(NamedTuple):
     # For a plain SELECT whose locking clauses are all at its end: the tables that they lock, and where FROM begins.
     sources: tuple[Source, ...] = ()
     from_at: int = 0
+    # The table and column of each subquery whose rows are then all changed, and names that include the tables of all
+    # other locking clauses, or ANY_TABLE.
+    claims: frozenset[tuple[str, str]] = frozenset()
+    names: frozenset[str] = frozenset()
 
     def __bool__(self) -> bool:
         return self.rows is not None or self.is_advisory or self.locks_tables
@@ -56,6 +80,8 @@ class Requests(NamedTuple):
             self.is_advisory or other.is_advisory,
             self.locks_tables or other.locks_tables,
             self.may_not_wait or other.may_not_wait,
+            claims=self.claims | other.claims,
+            names=self.names | other.names if self.names else other.names,
         )
 
     @property
@@ -79,6 +105,12 @@ def requests_in(sql: str, words: Words) -> Requests:
         locks_tables=words[0] == "LOCK" or words.has(("LOCK",), ("TABLE",)),
         may_not_wait=tries or words.has(("NOWAIT",)) or words.has(("SKIP",), ("LOCKED",)),
     )
+    claims = {_claim(sql, words, position) for position in clauses}
+    if None in claims:
+        names = frozenset(_name(words.tokens[at]) for at in range(len(words)) if _is_name(words, at))
+        found = found._replace(names=names if "from" in names else frozenset([ANY_TABLE]))
+    if any(claims):
+        found = found._replace(claims=frozenset(filter(None, claims)))
     top = list(words.at_top()) if clauses and words[0] == "SELECT" else []
     start = next((at for at in top if words[at] == "FROM" and words[at - 1] != "DISTINCT"), 0)
     if start < 2 or not set(top) >= clauses.keys():
@@ -87,7 +119,7 @@ def requests_in(sql: str, words: Words) -> Requests:
     for table, name, alias in _tables(sql, words, [at for at in top if at >= start]):
         if not table:
             return found
-        if modes := [mode for mode, names in clauses.values() if not names or name in names]:
+        if modes := [mode for mode, of in clauses.values() if not of or name in of]:
             sources.append(Source(table, alias, max(modes)))
     return found._replace(sources=tuple(sources), from_at=words.tokens[start].start)
 
@@ -98,8 +130,37 @@ def requests_in_code(source: str) -> Requests:
     found = Requests().joined(requests_in(source, words))
     for token in words.tokens:
         if token.kind == Kind.STRING and (" " in token.text or "(" in token.text):
-            found = found.joined(requests_in_code(token.text))
+            inner = requests_in_code(token.text)
+            is_dynamic = inner.rows is not None and words[0] != "DO"  # the name of its table may be added later
+            found = found.joined(inner._replace(names=frozenset([ANY_TABLE])) if is_dynamic else inner)
     return found
+
+
+def _claim(sql: str, words: Words, clause: int) -> tuple[str, str] | None:
+    """If the statement changes every row that the subquery with this clause locks, return its table and column."""
+    opened = (at for at in reversed(range(clause)) if words[at] == "(" and words.behind_parentheses(at) > clause)
+    if (start := next(opened, None)) is None:
+        return None
+    stop = words.behind_parentheses(start)
+    outline = (
+        f" {_outline(words, range(start)).rpartition(';')[2].strip()} @ {_outline(words, range(stop, len(words)))}"
+    )
+    if not (match := next(filter(None, (each.search(outline.partition(";")[0].rstrip()) for each in _CLAIMS)), None)):
+        return None
+    query = Words(words.tokens[start + 1 : stop - 1])
+    selects = re.match(rf"select (\w+ \. )?(\*|{match['column']}( as {match['column']})?) (,|from) ", _outline(query))
+    sources = requests_in(sql, query).sources if selects and not query.has(("OFFSET",)) else ()
+    return (match["table"], match["column"]) if [each.table for each in sources] == [match["table"]] else None
+
+
+def _outline(words: Words, positions: range | None = None) -> str:
+    """Return the tokens with a space between them, and ? for strings, @ and unusual names."""
+    tokens = (words.tokens[at] for at in (range(len(words)) if positions is None else positions))
+    texts = ((token.kind, _name(token)) for token in tokens)
+    return " ".join(
+        "?" if kind == Kind.STRING or text == "@" or (kind == Kind.NAME and not text.isidentifier()) else text
+        for kind, text in texts
+    )
 
 
 def _name(token: Token) -> str:

@@ -169,8 +169,7 @@ class StatementLocks:
         if requests.sources:
             selected += self.used.of_result(statement.cursor.pgresult, requests.sources)
         elif requests.rows is not None:
-            written = {lock.table for lock in wanted if lock[:2] in self.names.rows}
-            selected += self.used.of_search(requests.rows, written)
+            selected += self.used.of_search(requests, wanted)
         whole = (Lock(each.table, "", LockMode.EXCLUSIVE) if each.table in locks.crowded else each for each in selected)
         locks.collect(whole, wanted)
         if requests.locks_tables:

@@ -1,14 +1,15 @@
 """Asks the local server which rows and tables a statement has locked without changing them.
 
 PostgreSQL keeps a row's lock in the row itself, and lists it nowhere. A plain SELECT therefore gets an added column
-that identifies each row. After any other statement, the table is searched for them.
+that identifies each row. After any other statement, the table is searched for them, unless the statement is that
+of a job queue, which changes all the rows that it locks.
 
 Runs in the connection's thread, without a lock. Rule: statement locks.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import reduce
 from typing import Any, Final
 
@@ -16,7 +17,14 @@ import psycopg
 
 from raftlog.backends.postgresql.lock_names import LockNames
 from raftlog.backends.postgresql.locking import MAX_PER_TABLE
-from raftlog.backends.postgresql.locking_clauses import CLAUSES, NO_REQUESTS, Requests, Source, requests_in_code
+from raftlog.backends.postgresql.locking_clauses import (
+    ANY_TABLE,
+    CLAUSES,
+    NO_REQUESTS,
+    Requests,
+    Source,
+    requests_in_code,
+)
 from raftlog.backends.postgresql.statements import StatementInfo
 from raftlog.backends.postgresql.table_schema import REPLICATED, Schema
 from raftlog.runtime.lock_modes import Lock, LockMode
@@ -44,6 +52,11 @@ _LOCKED_SINCE_SAVEPOINT: Final = """
 xmax::text <> '0' AND raftlog.is_locked_since(xmax, (
     SELECT transactionid FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'transactionid'
     ORDER BY age(transactionid) LIMIT 1), %s::text::xid)"""
+# The tables in which a trigger, rule or policy may keep a statement from changing a row. 3 is BEFORE and FOR EACH ROW.
+_MAY_SKIP: Final = r"""
+SELECT oid::bigint FROM pg_class WHERE relrowsecurity OR oid IN (SELECT ev_class FROM pg_rewrite WHERE is_instead)
+    OR oid IN (SELECT tgrelid FROM pg_trigger JOIN pg_proc p ON p.oid = tgfoid JOIN pg_language l ON l.oid = prolang
+               WHERE tgtype & 3 = 3 AND (lanname <> 'plpgsql' OR prosrc ~* '\mreturn\s+(?!(new|old)\s*;)\S'))"""
 _MODES: Final = {mode.name.title().replace("_", "") + "Lock": mode for mode in LockMode}
 
 
@@ -52,6 +65,10 @@ def _locking_code(cursor: psycopg.Cursor[Any]) -> tuple[frozenset[str], Requests
     found = [(name, requests_in_code(source)) for name, source in cursor.execute(_CODE).fetchall()]
     joined = reduce(Requests.joined, (requests for _, requests in found), NO_REQUESTS)
     return frozenset(name for name, requests in found if requests), joined
+
+
+def _may_skip_rows(cursor: psycopg.Cursor[Any]) -> frozenset[int]:
+    return frozenset(oid for (oid,) in cursor.execute(_MAY_SKIP).fetchall())
 
 
 def send_with_added_columns(
@@ -109,18 +126,35 @@ class UsedLocks:
                 locks[oid, mode] = self._names.of_locked_rows(oid, "ctid = ANY(%s::text[]::tid[])", [ids], mode)
         yield from filter(None, (locks.get((oid, mode), {}).get(tuple_id) for oid, tuple_id, mode in found))
 
-    def of_search(self, mode: LockMode, written: Container[str]) -> Iterator[Lock]:
-        """Yield the locks on rows that the statement has locked. In `written` tables, it has changed those."""
+    def of_search(self, requests: Requests, of_changes: Iterable[Lock]) -> Iterator[Lock]:
+        """Yield the locks on rows that the statement has locked, given those that its changes need."""
+        mode, changed = requests.rows, [lock for lock in of_changes if lock[:2] in self._names.rows]
+        assert mode is not None
+        indirect = self._schema.views() | self._schema.ambiguous() | {ANY_TABLE}
+        is_any = not indirect.isdisjoint((*requests.names, *(table for table, _ in requests.claims)))
         for oid, schema, table, held_mode, oldest_multixact in self._cursor.execute(_TABLES).fetchall():
             name = self._schema.name(schema, table)
-            if _MODES.get(held_mode) is not LockMode.ROW_SHARE or name in written:
+            if _MODES.get(held_mode) is not LockMode.ROW_SHARE:
                 continue
+            if not (is_any or table in requests.names):
+                columns = {column for claimed, column in requests.claims if claimed == table}
+                if not columns and any(lock.table == name for lock in changed):
+                    continue  # a foreign key or an earlier statement has locked its rows
+                if columns and self._changes_all(oid, columns):
+                    yield from (lock._replace(mode=mode) for lock in changed if lock.table == name and lock.mode < mode)
+                    continue
             # Locking them again leaves out those that a newer transaction of this host has locked.
             condition = f"{_LOCKED_SINCE_SAVEPOINT} LIMIT {MAX_PER_TABLE + 1} {CLAUSES[mode]} SKIP LOCKED"
             if locks := self._names.of_locked_rows(oid, condition, [oldest_multixact], mode):
                 is_crowded = len(locks) > MAX_PER_TABLE
                 yield Lock(name, "", LockMode.EXCLUSIVE if is_crowded else LockMode.ROW_SHARE)
                 yield from () if is_crowded else locks.values()
+
+    def _changes_all(self, oid: int, columns: set[str]) -> bool:
+        """Whether a statement is certain to change each row that it finds again by one of these columns."""
+        table = self._schema.table_by_oid(oid)
+        is_key = not table.hidden_key and columns <= {table.columns[position] for position in table.key}
+        return is_key and oid not in self._schema.cached(_may_skip_rows)
 
     def of_tables(self) -> Iterator[Lock]:
         """Yield the transaction's locks on tables, except for those of its plain queries."""
