@@ -26,6 +26,7 @@ from raftlog.backends.postgresql.locking_clauses import Requests
 from raftlog.backends.postgresql.mirror import Mirror
 from raftlog.backends.postgresql.table_schema import Schema
 from raftlog.backends.postgresql.used_locks import UsedLocks
+from raftlog.client.exceptions import retry_error
 from raftlog.client.lock_owner import LockStatus
 from raftlog.runtime import clock
 from raftlog.runtime.lock_modes import Lock, LockMode
@@ -47,6 +48,8 @@ class Host(Protocol):
     def catch_up(self) -> bool: ...
 
     def undone(self) -> None: ...
+
+    def die(self, death: Exception) -> None: ...
 
 
 class Statement(NamedTuple):
@@ -104,12 +107,28 @@ class StatementLocks:
         if missing := self._ask([Lock(name, "", LockMode.ROW_EXCLUSIVE) for name in tables], runs):
             locks.wait(missing)
         base, mark = self._transaction.position()
+        self._released.clear()
         yield
+        if self.used.of_all_code().is_advisory:
+            self._take_advisory(base)
         changes = self._transaction.capture.between(mark, self._transaction.position()[1])
         locks.collect(self.names.of_changes(changes, locks.crowded), wanted)
         self.names.rows.clear()
         if missing := self._ask(wanted, runs):  # if a value is busy, only one of the two transactions will commit
             locks.owner.try_lock(missing, base, queue=False)
+
+    def _take_advisory(self, base: int) -> None:
+        """Ask for the advisory locks that the triggers of a COPY have taken. It is too late to wait for them."""
+        locks, runs = self._locks, _Runs(self._locks.advisory)
+        held = advisory.held_locally(self._cursor)
+        missing = self._ask(dict.fromkeys((*self._released, *held)), runs)
+        if missing and locks.owner.try_lock(missing, base, queue=False).status is not LockStatus.GRANTED:
+            conflict = retry_error("a trigger of this COPY took an advisory lock that was in use on another host")
+            self._transaction.die(conflict)
+            self._unlock_new(runs)
+            locks.release(missing)
+            raise conflict
+        locks.release(locks.advisory.difference(held))
 
     def _run_once(self, statement: Statement, runs: _Runs) -> bool:
         """Return whether the statement stands."""
@@ -181,9 +200,11 @@ class StatementLocks:
     def _undo(self, statement: Statement, runs: _Runs) -> None:
         self._locks.undo_statement()
         self._transaction.undone()
-        while statement.requests.is_advisory and (
-            taken := set(advisory.held_locally(self._cursor)) - runs.advisory_before
-        ):
+        if statement.requests.is_advisory:
+            self._unlock_new(runs)
+
+    def _unlock_new(self, runs: _Runs) -> None:
+        while taken := set(advisory.held_locally(self._cursor)) - runs.advisory_before:
             advisory.unlock_locally(self._cursor, taken)
 
     # Statements that do not wait

@@ -7,8 +7,10 @@ import pytest
 
 from raftlog.backends.postgresql.lock_names import LockNames
 from raftlog.backends.postgresql.rewriting import restore_definitions
+from raftlog.client.exceptions import TransactionConflict
 from tests.backends.postgresql import Cluster, connect, settings
 from tests.backends.postgresql.test_notifications import results
+from tests.backends.postgresql.test_notify_trace import send
 
 TABLES = """
 CREATE TABLE guarded (id int PRIMARY KEY);
@@ -85,6 +87,18 @@ def test_an_advisory_lock_that_a_statement_releases_again_waits_for_its_holder(s
     expected, found = (play(side, *steps) for side in sides)
     assert expected[1].count("55P03") == 5
     assert found == expected
+
+
+def test_a_copy_cannot_wait_for_the_advisory_lock_of_its_trigger_and_fails(sides):
+    for (one, two), error in zip(sides, (psycopg.errors.LockNotAvailable, TransactionConflict), strict=True):
+        one.execute("SELECT pg_advisory_lock(1)")
+        for begin in ([], ["BEGIN"]):
+            with pytest.raises(error):
+                send(two, *begin, "COPY guarded FROM STDIN")
+            two.rollback()
+        one.execute("SELECT pg_advisory_unlock(1)")
+        send(two, "BEGIN", "COPY guarded FROM STDIN")
+        assert results(one, ["SELECT try()"]) + results(two, ["TABLE guarded"]) == [(1, [(True,)]), (1, [(3,)])]
 
 
 def test_functions_that_unlock_work_without_raftlog_again(sides):
