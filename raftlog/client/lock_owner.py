@@ -69,6 +69,7 @@ class _Tenure:
         self.holder = Holder()
         self.number = 0
         self.trusted_until = self.valid_until = -inf
+        self.term = 0  # see Reclaim
         self.loss = ""  # why the locks were lost. Once set, it stays
         self.must_reclaim = False  # whether the node may lack a request, or all of them
         self.has_reclaimed = False  # since its last entry, which the node may then not know of
@@ -81,7 +82,8 @@ class _Tenure:
         """Make one request. A node that cannot be reached counts as one that is stopping."""
         asked_at, reclaim = clock.monotonic(), None
         if self.must_reclaim:
-            reclaim = Reclaim(self.id, self.number, list(self.held), self.holder, max(self.valid_until - asked_at, 0.0))
+            valid_for = max(self.valid_until - asked_at, 0.0)
+            reclaim = Reclaim(self.id, self.number, list(self.held), self.holder, valid_for, self.term)
         self.has_reclaimed |= self.must_reclaim
         self.must_reclaim = True
         try:
@@ -89,14 +91,17 @@ class _Tenure:
                 LockRequest(self.id, operation, bool(self.held), timeout, detect, reclaim)
             )
         except RaftlogError as error:
-            return LockReply(LockStatus.STOPPING, reason=str(error))
+            reply = LockReply(LockStatus.STOPPING, reason=str(error))
+        if reclaim and asked_at < self.valid_until < clock.monotonic() and not all(lock.table for lock in self.held):
+            # The node counts from the claim's arrival, so it may have accepted one that had expired on the way.
+            self.loss = self.loss or "its lease ran out while its node was restarting"
         if reply.status is LockStatus.UNKNOWN and reclaim is None:
             return self.ask(operation, timeout, detect)
         self.must_reclaim = reply.status is LockStatus.STOPPING
         if reply.status is LockStatus.LOST or (reply.status is LockStatus.UNAVAILABLE and self.held):
             self.loss = self.loss or reply.reason
         if reply.valid_for:  # a process that was stopped while the reply was on its way must not trust it
-            self.valid_until = asked_at + reply.valid_for
+            self.valid_until, self.term = asked_at + reply.valid_for, reply.term
             self.trusted_until = asked_at + min(reply.valid_for, TRUSTED_FOR)
         return reply
 

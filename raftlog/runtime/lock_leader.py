@@ -17,7 +17,7 @@ from raftlog.consensus.leases import has_lease
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.reads import proves_leadership
 from raftlog.consensus.state import Role
-from raftlog.runtime.lock_messages import LEASE, Grant, LockGrants, LockReport, Reclaim
+from raftlog.runtime.lock_messages import KEPT_FOR, LEASE, Grant, LockGrants, LockReport, Reclaim
 from raftlog.runtime.lock_modes import CONFLICTS, Locking
 from raftlog.runtime.lock_table import LockTable, Name, Source
 
@@ -74,6 +74,7 @@ class LockLeader:
 
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
+        self._lease = max(LEASE, KEPT_FOR * raft.settings.election_timeout)
         self.check = LeadershipCheck(raft)
         # Returns the Locking of a payload, if it has one. node/node.py sets it once, if there is a database.
         self.locking_of: Callable[[bytes], Locking | None] = lambda payload: None
@@ -106,6 +107,7 @@ class LockLeader:
         self.table, self._streams, self._to_answer, self._handed_over_by = LockTable(raft.log.last_index), {}, {}, 0
         self._rows_await, self._advisory_awaits, self.deadline = set(), set(), inf
         if raft.role is Role.LEADER:
+            self.table.previous_term = raft.log.term_at(raft.as_leader.first_own_index - 1)
             self.note_members(now)
             self._rows_await = {raft.node_id, *connected}
             self._advisory_awaits = self._members | {each for each, until in self._former.items() if until > now}
@@ -145,7 +147,7 @@ class LockLeader:
             operations = report.operations
         stream.report, stream.is_proven = report, proves_leadership(raft, report, report.incarnation)
         if report.sender != raft.node_id:
-            stream.lease_until = now + LEASE
+            stream.lease_until = now + self._lease
             self.deadline = min(self.deadline, stream.lease_until)
         if self._rows_await or self._advisory_awaits:
             self._rows_await.discard(report.sender)
@@ -172,7 +174,7 @@ class LockLeader:
                 raft.expect_commit(report.sender, max(each.index for each in grants))
             header = raft.current_term, raft.node_id, report.sender, report.run, report.epoch
             number, is_confirmed = 0 if stream.is_broken else stream.answers, stream.is_proven or has_lease(raft, now)
-            answer = LockGrants(*header, number, report.number, report.sent_at, grants, is_confirmed)
+            answer = LockGrants(*header, number, report.number, report.sent_at, grants, is_confirmed, self._lease)
             answers.append(replace(answer, confirmed_by=self._handed_over_by))
             stream.grants, stream.is_proven = [], False
         self._to_answer, self._handed_over_by = {}, 0

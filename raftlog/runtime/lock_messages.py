@@ -10,8 +10,11 @@ from raftlog.consensus.leases import CLOCK_DRIFT
 from raftlog.consensus.messages import Message
 from raftlog.runtime.lock_modes import Lock, LockStatus
 
-LEASE: Final = 3.0  # seconds for which the leader keeps the locks of a node that it does not hear
+# Seconds for which every leader keeps the locks of a node that it does not hear. It is not a setting, because a new
+# leader cannot know what its predecessors have promised.
+LEASE: Final = 3.0
 VALID_FOR: Final = LEASE * (1 - CLOCK_DRIFT)  # the same on that node's clock, from when it sent its last report
+KEPT_FOR: Final = 6  # election timeouts for which the current leader keeps them, if that is longer
 TRUSTED_FOR: Final = 1.0  # seconds for which a process relies on its node's word
 POLL_INTERVAL: Final = 1.0  # seconds within which a node answers every request
 PROCESS: Final = slice(16)  # the part of an owner's ID that is the same throughout its process
@@ -61,8 +64,10 @@ class Reclaim(msgspec.Struct, array_like=True, frozen=True, tag=3):
     number: int
     locks: list[Lock]
     holder: Holder
-    # Seconds for which no leader can end these locks. If none are left, only one that still has them accepts this.
+    # No leader up to `term` can end these locks for `valid_for` seconds. If none are left, only a leader that still has
+    # them accepts this.
     valid_for: float
+    term: int
     # Whether the owner has proposed its entry, so that an earlier leader may have ended the locks.
     is_ending: bool = False
 
@@ -109,6 +114,7 @@ class LockReply(msgspec.Struct, array_like=True, frozen=True):
     valid_for: float = 0.0  # see Reclaim
     silent_for: float = 0.0  # seconds since the node last heard from a leader
     reason: str = ""
+    term: int = 0  # see Reclaim
 
 
 # Between a node and the leader
@@ -140,4 +146,5 @@ class LockGrants(Message, frozen=True, tag="kr"):
     sent_at: float
     grants: list[Grant]
     is_confirmed: bool  # whether the sender was sure to lead
+    lease: float  # seconds for which it keeps the node's locks after that report
     confirmed_by: int = 0  # otherwise, an entry that it has just appended, whose commit shows that

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final
 
+from raftlog.consensus.leases import CLOCK_DRIFT
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.reads import counted_incarnation
 from raftlog.runtime.deferred import DeferredCalls
@@ -64,6 +65,7 @@ class _Owner:
     # If its process has reclaimed its locks: the first report that says so, and their lease until that is confirmed.
     claimed_in: int = 0
     valid_until: float = -inf
+    term: int = 0
     trusted_until: float = -inf  # its process may rely on the locks until then
     is_gone: bool = False  # whether its process has disconnected
     is_reclaimed: bool = False  # since its last entry. The current leader may then never see the next one
@@ -87,7 +89,7 @@ class NodeLocks:
         self._ending = ending
         self._run = run
         # Processes may rely on the word of this node's previous run until then.
-        self._complete_at = now + TRUSTED_FOR if raft.log.last_index > 1 else -inf
+        self._complete_at = now + TRUSTED_FOR if raft.current_term else -inf
         self.owners: dict[bytes, _Owner] = {}
         # The owners whose caller may be answered without another grant.
         self._active: dict[_Owner, None] = {}
@@ -102,6 +104,7 @@ class NodeLocks:
         self._unconfirmed: deque[tuple[float, LockGrants]] = deque()
         # The last report whose answer is confirmed, and when it was sent.
         self._confirmed_report, self._confirmed_at = 0, -inf
+        self._confirmed_term, self._kept_until = 0, -inf  # the leader that gave that answer keeps the locks until then
         self._expires_at = inf  # no caller's deadline is earlier
         self._refusal: LockReply | None = None  # for new owners. Changes: stop()
         self._refuses_holders = False
@@ -139,6 +142,7 @@ class NodeLocks:
             if request.reclaim is not None:
                 owner.held, owner.claimed_in = set(request.reclaim.locks), self._reported + 1
                 owner.valid_until = now + request.reclaim.valid_for if now < self._complete_at else -inf
+                owner.term = request.reclaim.term
         calls += self._reply(owner, LockStatus.PENDING, now)  # to an earlier call, which nobody waits for
         owner.client, owner.is_gone = client, False
         if (claim := request.reclaim) is not None:
@@ -221,8 +225,14 @@ class NodeLocks:
         return self._confirmed_at + VALID_FOR if self._confirmed_report >= owner.claimed_in else owner.valid_until
 
     def _reclaim(self, owner: _Owner, ending: Container[bytes], now: float) -> Reclaim:
-        owner.is_reclaimed, valid_for = True, max(self._valid_until(owner) - now, 0.0)
-        return Reclaim(owner.id, owner.number, list(owner.held), owner.holder, valid_for, owner.id in ending)
+        if self._confirmed_report < owner.claimed_in:
+            until, term = owner.valid_until, owner.term
+        elif now < self._valid_until(owner):  # every leader waits this long
+            until, term = self._kept_until, self._raft.current_term
+        else:
+            until, term = self._kept_until, self._confirmed_term
+        owner.is_reclaimed, valid_for = True, max(until - now, 0.0)
+        return Reclaim(owner.id, owner.number, list(owner.held), owner.holder, valid_for, term, owner.id in ending)
 
     def take_report(self, peer: str, now: float) -> list[LockReport]:
         """Return the report to send to `peer` now, if one is due."""
@@ -283,6 +293,7 @@ class NodeLocks:
     def _confirm(self, answer: LockGrants) -> None:
         self._confirmed_answers = answer.number
         self._confirmed_report, self._confirmed_at = answer.reported, answer.sent_at
+        self._confirmed_term, self._kept_until = answer.term, answer.sent_at + answer.lease * (1 - CLOCK_DRIFT)
 
     # Completion
 
@@ -361,7 +372,7 @@ class NodeLocks:
             return []
         valid_for = max(self._valid_until(owner) - now, 0.0) if self._confirmed_report >= owner.claimed_in else 0.0
         owner.trusted_until = max(owner.trusted_until, now + min(valid_for, TRUSTED_FOR))
-        return [(done, LockReply(status, owner.grant, valid_for, now - self._confirmed_at))]
+        return [(done, LockReply(status, owner.grant, valid_for, now - self._confirmed_at, term=self._confirmed_term))]
 
     def _expire(self, now: float) -> DeferredCalls:
         self._expires_at = next((deadline for _, deadline, _ in self._releases if deadline > now), inf)
@@ -390,6 +401,8 @@ class NodeLocks:
                 calls += [(owner.done, refusal)] if owner.done is not None else []
                 owner.done = None
                 if status is LockStatus.UNAVAILABLE or not owner.held:
+                    # Its process may not hear of this, and reclaim the locks from the node's next run.
+                    owner.trusted_until = max(owner.trusted_until, self._valid_until(owner))
                     self._abandon(owner, now)
         while holders_too and self._releases:
             calls.append((self._releases.popleft()[2], refusal))

@@ -85,6 +85,8 @@ class LockTable:
         # A new leader grants nothing while earlier holders may reclaim. Changes: open().
         self.grants_rows = self.grants_advisory = True
         self._postponed: dict[Owner, None] = {}
+        # The last earlier term that has an entry. No leader since has granted a lock, because a grant waits for one.
+        self.previous_term = 0
 
     def perform(self, operation: Operation, source: Source) -> None:
         if isinstance(operation, Acquire):
@@ -279,7 +281,7 @@ class LockTable:
         Two claims conflict only if the entry of one is committed. Its node then releases the locks soon.
         """
         owner = Owner(claim.owner, source, claim.holder, claim.number)
-        intact = [lock for lock in claim.locks if self._is_intact(owner, lock)]
+        intact = [lock for lock in claim.locks if self._is_intact(owner, lock, claim.term)]
         is_harmless = claim.is_ending and all(lock.table for lock in set(claim.locks).difference(intact))
         if claim.valid_for <= 0 or (len(intact) < len(claim.locks) and not is_harmless):
             return False
@@ -288,9 +290,9 @@ class LockTable:
             self.take(owner, lock)
         return True
 
-    def _is_intact(self, owner: Owner, lock: Lock) -> bool:
+    def _is_intact(self, owner: Owner, lock: Lock, term: int) -> bool:
         if not lock.table:
-            return not self.grants_advisory
+            return not self.grants_advisory and term >= self.previous_term
         return not self.grants_rows or not (self.changes.remembered(lock) or any(self._holders_against(owner, lock)))
 
     # Deadlocks

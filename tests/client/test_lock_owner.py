@@ -221,6 +221,52 @@ def test_locks_survive_a_restart_of_their_node(nodes):
     assert nodes.owner(second).try_lock([ADVISORY, ROW], LATEST, queue=False).busy == [ADVISORY, ROW]
 
 
+def test_a_lock_that_was_granted_again_between_two_restarts_cannot_be_reclaimed(nodes):
+    leader, (first, second) = nodes.leader(), nodes.followers()
+    holder = nodes.holder(first, ADVISORY)
+    with holder._own.mutex:  # its process is stopped
+        holder._own.valid_until = math.inf  # however long the rest takes
+        nodes.restart(first)
+        nodes.hand_over(second)
+        successor = nodes.holder(second, ADVISORY)
+        nodes.restart(first)
+        nodes.hand_over(leader)
+    with pytest.raises(LocksLost):
+        holder.check()
+    successor.check()
+
+
+def test_a_claim_that_expires_on_its_way_to_a_restarted_node_is_a_loss(monkeypatch):
+    now, owner = [0.0], InlineLog().lock_owner()
+    monkeypatch.setattr("raftlog.client.lock_owner.clock", SimpleNamespace(monotonic=lambda: now[0]))
+    assert owner.try_lock([ADVISORY], LATEST, queue=False).status is GRANTED
+    tenure, ask = owner._own, owner._own.service.request_locks
+    with tenure.mutex:
+        tenure.service = SimpleNamespace(request_locks=lambda request: now.insert(0, 60.0) or ask(request))
+        tenure.must_reclaim = True
+        tenure.ask()
+    with pytest.raises(LocksLost, match="lease ran out"):
+        owner.check()
+    owner.forget()
+
+
+def test_locks_survive_an_election_that_takes_longer_than_the_shortest_lease(monkeypatch):
+    monkeypatch.setattr("raftlog.runtime.lock_leader.KEPT_FOR", 200)
+    with Nodes(3) as nodes:
+        leader, (first, second) = nodes.leader(), nodes.followers()
+        holder = nodes.holder(first, ROW, ADVISORY)
+        nodes.network.cut([(leader, first), (leader, second), (first, second)])
+        nodes.wait(lambda: not (nodes.leaders() or nodes.raft(first).leader_id), "nobody leads")
+        state = nodes.servers[first].state
+        with state.monitor:
+            state.locks._confirmed_at -= 10
+            state.locks._kept_until -= 10
+        nodes.isolate(leader)
+        nodes.leader(among=[first, second])
+        assert holder.wait([OTHER_ROW], 20.0).status is GRANTED
+        holder.forget()
+
+
 def test_locks_end_with_the_connection_of_their_process_or_with_their_owner(nodes):
     holder = nodes.holder("a", ROW)
     state = nodes.servers["a"].state

@@ -37,7 +37,7 @@ class Table(LockTable):
         return self.do(Detect(owner(name), list(blocks)))
 
     def reclaim(self, name, *locks, valid_for=1.0, is_ending=False, source=NODE):
-        return not self.do(Reclaim(owner(name), 1, list(locks), Holder(), valid_for, is_ending), source)
+        return not self.do(Reclaim(owner(name), 1, list(locks), Holder(), valid_for, 0, is_ending), source)
 
 
 def owner(name):

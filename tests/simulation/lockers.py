@@ -56,7 +56,7 @@ class Locker:
         self.id = b""
         self.is_holding = self.must_reclaim = False
         self.trusted_until = self.valid_until = self._stays_until = -inf
-        self._calls = 0
+        self._calls = self.term = 0
 
     def start(self) -> None:
         self.id, self.is_holding, self.must_reclaim = self.rng.randbytes(24), False, False
@@ -85,14 +85,14 @@ class Locker:
         asked_at, reclaim = self.node.local_now(), None
         if self.must_reclaim and not isinstance(operation, Release):
             held = LOCKS if self.is_holding else []
-            reclaim = Reclaim(self.id, 1, held, Holder(), max(self.valid_until - asked_at, 0.0))
+            reclaim = Reclaim(self.id, 1, held, Holder(), max(self.valid_until - asked_at, 0.0), self.term)
         has_locks = self.is_holding and not isinstance(operation, Release)
         request = LockRequest(self.id, operation, has_locks, 1.0 if operation else None, None, reclaim)
 
         def replied(reply: LockReply) -> None:
             self.must_reclaim = reply.status in (LockStatus.UNKNOWN, LockStatus.STOPPING)
             if reply.valid_for:
-                self.valid_until = asked_at + reply.valid_for
+                self.valid_until, self.term = asked_at + reply.valid_for, reply.term
                 self.trusted_until = asked_at + min(reply.valid_for, TRUSTED_FOR)
             then(reply.status)
 

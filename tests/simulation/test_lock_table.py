@@ -39,5 +39,6 @@ def test_the_simulation_finds_a_new_leader_that_does_not_wait_for_holders(monkey
 
 def test_the_simulation_finds_a_leader_that_ends_leases_early(monkeypatch):
     monkeypatch.setattr(lock_leader, "LEASE", 0.3)
+    monkeypatch.setattr(lock_leader, "KEPT_FOR", 0)
     with pytest.raises(Violation, match=r"rel(y|ies) on"):
         run(range(100))
