@@ -204,6 +204,7 @@ class _Entry(TransactionEntry):
     schema: Schema
     versions: Versions
     cursor: Pipeline
+    references: References
     reference_check = References
 
     def run(self) -> ApplyResult:
@@ -225,6 +226,9 @@ class _Entry(TransactionEntry):
             self.cursor.defer(table_schema.insert_one, literals)
         else:
             self.cursor.defer(table_schema.insert(), [literals])
+        if table_schema.generated_keys and not table_schema.foreign_keys and self.checks_references:
+            for image in rows:  # the caller only knows of the foreign keys on stored columns
+                self.references.written(table_schema, image)
 
     def update(self, step: Updates) -> None:
         name, table_schema = self.table_schema(step.table)
@@ -239,6 +243,7 @@ class _Entry(TransactionEntry):
             batches = [[row] for row in step.rows]
         difference = 0
         for rows in batches:
+            self.references.read_written()
             before = predicted or self._old_images(table_schema, rows)
             keys.update(tuple(row[:width]) for row in rows)
             if not changed:
@@ -252,7 +257,7 @@ class _Entry(TransactionEntry):
                 self.changes.update(table_schema, old, new, changed)
                 if refers and self.checks_references:
                     self.references.removed(table_schema, old, changed)
-                    self.references.written(table_schema, new, changed)
+                    self.references.written(table_schema, new, changed, old)
             if predicted:
                 sql = table_schema.update_if_unchanged(changed)
                 for row, old, new in zip(rows, before, after, strict=True):

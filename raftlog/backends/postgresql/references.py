@@ -39,35 +39,45 @@ class References(ForeignKeyCheck):
 
     def __init__(self, cursor: Pipeline, schema: Schema) -> None:
         super().__init__(cursor, schema)
-        self._unread: list[tuple[Reference, Table, Sequence[Any]]] = []  # written rows that have generated values
+        # Written rows that have generated values, and the values that they had before an update.
+        self._unread: list[tuple[Reference, Table, Sequence[Any], list[Any]]] = []
 
-    def written(self, table_schema: Any, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
+    def written(
+        self, table_schema: Any, image: Sequence[Any], changed: Sequence[int] | None = None, old: Sequence[Any] = ()
+    ) -> None:
+        """As in PostgreSQL, an update from `old` that keeps a value may leave it dangling under a NOT VALID key."""
         super().written(table_schema, image, changed)
-        self._unread += [(key, table_schema, image) for key in table_schema.generated_keys if not key.is_from_parent]
+        for key in table_schema.generated_keys:
+            if not key.is_from_parent:
+                self._unread.append((key, table_schema, image, self._read(key, table_schema, old) if old else []))
 
     def removed(self, table_schema: Any, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
         super().removed(table_schema, image, changed)
         for key in table_schema.generated_keys:
             if key.is_from_parent:
-                self._read(key, table_schema, image)
+                for values in self._read(key, table_schema, image):
+                    self.suspect(key, values)
 
-    def _read(self, key: Reference, table_schema: Table, image: Sequence[Any]) -> None:
-        """Suspect the values that the database has generated for this row."""
+    def _read(self, key: Reference, table_schema: Table, image: Sequence[Any]) -> list[Any]:
+        """Return the values that the database has generated for this row."""
         sql, parameters = table_schema.select_row([f"{quoted(name)}::text" for name in key.own_columns], image)
-        for values in self._cursor.execute(sql.encode(), parameters).fetchall():
-            self.suspect(key, values)
+        return list(self._cursor.execute(sql.encode(), parameters).fetchall())
 
-    def _read_written(self) -> None:
+    def read_written(self) -> None:
+        """Call this before an update, which may give a row another primary key."""
         while self._unread:
-            self._read(*self._unread.pop())
+            key, table_schema, image, before = self._unread.pop()
+            for values in self._read(key, table_schema, image):
+                if values not in before:
+                    self.suspect(key, values)
 
     def drop_valid(self) -> None:
         if len(self._unread) > MAX_SUSPECTS:
-            self._read_written()
+            self.read_written()
         super().drop_valid()
 
     def dangling(self) -> str:
-        self._read_written()
+        self.read_written()
         if self._cursor.defers:
             for key, found in self._by_key():
                 for values in found if len(found) <= MAX_DEFERRED else ():

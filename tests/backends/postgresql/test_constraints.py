@@ -88,6 +88,17 @@ CASES = {
         "INSERT INTO c VALUES (1, NULL)",
         *("UPDATE c SET n = 2", "DELETE FROM p"),
     ),
+    "not valid on a generated column": (
+        15,
+        ONE_PARENT + "CREATE TABLE c (id int PRIMARY KEY, n int, p int GENERATED ALWAYS AS (n / 10) STORED); "
+        "INSERT INTO c VALUES (1, 990); ALTER TABLE c ADD FOREIGN KEY (p) REFERENCES p NOT VALID",
+        *("UPDATE c SET n = 991", "DELETE FROM p"),
+    ),
+    "a generated column whose row gets another key": (
+        15,
+        ONE_PARENT + "CREATE TABLE c (id int PRIMARY KEY, n int, p int GENERATED ALWAYS AS (n) STORED REFERENCES p)",
+        *("DO $$ BEGIN INSERT INTO c VALUES (1, 1); UPDATE c SET id = 2; END $$", "DELETE FROM p"),
+    ),
     "a generated parent column": (
         15,
         "CREATE TABLE p (n int, id int GENERATED ALWAYS AS (n + 1) STORED UNIQUE); INSERT INTO p VALUES (0); "
