@@ -9,6 +9,7 @@ import threading
 import psycopg
 import pytest
 from django.core.exceptions import ImproperlyConfigured
+from django.core.management.color import no_style
 from django.db import IntegrityError, OperationalError, transaction
 from django.test.utils import CaptureQueriesContext
 
@@ -242,3 +243,25 @@ def test_the_threads_of_a_test_database_wait_for_each_other(django_db_blocker):
         for thread in threads:
             thread.join(60)
         assert (errors, database.run("SELECT n FROM worded WHERE word = 'a'")) == ([], [(21,)])
+
+
+@pytest.mark.parametrize("isolation", ["", "serializable"])
+def test_loaddata_does_not_conflict_with_writers_on_another_host(django_db_blocker, isolation):
+    with django_db_blocker.unblock(), contextlib.closing(Cluster(2, SCHEMA, isolation=isolation)) as cluster:
+        first, second = cluster.hosts
+        with first.connection.schema_editor() as editor:
+            editor.create_model(Thing)
+        first.run(f"{ROWS}; ALTER TABLE thing ADD word text DEFAULT 'a' REFERENCES worded INITIALLY DEFERRED")
+        second.catch_up()
+        with transaction.atomic(first.name):  # the command's own statements
+            Thing(pk=50, name="loaded").save(using=first.name)
+            if not isolation:  # at SERIALIZABLE, resetting the sequence reads the whole table
+                things(second).create(pk=70, name="visitor")
+            second.run("UPDATE worded SET n = 2 WHERE word = 'b'")
+            first.connection.check_constraints()
+            first.confirm_reads = lambda *arguments, **keywords: first.catch_up() and float("inf")
+            first.run(*first.connection.ops.sequence_reset_sql(no_style(), [Thing]))
+        second.catch_up()
+        things(second).create()
+        assert sorted(things(second).values_list("pk", flat=True)) == ([50, 51] if isolation else [50, 70, 71])
+        cluster.assert_equal()

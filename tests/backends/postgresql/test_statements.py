@@ -4,7 +4,6 @@ Rule: observed effects.
 """
 
 from contextlib import closing
-from unittest.mock import Mock
 
 import pytest
 from django.db import DatabaseError, transaction
@@ -27,7 +26,6 @@ def hosts(django_db_blocker):
     with django_db_blocker.unblock(), closing(Cluster(2, SCHEMA)) as cluster:
         for host in cluster.hosts:
             host.catch_up()
-            host.take_write_lock = lambda *arguments, **kind: Mock()
         yield cluster.hosts
         cluster.assert_equal()
 
