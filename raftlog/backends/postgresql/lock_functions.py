@@ -67,5 +67,7 @@ CREATE OR REPLACE FUNCTION raftlog.fail(code text, message text, detail text) RE
 BEGIN
     RAISE EXCEPTION USING ERRCODE = code, MESSAGE = message, DETAIL = detail;
 END $$"""
+# Leaves the transaction as a failed statement does.
+ABORT: Final = "SELECT raftlog.fail('P0001', 'raftlog aborts this transaction', 'Its last statement has failed.')"
 
 OTHERS: Final = (_UNIQUE_INDEXES, _LOCKED_SINCE, _FAIL)

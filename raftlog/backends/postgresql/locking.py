@@ -19,6 +19,7 @@ from psycopg import errors
 from psycopg.pq import TransactionStatus
 
 from raftlog.backends.postgresql import advisory
+from raftlog.backends.postgresql.lock_functions import ABORT
 from raftlog.backends.postgresql.lock_names import Row
 from raftlog.backends.postgresql.table_schema import Schema
 from raftlog.backends.statements import Kind
@@ -193,7 +194,7 @@ class Locks:
             self._roll_back_to(depth)
         self._release_since(asked)
         with suppress(errors.RaiseException, errors.InFailedSqlTransaction):
-            self._cursor.execute("SELECT raftlog.abort()")
+            self._cursor.execute(ABORT)
 
     def _release_since(self, count: int) -> None:
         released, self._asked[count:] = self._asked[count:], []
@@ -239,6 +240,7 @@ def table_needs(write_set: WriteSet, schema: Schema) -> list[Lock]:
             continue
         changed = {table.columns[at] for at in step.columns} if isinstance(step, Updates) else set(table.columns)
         written.add(table.name)
+        read.update(key.table if key.is_from_parent else key.parent for key in table.generated_keys)
         if not isinstance(step, Deletes):
             read.update(key.parent for key in table.foreign_keys if changed.intersection(key.columns))
         if not isinstance(step, Inserts):

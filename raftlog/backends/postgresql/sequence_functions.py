@@ -192,13 +192,6 @@ BEGIN
     END LOOP;
 END $$"""
 
-# Leaves the transaction as a failed statement does.
-_ABORT: Final = """
-CREATE OR REPLACE FUNCTION raftlog.abort() RETURNS void LANGUAGE plpgsql AS $$
-BEGIN
-    RAISE EXCEPTION 'raftlog aborts this transaction, because its last statement has failed';
-END $$"""
-
 STATEMENTS: Final = (
     _POSITION,
     _TABLE,
@@ -212,7 +205,6 @@ STATEMENTS: Final = (
     _TRY_TURN,
     _BEGIN_TURN,
     _END_TURN,
-    _ABORT,
 )
 # Before raftlog is removed from a database.
 REST_ALL: Final = """DO $$ BEGIN

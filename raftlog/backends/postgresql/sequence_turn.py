@@ -18,6 +18,7 @@ import psycopg
 from psycopg import errors
 
 from raftlog.backends.postgresql import keys
+from raftlog.backends.postgresql.lock_functions import ABORT
 from raftlog.backends.postgresql.sequence_plan import Plan, Sequence
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.runtime import forks
@@ -157,7 +158,7 @@ class Turn:
     def _abort(self, first: str) -> None:
         """Leave the transaction aborted, as the statement's failure would have."""
         with suppress(psycopg.Error):
-            self._execute(f"{first}; SELECT raftlog.abort()")
+            self._execute(f"{first}; {ABORT}")
 
     def _settle(self, before: list[Any], after: list[Any], own: Collection[int], failure: Exception | None) -> bool:
         """Tell the leader what the statement has done. Returns False if it has to run again."""
