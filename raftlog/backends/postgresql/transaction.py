@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, Final, NoReturn
 
 import psycopg
+from msgspec.structs import replace
 from psycopg import OperationalError, errors
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
@@ -41,7 +42,7 @@ from raftlog.client.retry import pause
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.state_machine.transactions.certify import DANGLING, ApplyResult
 from raftlog.state_machine.transactions.versions import decode_recent
-from raftlog.state_machine.transactions.write_set import WriteSet
+from raftlog.state_machine.transactions.write_set import WriteSet, encode_write_set
 
 _BEGIN: Final = (
     f"BEGIN {{}} READ WRITE; SELECT {START}, current_setting('transaction_isolation'), pg_backend_pid(), versions, "
@@ -263,6 +264,11 @@ class Transaction(BaseTransaction):
         return apply_result
 
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
+        if (sent := write_set.locking) is not None:
+            locking = self.locks.owner.locking(sent.needs, sent.base, sent.keeps)
+            if locking.number != sent.number:  # after _queue_to_commit(). The old entry would not end its locks
+                write_set = replace(write_set, locking=locking)
+                body = encode_write_set(write_set)
         if not self.log.holds_write_lock:
             return self.log.commit(write_set, body, self.applier, None)
         # A connection that applies its own entries must be the only one that does so.

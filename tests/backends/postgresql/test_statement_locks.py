@@ -265,3 +265,21 @@ def test_loaddata_does_not_conflict_with_writers_on_another_host(django_db_block
         things(second).create()
         assert sorted(things(second).values_list("pk", flat=True)) == ([50, 51] if isolation else [50, 70, 71])
         cluster.assert_equal()
+
+
+def test_a_commit_that_has_waited_for_a_parent_row_ends_its_locks(hosts):
+    host = hosts[0]
+    other, commit = host.lock_owner(), host.commit
+    other.try_lock(list(locks_of(host, "SELECT FROM parent FOR UPDATE")), 0, queue=False)
+
+    def commit_and_release(*arguments):
+        try:
+            return commit(*arguments)
+        finally:
+            other.forget()
+
+    host.commit = commit_and_release
+    with transaction.atomic(host.name):
+        host.run("INSERT INTO child VALUES (1, 1)")
+    assert host.run("SELECT count(*) FROM child") == [(1,)]
+    assert not host._locks._table.owners
