@@ -207,6 +207,8 @@ class LockTable:
         queue = self._queues.get(lock[:2], [])
         if owner.awaited is not None:
             return queue[: queue.index(owner)]
+        if lock.table and lock.item and not any(self._holders_against(owner, lock)):
+            return []  # PostgreSQL looks at a row's queue only if a holder is in the way
         modes = self._holders.get(lock[:2], {}).get(owner, 0)
         for place, other in enumerate(queue if modes else ()):
             if other.awaited is not None and CONFLICTS[other.awaited.mode] & modes:

@@ -56,15 +56,20 @@ def test_conflicts_are_mutual_and_as_many_as_in_postgresql():
 
 
 def test_waiters_are_served_in_order_and_shared_ones_together(table):
-    assert [table.ask("a", SHARED_X), table.ask("b", X)] == [GRANTED, BUSY]
-    assert [table.ask("c", SHARED_X), table.ask("d", SHARED_X)] == [BUSY, BUSY]
+    assert [table.ask("a", WRITES), table.ask("b", ALTERS)] == [GRANTED, BUSY]
+    assert [table.ask("c", WRITES), table.ask("d", WRITES)] == [BUSY, BUSY]
     assert table.end("a") == {"b": GRANTED}
     assert table.end("b") == {"c": GRANTED, "d": GRANTED}
 
 
 def test_a_waiter_that_leaves_lets_those_behind_it_pass(table):
-    assert [table.ask("a", SHARED_X), table.ask("b", X), table.ask("c", SHARED_X)] == [GRANTED, BUSY, BUSY]
+    assert [table.ask("a", WRITES), table.ask("b", ALTERS), table.ask("c", WRITES)] == [GRANTED, BUSY, BUSY]
     assert table.end("b") == {"c": GRANTED}
+
+
+def test_a_row_is_shared_with_its_holders_even_if_others_wait_for_it(table):
+    assert [table.ask("a", SHARED_X), table.ask("b", X), table.ask("c", SHARED_X)] == [GRANTED, BUSY, GRANTED]
+    assert [table.end("a"), table.end("c")] == [{}, {"b": GRANTED}]
 
 
 def test_a_holder_goes_ahead_of_the_waiters_that_it_blocks(table):
@@ -131,7 +136,7 @@ def test_a_wait_in_the_local_database_closes_a_cycle(table):
 
 
 def test_a_cycle_through_a_queue_is_resolved_by_reordering_it(table):
-    table.ask("a", SHARED_X), table.ask("c", Y), table.ask("b", X), table.ask("c", SHARED_X), table.ask("a", Y)
+    table.ask("a", WRITES), table.ask("c", Y), table.ask("b", ALTERS), table.ask("c", WRITES), table.ask("a", Y)
     assert table.detect("a") == {"c": GRANTED}
 
 
