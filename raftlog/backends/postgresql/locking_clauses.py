@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 from raftlog.runtime.lock_modes import LockMode
@@ -23,6 +24,7 @@ CLAUSES: Final = {mode: f"FOR {words}" for words, mode in ROW_MODES.items()}
 ADDED_COLUMN: Final = "raftlog_locked_row"
 ANY_TABLE: Final = "*"
 
+_CLAUSES_OF_WRITES: Final = {"UPDATE": ("SET", "FROM"), "DELETE": ("USING",)}
 _AFTER_FROM: Final = ("WHERE", "GROUP", "HAVING", "WINDOW", "ORDER", "LIMIT", "OFFSET", "FETCH", "FOR", ";")
 _AFTER_TABLE: Final = (
     *_AFTER_FROM,
@@ -83,6 +85,10 @@ class Requests(NamedTuple):
             claims=self.claims | other.claims,
             names=self.names | other.names if self.names else other.names,
         )
+
+    @property
+    def shares_keys(self) -> bool:
+        return self.rows is KEY_SHARE or any(each.mode is KEY_SHARE for each in self.sources)
 
     @property
     def added_columns(self) -> str:
@@ -160,6 +166,29 @@ def _outline(words: Words, positions: range | None = None) -> str:
     return " ".join(
         "?" if kind == Kind.STRING or text == "@" or (kind == Kind.NAME and not text.isidentifier()) else text
         for kind, text in texts
+    )
+
+
+def query_for_targets(sql: str) -> tuple[str, Source] | None:
+    """Return a query for the rows that an UPDATE or DELETE would change, with Requests.added_columns."""
+    words = Words(postgresql_tokens(sql))
+    if words[0] not in ("UPDATE", "DELETE"):
+        return None
+    first, tokens = 1 if words[0] == "UPDATE" else 2, words.tokens
+    starts = {  # of the first of each. USING is also part of a join
+        words[at]: at
+        for at in reversed(list(words.at_top()))
+        if words[at] in (*_CLAUSES_OF_WRITES[words[0]], "WHERE", "RETURNING", ";") and words[at - 1] != "DISTINCT"
+    }
+    bounds = [first - 1, *sorted(starts.values()), len(words)]
+    parts = {words[at] if at >= first else "": tokens[at + 1 : end] for at, end in pairwise(bounds)}
+    texts = {word: sql[part[0].start : part[-1].stop] for word, part in parts.items() if part}
+    name = next(token for token in reversed(parts[""]) if token.kind != Kind.OTHER)  # the alias, if there is one
+    source = Source("", sql[name.start : name.stop], NO_KEY_UPDATE if words[0] == "UPDATE" else UPDATE)
+    tables = ", ".join(texts[word] for word in ("", "FROM", "USING") if word in texts)
+    return (
+        f"SELECT 1{Requests(sources=(source,)).added_columns}FROM {tables} WHERE {texts.get('WHERE', 'true')}",
+        source,
     )
 
 

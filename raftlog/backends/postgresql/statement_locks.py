@@ -35,6 +35,13 @@ MAX_CANCELLED: Final = 3  # times that a statement may block the log, after whic
 MAX_MIRRORED: Final = 20  # times that the same lock is mirrored in vain, after which the statement waits for it
 MIRROR_TIMEOUT: Final = "250ms"  # a statement that waits this long for a mirrored lock is not going to skip it
 
+_OF_OTHER_ROWS: Final = (
+    errors.UniqueViolation,
+    errors.ExclusionViolation,
+    errors.ForeignKeyViolation,
+    errors.RestrictViolation,
+)
+
 
 class Host(Protocol):
     """What StatementLocks needs from the connection's Transaction."""
@@ -62,6 +69,7 @@ class Statement(NamedTuple):
     cursor: Any = None  # has the result, if `requests` has sources
     is_deferred: bool = False  # its entry asks for its locks instead
     checks_references: bool = False  # it runs the deferred checks of foreign keys
+    text: Callable[[], str] = str  # returns its SQL with the parameters
 
 
 class _Runs:
@@ -91,6 +99,8 @@ class StatementLocks:
     def run(self, statement: Statement) -> None:
         """Run the statement in the open transaction, as often as it takes to hold all locks of its last run."""
         runs = _Runs(self._locks.advisory)
+        if statement.requests.shares_keys:  # most updates do not conflict with that mode, so no grant would be stale
+            self._transaction.catch_up()
         try:
             while not self._run_once(statement, runs):
                 pass
@@ -137,7 +147,7 @@ class StatementLocks:
         try:
             with self._as_elsewhere(runs):
                 statement.run()
-            if statement.is_deferred:
+            if statement.is_deferred and self._transaction.capture.has_changes:
                 return True
             wanted, selected = self._wanted(statement, mark)
             missing = self._ask(wanted, runs)
@@ -259,10 +269,9 @@ class StatementLocks:
             busy, runs.mirrored = list(runs.mirrored), Counter()
             self._locks.wait(busy, runs.began)
             return True
-        if isinstance(error, errors.UniqueViolation) and (missing := self._ask(self.names.of_duplicate(error), runs)):
-            if self._locks.owner.try_lock(missing, base, queue=True).status is LockStatus.GRANTED:
-                return False
-            self._locks.wait(missing, runs.began)  # its holder may be removing the value
+        missing = self._ask(self._before_failing(error, statement), runs)
+        if missing and self._locks.owner.try_lock(missing, base, queue=True).status is not LockStatus.GRANTED:
+            self._locks.wait(missing, runs.began)
             return True
         if isinstance(error, errors.ForeignKeyViolation) and not runs.has_caught_up:
             runs.has_caught_up = True
@@ -274,3 +283,15 @@ class StatementLocks:
             self._transaction.catch_up()
             return runs.cancelled <= MAX_CANCELLED
         return False
+
+    def _before_failing(self, error: psycopg.Error, statement: Statement) -> dict[Lock, None]:
+        """Return the locks that one server would have waited for first. Their holder may remove the error's cause."""
+        wanted: dict[Lock, None] = {}
+        # Any other error comes before the row is locked, as that of a CHECK constraint does.
+        is_from_trigger = error.diag.context and not isinstance(error, psycopg.OperationalError)
+        if statement.target and (is_from_trigger or isinstance(error, _OF_OTHER_ROWS)):
+            wanted[Lock(statement.target, "", LockMode.ROW_EXCLUSIVE)] = None
+            self._locks.collect(self.used.of_targets(statement.text()), wanted)
+        if isinstance(error, errors.UniqueViolation):
+            self._locks.collect(self.names.of_duplicate(error), wanted)
+        return wanted

@@ -23,6 +23,7 @@ from raftlog.backends.postgresql.locking_clauses import (
     NO_REQUESTS,
     Requests,
     Source,
+    query_for_targets,
     requests_in_code,
 )
 from raftlog.backends.postgresql.statements import StatementInfo
@@ -125,6 +126,23 @@ class UsedLocks:
                 ids = [tuple_id for of, tuple_id, _ in found if of == oid]
                 locks[oid, mode] = self._names.of_locked_rows(oid, "ctid = ANY(%s::text[]::tid[])", [ids], mode)
         yield from filter(None, (locks.get((oid, mode), {}).get(tuple_id) for oid, tuple_id, mode in found))
+
+    def of_targets(self, sql: str) -> list[Lock]:
+        """Return the locks on the rows that an UPDATE or DELETE would change. Call this after it has been undone."""
+        if (found := query_for_targets(sql)) is None:
+            return []
+        query, source = found
+        self._cursor.execute("SAVEPOINT raftlog_targets")
+        try:
+            return list(
+                self.of_result(self._cursor.execute(f"{query} LIMIT {MAX_PER_TABLE + 1}".encode()).pgresult, [source])
+            )
+        except psycopg.OperationalError:
+            raise
+        except psycopg.DatabaseError:  # it writes a view or a cursor's row, or its condition is what fails
+            return []
+        finally:
+            self._cursor.execute("ROLLBACK TO raftlog_targets; RELEASE raftlog_targets")
 
     def of_search(self, requests: Requests, of_changes: Iterable[Lock]) -> Iterator[Lock]:
         """Yield the locks on rows that the statement has locked, given those that its changes need."""

@@ -2,7 +2,14 @@
 
 import pytest
 
-from raftlog.backends.postgresql.locking_clauses import KEY_SHARE, NO_KEY_UPDATE, SHARE, UPDATE, requests_in_code
+from raftlog.backends.postgresql.locking_clauses import (
+    KEY_SHARE,
+    NO_KEY_UPDATE,
+    SHARE,
+    UPDATE,
+    query_for_targets,
+    requests_in_code,
+)
 from raftlog.backends.postgresql.statements import describe
 
 
@@ -43,3 +50,21 @@ def test_other_uses_of_the_words_ask_for_nothing(sql):
 def test_the_strings_of_a_function_count_because_it_may_execute_them():
     requests = requests_in_code("BEGIN EXECUTE 'SELECT pg_try_advisory_lock(1) FROM t FOR SHARE'; LOCK TABLE t; END")
     assert requests[:4] == (SHARE, True, True, True)
+
+
+@pytest.mark.parametrize(
+    ("sql", "alias", "rest"),
+    [
+        ('DELETE FROM "t" WHERE "t"."id" IN (1) -- why', '"t"', '"t" WHERE "t"."id" IN (1)'),
+        ("delete from only shop.t using u returning *;", "t", "only shop.t, u WHERE true"),
+        ("UPDATE t * SET a = b IS DISTINCT FROM (SELECT c FROM u WHERE d)", "t", "t * WHERE true"),
+        (
+            "UPDATE t AS x SET a = 1 FROM u JOIN v USING (b) WHERE c RETURNING a",
+            "x",
+            "t AS x, u JOIN v USING (b) WHERE c",
+        ),
+    ],
+)
+def test_a_write_has_a_query_for_its_rows(sql, alias, rest):
+    query, source = query_for_targets(sql)
+    assert (source.alias, query.partition(" FROM ")[2]) == (alias, rest)

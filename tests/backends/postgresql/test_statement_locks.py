@@ -183,6 +183,15 @@ def test_a_statement_sees_what_its_host_has_applied_and_may_wait_for_a_parent_ro
         one.confirm_reads = lambda max_age: one.catch_up() and float("inf")
 
 
+def test_a_query_that_shares_a_key_sees_the_latest_update_of_its_row(hosts):
+    one, two = hosts
+    with transaction.atomic(one.name):
+        one.run("SELECT 1")
+        two.run("UPDATE worded SET n = 5")
+        one.confirm_reads = lambda max_age: one.catch_up() and float("inf")
+        assert one.run("SELECT n FROM worded WHERE word = 'a' FOR KEY SHARE") == [(5,)]
+
+
 def test_the_holder_of_a_lost_advisory_lock_loses_its_connection(hosts, monkeypatch):
     def lost():
         raise LocksLost("its host was cut off")

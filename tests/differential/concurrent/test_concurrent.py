@@ -35,9 +35,27 @@ def test_a_promise_that_is_turned_off_is_missed(engine, name):
         assert any(run_steps(engine, engine.program(seed)) for seed in range(50))
 
 
+# Programs that once differed. Only client A is in a transaction.
+FOUND_ON_POSTGRESQL = [
+    ["A UPDATE ticket SET state = 1 WHERE id = 1", "B UPDATE ticket SET state = 2 WHERE id = 1"],
+    ["A UPDATE ticket SET state = 1 WHERE id = 1", "B UPDATE ticket SET place = 3 WHERE id = 1 AND state = 0"],
+    ["C INSERT INTO part VALUES (1, 1)", "A UPDATE parent SET n = 1", "B DELETE FROM parent WHERE id = 1"],
+    ["A INSERT INTO part VALUES (1, 1)", "B DELETE FROM parent WHERE id = 1", "C UPDATE parent SET n = 1 WHERE id = 1"],
+    [
+        "A LOCK TABLE account IN EXCLUSIVE MODE",
+        "A INSERT INTO account VALUES (4, 0)",
+        "B DELETE FROM account WHERE id = 4",
+    ],
+]
+
+
 def test_three_postgresql_hosts_behave_as_one_database():
     with postgresql.opened() as engine:
-        for seed in (*range(8), 83, 96):
+        for lines in FOUND_ON_POSTGRESQL:
+            steps = [Step("code", line[2:], host="ABC".index(line[0])) for line in lines]
+            found = engine.compare([Step("begin", "BEGIN", host=0), *steps])
+            assert found is None, str(found)
+        for seed in range(10):
             found = engine.compare(engine.program(seed))
             assert found is None, f"python -m tests.differential.concurrent --engine postgresql --seeds {seed}\n{found}"
 

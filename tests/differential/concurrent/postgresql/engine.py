@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import select
 import subprocess
 import sys
@@ -29,6 +30,7 @@ from tests.processes.test_orm_postgresql import cluster_of, make_anew, node_data
 WAITS: Final = "waits"
 TIMED_OUT: Final = "OperationalError 55P03"
 DEADLOCK: Final = "OperationalError 40P01"
+_SHARES_A_ROW: Final = re.compile("FOR (KEY )?SHARE|INTO part")
 _PATIENT: Final = "SET lock_timeout = 0; SET deadlock_timeout = '1h'"
 _DETECTING: Final = "SET lock_timeout = 0; SET deadlock_timeout = 5"
 _IMPATIENT: Final = "SET lock_timeout = 150; SET deadlock_timeout = 5"
@@ -131,8 +133,8 @@ class Run:
 
     def _compare(self, number: int, sql: str, expected: str) -> None:
         found = self._raftlog.outcome(number, may_wait=expected == WAITS)
-        if (expected, found) == (TIMED_OUT, DEADLOCK):  # PostgreSQL waits for the holders of a shared lock one by one
-            found = expected
+        if (expected, found) == (TIMED_OUT, DEADLOCK) and any(map(_SHARES_A_ROW.search, self.lines)):
+            found = expected  # PostgreSQL waits for the holders of a row one by one, and may not have come to the cycle
         if found != expected:
             self.differs = True
             self.lines += [f"    stock:   {CLIENTS[number]} {expected}", f"    raftlog: {CLIENTS[number]} {found}"]

@@ -3,7 +3,8 @@
 A step of kind "fresh" lets its host catch up first, which is the one permitted difference: a statement inside a
 transaction may not yet see the rows that others have added. A "code" step must give the right result without that.
 
-No program reuses the key of a deleted row. A statement that has waited runs again, so it would find the new row.
+No program reuses the key of a deleted row. A statement that has waited runs again, so it would find the new row. For
+the same reason, FOR KEY SHARE reads only the key: after a wait, PostgreSQL returns outdated values of the rest.
 """
 
 from __future__ import annotations
@@ -38,11 +39,18 @@ CREATE FUNCTION number() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
     NEW.number := (SELECT count(*) FROM ledger);
     RETURN NEW;
 END $$;
-CREATE TRIGGER number BEFORE INSERT ON ledger FOR EACH ROW EXECUTE FUNCTION number()"""
-TABLES: Final = ("account", "tag", "mail", "price", "child", "part", "parent", "job", "ledger")
+CREATE TRIGGER number BEFORE INSERT ON ledger FOR EACH ROW EXECUTE FUNCTION number();
+CREATE TABLE ticket (id integer PRIMARY KEY, state integer CHECK (state < 4), place integer UNIQUE);
+CREATE FUNCTION one_step() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    IF abs(NEW.state - OLD.state) > 1 THEN RAISE 'no such transition'; END IF;
+    RETURN NEW;
+END $$;
+CREATE TRIGGER one_step BEFORE UPDATE ON ticket FOR EACH ROW EXECUTE FUNCTION one_step()"""
+TABLES: Final = ("account", "tag", "mail", "price", "child", "part", "parent", "job", "ledger", "ticket")
 ROWS: Final = "".join(f"DELETE FROM {table}; " for table in TABLES) + (
     "INSERT INTO account VALUES (1, 0), (2, 0), (3, 0); INSERT INTO parent VALUES (1, 0), (2, 0); "
-    "INSERT INTO tag VALUES (1, 'a'); INSERT INTO job SELECT generate_series(1, 9)"
+    "INSERT INTO tag VALUES (1, 'a'); INSERT INTO job SELECT generate_series(1, 9); "
+    "INSERT INTO ticket VALUES (1, 0, 1), (2, 0, 2), (3, 0, 3)"
 )
 
 _MODES: Final = ("UPDATE", "UPDATE", "NO KEY UPDATE", "SHARE", "KEY SHARE")
@@ -54,11 +62,11 @@ _STATEMENTS: Final = {
         ("code", "UPDATE account SET n = n + 1 WHERE id = {key}"),
         ("code", "UPDATE account SET n = n WHERE id = {key}"),
         ("fresh", "UPDATE account SET n = {new} WHERE id = {key} AND n = 0"),
-        ("code", "SELECT n FROM account WHERE id = {key} FOR {mode}{wait}"),
-        ("code", "SELECT id, n FROM account ORDER BY id LIMIT 2 FOR {mode}{wait}"),
-        ("code", "SELECT n FROM accounts WHERE id = {key} FOR {mode}{wait}"),
-        ("code", "SELECT sum(n) FROM (SELECT n FROM account WHERE id = {key} FOR {mode}{wait}) AS locked"),
-        ("code", "SELECT a.n FROM account a JOIN account b ON b.id = 3 WHERE a.id = {key} FOR {mode} OF a{wait}"),
+        ("code", "SELECT {n} FROM account WHERE id = {key} FOR {mode}{wait}"),
+        ("code", "SELECT id, {n} FROM account ORDER BY id LIMIT 2 FOR {mode}{wait}"),
+        ("code", "SELECT {n} FROM accounts WHERE id = {key} FOR {mode}{wait}"),
+        ("code", "SELECT sum({n}) FROM (SELECT {n} FROM account WHERE id = {key} FOR {mode}{wait}) AS locked"),
+        ("code", "SELECT a.{n} FROM account a JOIN account b ON b.id = 3 WHERE a.id = {key} FOR {mode} OF a{wait}"),
         ("code", "SELECT hold_account({key})"),
         ("fresh", "SELECT * FROM account ORDER BY id"),
     ],
@@ -82,7 +90,13 @@ _STATEMENTS: Final = {
         ("fresh", "INSERT INTO part VALUES ({new}, {key})"),
         ("fresh", "DELETE FROM parent WHERE id = {key}"),
         ("code", "UPDATE parent SET n = n + 1 WHERE id = {key}"),
-        ("code", "SELECT n FROM parent WHERE id = {key} FOR {mode}{wait}"),
+        ("code", "SELECT {n} FROM parent WHERE id = {key} FOR {mode}{wait}"),
+    ],
+    "errors": [
+        ("code", "UPDATE ticket SET state = {key} WHERE id = 1"),
+        ("code", "UPDATE ticket AS t SET state = state + {key} WHERE t.id = {key} RETURNING state"),
+        ("code", "UPDATE ticket SET state = state - 1 WHERE id = {key}"),
+        ("fresh", "UPDATE ticket SET place = 3 WHERE id = {key} AND state = 0"),
     ],
     "queues": [
         ("code", "SELECT * FROM take_job({new})"),
@@ -122,6 +136,7 @@ def program(seed: int) -> list[Step]:
             new=next(numbers),
             key=rng.randint(1, 2),
             mode=mode,
+            n="id" if mode == "KEY SHARE" else "n",
             wait="" if mode == "KEY SHARE" else rng.choice(_WAITS),  # PostgreSQL sometimes waits regardless
             name=name,
             cased=rng.choice((name, name.upper())),
