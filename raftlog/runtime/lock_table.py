@@ -352,6 +352,8 @@ class LockTable:
                 continue
             if holder := next(self._holders_against(owner, lock), None):
                 return f"{holder.describe()} blocks the lock {lock.describe()}"
+            if not is_resent and any(self._waiters_against(owner, lock)):
+                return f"earlier requests wait for a lock that blocks {lock.describe()}"
             if not is_resent and max(self.changes.floor, self.changes.remembered(lock)) > locking.base:
                 return f"an entry after {locking.base} may have needed a lock that conflicts with {lock.describe()}"
         return ""

@@ -97,6 +97,13 @@ def test_an_entry_makes_only_conflicting_modes_stale(table):
     ]
 
 
+def test_an_entry_does_not_pass_a_waiter_for_its_table_unless_it_may_be_in_a_log(table):
+    table.ask("a", WRITES), table.ask("b", ALTERS)
+    locking = Locking(owner("c"), 0, False, [WRITES], 99, [])
+    assert "earlier requests wait" in table.refusal(locking, "a")
+    assert not table.refusal(locking, "a", is_resent=True)
+
+
 def test_a_repeated_entry_does_not_end_the_locks_of_the_next_transaction(table):
     table.ask("a", X, number=2)
     table.appended(Locking(owner("a"), 1, True, [], 0, []), 5)
