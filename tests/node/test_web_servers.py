@@ -22,7 +22,9 @@ def save(name):
     with transaction.atomic():
         Group.objects.filter(pk=Group.objects.create(name="new " + name).pk).update(name=name)
 
-call_command("migrate", verbosity=0)
+# Few migrations, because uWSGI's master starts and stops the node for each.
+call_command("migrate", "contenttypes", verbosity=0)
+call_command("migrate", "auth", "0001", verbosity=0)
 """
 
 GREENLETS = """
