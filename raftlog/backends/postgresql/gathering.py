@@ -53,7 +53,12 @@ class Gatherer:
             return None
         is_serializable = not transaction.snapshot_isolation
         local_locks = list(map(LocalLock._make, transaction.execute_internally(LOCKS))) if is_serializable else []
-        base, end = self._check_deferred()
+        try:
+            base, end = self._check_deferred()
+        except errors.DatabaseError as error:
+            if self.defers_locks and not isinstance(error, errors.OperationalError):
+                raise RunAgain(str(error)) from error  # the holder of one of its rows may remove the cause
+            raise
         changes, table_schemas = capture.parse(*end)
         builder = StepBuilder(table_schemas)
         builder.add_all(changes)
