@@ -11,8 +11,9 @@ pytestmark = pytest.mark.processes
 
 GEVENT = "from gevent import monkey; monkey.patch_all()\nimport gevent\n"
 SETUP = """
-import ctypes, os, signal, sys, threading, django
-signal.alarm(50)  # ends a process that hangs
+import ctypes, faulthandler, os, signal, sys, threading, django
+faulthandler.register(signal.SIGALRM, chain=True)
+signal.alarm(50)  # ends a process that hangs, and shows where
 django.setup()
 from django.contrib.auth.models import Group
 from django.core.management import call_command
