@@ -78,6 +78,8 @@ class Gatherer:
             write_set.bases = migration.bases
         elif not write_set.is_schema:
             self.needs = self._locks.missing(dict.fromkeys([*table_needs(write_set, transaction.schema), *self.needs]))
+            if self.needs and transaction.context.has_settings():
+                self._locks.keep_limits()
         return write_set
 
     def _check_deferred(self) -> tuple[int, Mark]:

@@ -64,6 +64,7 @@ class Locks:
         # The locks that the transaction has asked for, in order, and the application's savepoints.
         self._asked: list[Lock] = []
         self._savepoints: list[_Savepoint] = []
+        self._limits: list[tuple[float, float, float]] = []  # see keep_limits()
         self._depth = 0  # the savepoints of statements that are still open
         self._counts = Counter[str]()  # by table
         self.crowded: set[str] = set()  # tables in which it has reached MAX_PER_TABLE
@@ -105,7 +106,7 @@ class Locks:
         `since` is when the statement began.
         """
         began = clock.monotonic()
-        ((check_every, lock_timeout, statement_timeout),) = self._cursor.execute(_LIMITS).fetchall()
+        ((check_every, lock_timeout, statement_timeout),) = self._limits or self._cursor.execute(_LIMITS).fetchall()
         lock_ends, statement_ends = began + (lock_timeout or inf), min(since, began) + (statement_timeout or inf)
         blocked: list[int] = []
         try:
@@ -124,6 +125,10 @@ class Locks:
         except BaseException:
             self.owner.cancel()
             raise
+
+    def keep_limits(self) -> None:
+        """Have wait() use the transaction's own timeouts after the local transaction has ended."""
+        self._limits = self._cursor.execute(_LIMITS).fetchall()
 
     def fail(self, code: str, message: str, detail: str = "") -> NoReturn:
         """Have the server raise an error, which aborts the transaction up to its latest savepoint."""

@@ -41,6 +41,7 @@ FOUND_ON_POSTGRESQL = [
     ["A UPDATE ticket SET state = 1 WHERE id = 1", "B UPDATE ticket SET place = 3 WHERE id = 1 AND state = 0"],
     ["C INSERT INTO part VALUES (1, 1)", "A UPDATE parent SET n = 1", "B DELETE FROM parent WHERE id = 1"],
     ["C INSERT INTO child VALUES (1, 1)", "A UPDATE parent SET n = 1", "B DELETE FROM parent WHERE id = 1"],
+    ["A UPDATE parent SET n = 1 WHERE id = 2", "A INSERT INTO child VALUES (1, 1)", "B DELETE FROM parent"],
     ["A INSERT INTO part VALUES (1, 1)", "B DELETE FROM parent WHERE id = 1", "C UPDATE parent SET n = 1 WHERE id = 1"],
     [
         "A LOCK TABLE account IN EXCLUSIVE MODE",
