@@ -16,6 +16,7 @@ These functions run in the connection's thread. make_tables() holds the advisory
 from __future__ import annotations
 
 from collections.abc import Callable
+from hashlib import sha256
 from typing import Final
 
 import psycopg
@@ -174,6 +175,21 @@ BEGIN
     END LOOP;
 END $$"""
 
+_STATEMENTS: Final = (
+    *(_ADD, _CAPTURE, _CAPTURE_TRUNCATE, _ROW_TEXT, _COUNT_DOWN, _WATCH, _INSTALL, _MISPREDICTED),
+    *sequence_functions.STATEMENTS,
+    *rewriting.STATEMENTS,
+    notifications.FUNCTION,
+    *advisory.FUNCTIONS,
+    lock_functions.KEY_TEXT.format(settings=_SETTINGS),
+    *lock_functions.OTHERS,
+)
+# A digest of the functions that exist, and the schema's comment.
+_FUNCTIONS: Final = """
+SELECT encode(sha256(textsend(string_agg(concat(proname, prosrc, proconfig), '' ORDER BY proname, prosrc))), 'hex'),
+    obj_description('raftlog'::regnamespace, 'pg_namespace')
+FROM pg_proc WHERE pronamespace = 'raftlog'::regnamespace"""
+
 # Compressing fragments would take longer than applying them. ALTER TABLE waits for all readers, so it runs only once.
 _UNCOMPRESSED: Final = """DO $$ BEGIN
     IF (SELECT attstorage FROM pg_attribute WHERE attrelid = 'raftlog_fragments'::regclass AND attname = 'data') <> 'e'
@@ -217,6 +233,22 @@ def start_session(cursor: psycopg.Cursor) -> tuple[str, str, bool]:
     return schema, database, is_set is None
 
 
+def _make_functions(cursor: psycopg.Cursor) -> None:
+    """Leave the functions alone if the schema's comment shows that they are current.
+
+    Replacing one may wait for a migration that has used it in a trigger, while that migration waits for this node.
+    """
+    wanted = sha256("".join(_STATEMENTS).encode()).hexdigest()
+    ((found, noted),) = cursor.execute(_FUNCTIONS).fetchall()
+    is_current = noted == f"{wanted} {found}"
+    for statement in _STATEMENTS:
+        if not (is_current and statement.lstrip().startswith("CREATE OR REPLACE FUNCTION")):
+            cursor.execute(statement.encode())
+    if not is_current:
+        ((found, _),) = cursor.execute(_FUNCTIONS).fetchall()
+        cursor.execute(f"COMMENT ON SCHEMA raftlog IS '{wanted} {found}'".encode())
+
+
 def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> None:
     """Create any of raftlog's tables, functions and triggers that are missing. Call outside a transaction."""
     cursor.execute("BEGIN READ WRITE")
@@ -230,13 +262,7 @@ def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> No
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.newest MINVALUE 0")
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.chunks")
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.edits")
-        for statement in (_ADD, _CAPTURE, _CAPTURE_TRUNCATE, _ROW_TEXT, _COUNT_DOWN, _WATCH, _INSTALL):
-            cursor.execute(statement.encode())
-        cursor.execute("; ".join((*sequence_functions.STATEMENTS, *rewriting.STATEMENTS)).encode())
-        cursor.execute("; ".join((notifications.FUNCTION, *advisory.FUNCTIONS)).encode())
-        cursor.execute(_MISPREDICTED)
-        for statement in (lock_functions.KEY_TEXT.format(settings=_SETTINGS), *lock_functions.OTHERS):
-            cursor.execute(statement.encode())
+        _make_functions(cursor)
         cursor.execute("SELECT raftlog.install()")
         rewriting.rewrite_definitions(cursor)
         make_versions()
