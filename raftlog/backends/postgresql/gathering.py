@@ -5,6 +5,8 @@ Runs in the connection's thread, without a lock. Rules: statement locks, certifi
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
@@ -53,12 +55,8 @@ class Gatherer:
             return None
         is_serializable = not transaction.snapshot_isolation
         local_locks = list(map(LocalLock._make, transaction.execute_internally(LOCKS))) if is_serializable else []
-        try:
+        with self._again_with_locks():
             base, end = self._check_deferred()
-        except errors.DatabaseError as error:
-            if self.defers_locks and not isinstance(error, errors.OperationalError):
-                raise RunAgain(str(error)) from error  # the holder of one of its rows may remove the cause
-            raise
         changes, table_schemas = capture.parse(*end)
         builder = StepBuilder(table_schemas)
         builder.add_all(changes)
@@ -81,6 +79,16 @@ class Gatherer:
             if self.needs and transaction.context.has_settings():
                 self._locks.keep_limits()
         return write_set
+
+    @contextmanager
+    def _again_with_locks(self) -> Iterator[None]:
+        """A statement must not fail before it has its locks, because their holder may remove the cause."""
+        try:
+            yield
+        except errors.DatabaseError as error:
+            if self.defers_locks and not isinstance(error, errors.OperationalError):
+                raise RunAgain(str(error)) from error
+            raise
 
     def _check_deferred(self) -> tuple[int, Mark]:
         """Run the deferred constraints and triggers, as COMMIT would. Returns Transaction.position()."""
