@@ -16,6 +16,7 @@ import psycopg
 from psycopg.errors import Diagnostic, RaiseException
 from psycopg.pq import TransactionStatus
 
+from raftlog.backends.postgresql.lock_functions import ABORT
 from raftlog.backends.postgresql.pooling import read_only
 from raftlog.backends.postgresql.sequence_plan import Graph
 from raftlog.backends.postgresql.statements import StatementInfo
@@ -137,5 +138,5 @@ class NotifyTrace:
             self._transaction.applier.notified.update((channel, "") for channel in self.channels)
         elif self.channels:
             with suppress(RaiseException):
-                self._cursor.execute("SELECT raftlog.abort()")
+                self._cursor.execute(ABORT)
             raise NotReplicable(_REFUSAL.format(self.channels[0]))
