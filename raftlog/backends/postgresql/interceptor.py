@@ -211,11 +211,10 @@ class StatementInterceptor(Transaction):
         self.gatherer.defers_locks &= not requests
         tables = partial(self.schema.named, info.words)
         target = info.target if is_write and info.target in tables() else ""
-        statement = LockingStatement(
-            run, requests, tables, target, cursor, self.gatherer.defers_locks, checks_references
-        )
         text = str if call.is_many else partial(self._merged, call.sql, call.parameters)
-        self.statement_locks.run(statement._replace(text=text))
+        self.statement_locks.run(
+            LockingStatement(run, requests, tables, target, cursor, self.gatherer.defers_locks, checks_references, text)
+        )
 
     def _with_tables(self, call: Call, run: Callable[[Call], None], *, is_repeatable: bool = False) -> None:
         """Run a statement. A migration first locks the tables that it uses."""

@@ -80,6 +80,7 @@ class _Runs:
         self.advisory_before = frozenset(advisory_locks)
         self.asked: set[Lock] = set()  # the locks that it did not have before
         self.mirrored = Counter[Lock]()  # those that others hold, and how often it has asked for each
+        self.awaited: set[Lock] = set()  # those that were busy, and that it would not skip
         self.cancelled = 0
         self.has_caught_up = False
 
@@ -161,7 +162,7 @@ class StatementLocks:
             self._locks.keep_statement()
             self._locks.selected.update((lock, self.names.rows[lock[:2]]) for lock in selected if lock.item)
             # As in PostgreSQL, a row stays locked if the statement has waited for it, even if it no longer matches.
-            unused = runs.asked.difference(wanted) if may_skip else set()
+            unused = runs.asked.difference(wanted, runs.awaited) if may_skip else set()
             ended = self._locks.advisory.difference(wanted) if statement.requests.is_advisory else ()
             self._locks.release(unused.union(ended, self._released))
             return True
@@ -267,10 +268,13 @@ class StatementLocks:
             if error.diag.source_function != "ProcessInterrupts":  # NOWAIT, as opposed to MIRROR_TIMEOUT
                 return False
             busy, runs.mirrored = list(runs.mirrored), Counter()
+            runs.awaited.update(busy)
             self._locks.wait(busy, runs.began)
             return True
         missing = self._ask(self._before_failing(error, statement), runs)
-        if missing and self._locks.owner.try_lock(missing, base, queue=True).status is not LockStatus.GRANTED:
+        answer = self._locks.owner.try_lock(missing, base, queue=True) if missing else None
+        if answer is not None and answer.status is not LockStatus.GRANTED:
+            runs.awaited.update(answer.busy)
             self._locks.wait(missing, runs.began)
             return True
         if isinstance(error, errors.ForeignKeyViolation) and not runs.has_caught_up:
