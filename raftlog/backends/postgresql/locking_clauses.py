@@ -192,6 +192,22 @@ def query_for_targets(sql: str) -> tuple[str, Source] | None:
     )
 
 
+def named_by_lock(sql: str) -> tuple[list[str], LockMode] | None:
+    """Return the tables of a LOCK statement, as the SQL has them, and its mode."""
+    words = Words(postgresql_tokens(sql))
+    start = words.find(("IN",)) if words[0] == "LOCK" else -1
+    mode = "_".join(words[at] for at in range(start + 1, words.find(("MODE",), ("", ";"))))
+    if words[0] != "LOCK" or (start >= 0 and mode not in LockMode.__members__):
+        return None
+    names = [""]
+    for at, token in enumerate(words.tokens[: start if start >= 0 else None]):
+        if words[at] == ",":
+            names.append("")
+        elif at and words[at] not in ("TABLE", "ONLY", "*", ";"):
+            names[-1] += sql[token.start : token.stop]
+    return names, LockMode[mode] if start >= 0 else LockMode.ACCESS_EXCLUSIVE
+
+
 def _name(token: Token) -> str:
     return token.text.lower() if token.kind == Kind.WORD else token.text
 

@@ -103,6 +103,8 @@ class StatementLocks:
         if statement.requests.shares_keys:  # most updates do not conflict with that mode, so no grant would be stale
             self._transaction.catch_up()
         try:
+            if statement.requests.locks_tables and not statement.requests.may_not_wait:
+                self._queue_for_tables(statement, runs)
             while not self._run_once(statement, runs):
                 pass
         except BaseException:
@@ -140,6 +142,11 @@ class StatementLocks:
             locks.release(missing)
             raise conflict
         locks.release(locks.advisory.difference(held))
+
+    def _queue_for_tables(self, statement: Statement, runs: _Runs) -> None:
+        """In the local server's queue, LOCK TABLE would hold up apply, and other hosts' writers would pass it."""
+        if missing := self._ask(self.used.of_lock_statement(statement.text()), runs):
+            self._locks.wait(missing, runs.began)
 
     def _run_once(self, statement: Statement, runs: _Runs) -> bool:
         """Return whether the statement stands."""

@@ -23,6 +23,7 @@ from raftlog.backends.postgresql.locking_clauses import (
     NO_REQUESTS,
     Requests,
     Source,
+    named_by_lock,
     query_for_targets,
     requests_in_code,
 )
@@ -49,6 +50,10 @@ _TABLES: Final = f"""
 SELECT c.oid::bigint, n.nspname, c.relname, l.mode, c.relminmxid::text
 FROM pg_locks l JOIN pg_class c ON c.oid = l.relation JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE l.pid = pg_backend_pid() AND l.locktype = 'relation' AND {REPLICATED} ORDER BY 2, 3, 4"""
+_NAMED: Final = f"""
+SELECT n.nspname, c.relname FROM unnest(%s::text[]) WITH ORDINALITY AS given (name, number)
+JOIN pg_class c ON c.oid = to_regclass(name) JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE {REPLICATED.replace("%", "%%")} ORDER BY number"""
 _LOCKED_SINCE_SAVEPOINT: Final = """
 xmax::text <> '0' AND raftlog.is_locked_since(xmax, (
     SELECT transactionid FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'transactionid'
@@ -173,6 +178,13 @@ class UsedLocks:
         table = self._schema.table_by_oid(oid)
         is_key = not table.hidden_key and columns <= {table.columns[position] for position in table.key}
         return is_key and oid not in self._schema.cached(_may_skip_rows)
+
+    def of_lock_statement(self, sql: str) -> list[Lock]:
+        """Return the locks that a LOCK statement names. Call this before it runs."""
+        names, mode = named_by_lock(sql) or ([], LockMode.ACCESS_SHARE)
+        if mode is LockMode.ACCESS_SHARE:
+            return []
+        return [Lock(self._schema.name(*each), "", mode) for each in self._cursor.execute(_NAMED, (names,)).fetchall()]
 
     def of_tables(self) -> Iterator[Lock]:
         """Yield the transaction's locks on tables, except for those of its plain queries."""

@@ -7,10 +7,12 @@ from raftlog.backends.postgresql.locking_clauses import (
     NO_KEY_UPDATE,
     SHARE,
     UPDATE,
+    named_by_lock,
     query_for_targets,
     requests_in_code,
 )
 from raftlog.backends.postgresql.statements import describe
+from raftlog.runtime.lock_modes import LockMode
 
 
 @pytest.mark.parametrize(
@@ -68,3 +70,12 @@ def test_the_strings_of_a_function_count_because_it_may_execute_them():
 def test_a_write_has_a_query_for_its_rows(sql, alias, rest):
     query, source = query_for_targets(sql)
     assert (source.alias, query.partition(" FROM ")[2]) == (alias, rest)
+
+
+def test_a_lock_statement_names_its_tables_and_mode():
+    assert named_by_lock('lock only a . "B", mode * in share row exclusive mode;') == (
+        ['a."B"', "mode"],
+        LockMode.SHARE_ROW_EXCLUSIVE,
+    )
+    assert named_by_lock("LOCK TABLE t") == (["t"], LockMode.ACCESS_EXCLUSIVE)
+    assert named_by_lock("LOCK t IN SOME MODE") is named_by_lock("SELECT locks_a_table()") is None

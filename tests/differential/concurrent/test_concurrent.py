@@ -35,8 +35,22 @@ def test_a_promise_that_is_turned_off_is_missed(engine, name):
         assert any(run_steps(engine, engine.program(seed)) for seed in range(50))
 
 
-# Programs that once differed. Only client A is in a transaction.
+# Programs that once differed. Client A begins in a transaction, and D is on the same host as B.
 FOUND_ON_POSTGRESQL = [
+    [
+        "B BEGIN",
+        "B UPDATE account SET n = 1 WHERE id = 1",
+        "D BEGIN",
+        "D LOCK account",
+        "A UPDATE account SET n = 2 WHERE id = 2",
+    ],
+    [
+        "A UPDATE ticket SET state = 1",
+        "C BEGIN",
+        "C UPDATE ticket SET place = 3 WHERE id = 1 AND state = 0",
+        "A COMMIT",
+        "B UPDATE ticket SET state = 2 WHERE id = 1",
+    ],
     ["A UPDATE ticket SET state = 1 WHERE id = 1", "B UPDATE ticket SET state = 2 WHERE id = 1"],
     ["A UPDATE ticket SET state = 1 WHERE id = 1", "B UPDATE ticket SET place = 3 WHERE id = 1 AND state = 0"],
     ["C INSERT INTO part VALUES (1, 1)", "A UPDATE parent SET n = 1", "B DELETE FROM parent WHERE id = 1"],
@@ -54,7 +68,10 @@ FOUND_ON_POSTGRESQL = [
 def test_three_postgresql_hosts_behave_as_one_database():
     with postgresql.opened() as engine:
         for lines in FOUND_ON_POSTGRESQL:
-            steps = [Step("code", line[2:], host="ABC".index(line[0])) for line in lines]
+            steps = [
+                Step(text.lower() if text in ("BEGIN", "COMMIT") else "code", text, host="ABCD".index(client))
+                for client, text in (line.split(" ", 1) for line in lines)
+            ]
             found = engine.compare([Step("begin", "BEGIN", host=0), *steps])
             assert found is None, str(found)
         for seed in range(10):
