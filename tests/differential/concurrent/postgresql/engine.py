@@ -113,9 +113,17 @@ class Run:
         elif step.kind == "begin":
             self._depths[number] += 1
             self._send(number, f"SAVEPOINT s{depth + 1}" if depth else "BEGIN", is_plain=True)
-        # Before version 17, NOWAIT fails on a table for which another client waits, even for its holder.
-        elif not step.text.startswith("LOCK") or (depth and not (self._waiter and step.text.endswith("NOWAIT"))):
+        elif (depth or not step.text.startswith("LOCK")) and not self._may_pass_the_waiter(step):
             self._send(number, step.text, catches_up=step.kind == "fresh")
+
+    def _may_pass_the_waiter(self, step: Step) -> bool:
+        """Before version 17, a request that does not wait fails behind a waiter, even if it comes from the holder."""
+        if self._waiter and "pg_try_advisory" in step.text:
+            key, own = step.text[step.text.index("(") :], f"{CLIENTS[step.host]}: SELECT pg_"
+            return self._waiter[1].endswith(key) and any(
+                line.startswith(own) and line.endswith(key) for line in self.lines
+            )
+        return bool(self._waiter) and step.text.startswith("LOCK") and step.text.endswith("NOWAIT")
 
     def _send(self, number: int, sql: str, *, is_plain: bool = False, catches_up: bool = False) -> None:
         waiter = self._waiter
