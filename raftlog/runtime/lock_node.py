@@ -348,7 +348,7 @@ class NodeLocks:
         return calls
 
     def _status_for(self, owner: _Owner, asked: LockRequest, now: float) -> LockStatus | None:
-        """Return the answer to the owner's caller, or None if it goes on waiting."""
+        """Return the answer to the owner's caller, or None if it keeps waiting."""
         grant, has_waited = owner.grant, owner.waits_until <= now
         if asked.operation is None:
             if self._valid_until(owner) >= now + MIN_VALID and self._confirmed_report >= owner.claimed_in:

@@ -1,4 +1,4 @@
-"""Advisory locks. The local server keeps the books, and the connection holds at the leader what pg_locks shows.
+"""Advisory locks. The local server counts them, and the connection holds at the leader what pg_locks shows.
 
 So counts, scopes and savepoints follow PostgreSQL's own rules, whichever statement, function or trigger takes a lock.
 One that a statement has already released is no longer in pg_locks, so the functions that release it report it.

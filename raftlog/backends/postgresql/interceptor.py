@@ -24,6 +24,7 @@ from raftlog.backends.conditions import Equal, analyse
 from raftlog.backends.postgresql import rewriting, upkeep
 from raftlog.backends.postgresql.concurrent_index import ConcurrentIndex
 from raftlog.backends.postgresql.locking_clauses import NO_REQUESTS
+from raftlog.backends.postgresql.opening import begin_again, note_opening
 from raftlog.backends.postgresql.pooling import has_pooler
 from raftlog.backends.postgresql.proof import run_proved
 from raftlog.backends.postgresql.replayable import as_replay
@@ -100,6 +101,8 @@ class StatementInterceptor(Transaction):
             if info.kind is Kind.SCHEMA and not self.applies:
                 info, send = self.temporary.as_write(info, partial(self._merged, sql, parameters), send)
             self._handle(Call(sql, parameters, info, cursor, send, is_many))
+            if self.opening is not None:
+                note_opening(self, info, partial(self._merged, sql, parameters))
             if info.word in upkeep.WORDS and not (self.applies or self.temporary.are_named(info)):
                 upkeep.after_statement(self, self._merged(sql, parameters))
 
@@ -160,6 +163,8 @@ class StatementInterceptor(Transaction):
         info = call.info
         self.raise_if_dead()
         self.chosen_isolation = info.isolation or self.chosen_isolation
+        if info.isolation and self.opening is not None:
+            begin_again(self)
         self.ensure_open(writes=info.kind is Kind.WRITE)
         self.sequences.plan(info)  # before schema.apart(), so that other connections share the result
         if info.kind is Kind.SEVERAL:
@@ -382,6 +387,7 @@ class StatementInterceptor(Transaction):
                 self.ensure_open(writes=info.kind is Kind.WRITE)
                 self.read_set.before_change()
                 self.read_set.add(info, None)
+                self.opening = None
                 tracing = self.notify_trace.statement(info)
                 if self.migration is not None:
                     self.migration.lock_named(info)

@@ -171,6 +171,10 @@ class Locks:
         else:
             self._cursor.execute(f"RELEASE raftlog_statement_{self._depth}".encode())
 
+    def forget_statements(self) -> None:
+        """The local transaction is begun again, with only the application's savepoints."""
+        self._depth, self._savepoints = 0, [each._replace(depth=0) for each in self._savepoints]
+
     def _roll_back_to(self, depth: int) -> None:
         self._cursor.execute(f"ROLLBACK TO raftlog_statement_{depth}; RELEASE raftlog_statement_{depth}".encode())
         self._depth = depth

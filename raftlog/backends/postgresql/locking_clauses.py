@@ -119,8 +119,8 @@ def requests_in(sql: str, words: Words) -> Requests:
         found = found._replace(claims=frozenset(filter(None, claims)))
     top = list(words.at_top()) if clauses and words[0] == "SELECT" else []
     start = next((at for at in top if words[at] == "FROM" and words[at - 1] != "DISTINCT"), 0)
-    if start < 2 or not set(top) >= clauses.keys():
-        return found
+    if start < 2 or not set(top) >= clauses.keys() or any(words[at] == "OFFSET" for at in top):
+        return found  # OFFSET locks rows that are not in the result
     sources = []
     for table, name, alias in _tables(sql, words, [at for at in top if at >= start]):
         if not table:

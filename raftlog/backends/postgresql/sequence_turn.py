@@ -183,7 +183,7 @@ class Turn:
         if not all(claims) or not all(self._set(*each) for each in ends):
             return False
         self.drawn = {sequence.name: end.last for sequence, end in moved.items() if end.is_called}
-        for sequence, held in known.items():  # give back what was drawn but not used
+        for sequence, held in known.items():  # release what was drawn but not used
             end, increment = moved.get(sequence, held.start), sequence.increment
             if is_beyond(held.end, end, increment) and calls_between(held.start, end, increment) is not None:
                 keys.move(self._log, sequence.name, held.span, end)

@@ -210,7 +210,7 @@ class StatementLocks:
         whole = (Lock(each.table, "", LockMode.EXCLUSIVE) if each.table in locks.crowded else each for each in selected)
         locks.collect(whole, wanted)
         if requests.locks_tables:
-            locks.collect(self.used.of_tables(), wanted)
+            locks.collect(self.used.of_tables(set(statement.tables())), wanted)
         if statement.checks_references:
             locks.collect(self.names.of_deferred(capture.between(None, end), locks.crowded), wanted)
         return wanted, selected

@@ -88,6 +88,7 @@ class Transaction(BaseTransaction):
         # snapshot. `snapshot_isolation` is false only at SERIALIZABLE.
         self.chosen_isolation = ""
         self.has_snapshot = False
+        self.opening: list[str] | None = None  # its statements, until one of them needs a snapshot (opening.py)
         self.gatherer = Gatherer(self)
         self._database = database  # its name for known.py
         # Whether a statement has violated a constraint since the transaction began or last rolled back to a savepoint.
@@ -135,7 +136,7 @@ class Transaction(BaseTransaction):
             self.wait_until_fresh(writes=writes)
             isolation, self.locks.owner.backend_pid, *state = self._begin_at(self._isolation())
             self.has_snapshot, self.snapshot_isolation = not isolation.startswith("read "), isolation != "serializable"
-            self.base = self._see(*state)
+            self.base, self.opening = self._see(*state), []
             if self.locks.changes_schema:
                 self._begin_migration()
         self.applier.begun()
@@ -338,7 +339,7 @@ class Transaction(BaseTransaction):
         if self.unblocker is not None:
             self.unblocker.ended()
         self.state = State.IDLE
-        self._death = self.migration = None
+        self._death = self.migration = self.opening = None
         self._upkeep.clear()
         self._has_collided = False
         self.context = Context()

@@ -59,7 +59,7 @@ def parameters_of(connection: psycopg.Connection[Any]) -> dict[str, Any]:
 
 
 class Unblocker(threading.Thread):
-    """Cancels the statements that block one connection, and ends the transactions that go on blocking it.
+    """Cancels the statements that block one connection, and ends the transactions that keep blocking it.
 
     A cancelled statement runs again (statement_locks.py). An ended transaction raises a conflict.
 

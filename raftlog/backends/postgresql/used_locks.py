@@ -9,7 +9,7 @@ Runs in the connection's thread, without a lock. Rule: statement locks.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from functools import reduce
 from typing import Any, Final
 
@@ -186,8 +186,9 @@ class UsedLocks:
             return []
         return [Lock(self._schema.name(*each), "", mode) for each in self._cursor.execute(_NAMED, (names,)).fetchall()]
 
-    def of_tables(self) -> Iterator[Lock]:
-        """Yield the transaction's locks on tables, except for those of its plain queries."""
+    def of_tables(self, named: Container[str]) -> Iterator[Lock]:
+        """Yield the transaction's locks on tables. Those that a plain query takes count only for `named` tables."""
         for _, schema, table, mode, _ in self._cursor.execute(_TABLES).fetchall():
-            if _MODES.get(mode, LockMode.ACCESS_SHARE) is not LockMode.ACCESS_SHARE:
-                yield Lock(self._schema.name(schema, table), "", _MODES[mode])
+            name = self._schema.name(schema, table)
+            if mode in _MODES and (_MODES[mode] is not LockMode.ACCESS_SHARE or name in named):
+                yield Lock(name, "", _MODES[mode])

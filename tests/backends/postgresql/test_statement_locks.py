@@ -10,7 +10,7 @@ import psycopg
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.color import no_style
-from django.db import IntegrityError, OperationalError, transaction
+from django.db import DataError, IntegrityError, OperationalError, transaction
 from django.test.utils import CaptureQueriesContext
 
 from raftlog.client.exceptions import LocksLost, NotReplicable, TransactionConflict, WriteLockLost
@@ -59,6 +59,11 @@ def test_a_locking_query_looks_as_it_was_written(hosts):
         with pytest.raises(NotReplicable, match="plain SELECT"):
             host.run("DECLARE c CURSOR FOR SELECT * FROM worded FOR UPDATE")
     assert not held(host)
+
+
+def test_rows_that_offset_skips_are_locked(hosts):
+    locks = locks_of(hosts[0], "SELECT * FROM worded ORDER BY word LIMIT 1 OFFSET 1 FOR UPDATE")
+    assert {lock.item for lock in locks} == {"(a)", "(b)"}
 
 
 def test_a_row_has_the_same_name_however_it_is_reached(hosts):
@@ -292,3 +297,22 @@ def test_a_commit_that_has_waited_for_a_parent_row_ends_its_locks(hosts):
         host.run("INSERT INTO child VALUES (1, 1)")
     assert host.run("SELECT count(*) FROM child") == [(1,)]
     assert not host._locks._table.owners
+
+
+@pytest.mark.parametrize(("first", "seen"), [("SHOW lock_timeout", 2), ("SELECT 1", 1)])
+def test_a_snapshot_is_taken_after_an_opening_lock_table(hosts, first, seen):
+    host, other = hosts
+    with transaction.atomic(host.name):
+        host.run(f"SET LOCAL lock_timeout = '7s'; SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; {first}")
+        host.run("LOCK parent IN ACCESS SHARE MODE")
+        other.run("UPDATE worded SET n = 2")
+        host.catch_up()  # as before a grant
+        with transaction.atomic(host.name):
+            host.run("LOCK worded")
+            assert host.run("SELECT max(n), current_setting('lock_timeout') FROM worded") == [(seen, "7s")]
+            assert held(host) == {"parent ACCESS_SHARE", "worded ACCESS_EXCLUSIVE"}
+            with pytest.raises(DataError):
+                host.run("UPDATE parent SET rank = 1 / rank")
+            transaction.set_rollback(True, host.name)
+        assert held(host) == {"parent ACCESS_SHARE"}
+        host.run("INSERT INTO plain VALUES ('x')")
