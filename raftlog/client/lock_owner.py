@@ -1,7 +1,7 @@
 """A database connection's locks in the leader's lock table (rule: lock table).
 
 The node holds them for as long as this process stays connected to it. A thread visits the owners that hold locks for
-long, to reclaim those after a restart of the node and to release those of a connection that was never closed.
+long, to reclaim those after a restart of the node and to release those of a connection that was dropped.
 """
 
 from __future__ import annotations
@@ -128,11 +128,13 @@ class LockOwner:
     Attributes:
         backend_pid: The connection's process in the local PostgreSQL server. See wait().
         spares_process: Whether its table locks let the other owners and the commands of this process pass.
+        has_hung_up: Returns whether that server has ended the session, which ends the locks. Another thread calls it.
     """
 
     def __init__(self, connect: Connect, timeout: float) -> None:
         self.backend_pid = 0
         self.spares_process = False
+        self.has_hung_up: Callable[[], bool] = bool
         self._connect = connect
         self._timeout = timeout
         self._own: _Tenure | None = None
@@ -361,16 +363,19 @@ class _Keeper:
             for tenure, owner in current.items():
                 if tenure in earlier and tenure.mutex.acquire(blocking=False):  # most have ended before that
                     with suppress(RaftlogError):
-                        self._visit(tenure, is_dropped=owner() is None)
+                        self._visit(tenure, owner())
             earlier = current
 
     @staticmethod
-    def _visit(tenure: _Tenure, *, is_dropped: bool) -> None:
+    def _visit(tenure: _Tenure, owner: LockOwner | None) -> None:
         try:
             if tenure.is_over:
                 return
-            if is_dropped:
+            if owner is None:
                 tenure.release_all()
+            elif not tenure.loss and owner.has_hung_up():
+                tenure.loss = "the database server has ended its session"
+                tenure.ask(Release(tenure.id, None, cancels=True))
             elif tenure.held and not tenure.loss:
                 tenure.ask(timeout=0.0)
         finally:

@@ -8,9 +8,11 @@ Runs in the connection's thread, without a lock.
 
 from __future__ import annotations
 
+import select
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import Any, Final, NamedTuple, NoReturn
 
@@ -44,6 +46,13 @@ blocked (pid) AS (SELECT pg_backend_pid() UNION SELECT waits.pid FROM waits JOIN
 SELECT pid FROM blocked WHERE pid <> pg_backend_pid()"""
 
 
+def _has_hung_up(socket: int) -> bool:
+    """An idle application does not notice pg_terminate_backend() or a timeout, but its locks must end with them."""
+    poll = select.poll()
+    poll.register(socket, getattr(select, "POLLRDHUP", select.POLLHUP))
+    return bool(poll.poll(0))
+
+
 class _Savepoint(NamedTuple):
     name: str
     asked: int
@@ -56,6 +65,7 @@ class Locks:
     def __init__(self, owner: LockOwner, cursor: psycopg.Cursor[Any]) -> None:
         self.owner = owner
         self._cursor = cursor
+        owner.has_hung_up = partial(_has_hung_up, cursor.connection.fileno())
         self.advisory: set[Lock] = set()  # those that it holds or has asked for
         self.has_editor = False  # whether a schema editor has SCHEMA_LOCK
         self._clear()

@@ -372,7 +372,12 @@ class Transaction(BaseTransaction):
     def check_locks(self) -> None:
         """Call this inside request(), before the application relies on its locks."""
         if self.locks.owner.held:
-            self.locks.owner.check()
+            try:
+                self.locks.owner.check()
+            except LocksLost:
+                if self.locks.owner.has_hung_up():
+                    self.execute_internally("SELECT")  # raises the server's own error
+                raise
 
     def lock_tables(self, names: Iterable[str]) -> None:
         """Keep others from writing to these tables until the transaction ends, and see all their earlier writes."""

@@ -14,6 +14,7 @@ from django.db import DataError, IntegrityError, OperationalError, transaction
 from django.test.utils import CaptureQueriesContext
 
 from raftlog.client.exceptions import LocksLost, NotReplicable, TransactionConflict, WriteLockLost
+from raftlog.client.lock_owner import LockStatus
 from tests.backends import postgresql
 from tests.backends.postgresql import SCHEMA, Cluster
 from tests.backends.test_transaction import Thing, things
@@ -316,3 +317,15 @@ def test_a_snapshot_is_taken_after_an_opening_lock_table(hosts, first, seen):
             transaction.set_rollback(True, host.name)
         assert held(host) == {"parent ACCESS_SHARE"}
         host.run("INSERT INTO plain VALUES ('x')")
+
+
+def test_the_locks_of_an_idle_connection_end_with_its_session(hosts):
+    host = hosts[0]
+    ((pid, _),) = host.run("SELECT pg_backend_pid(), pg_advisory_lock(1)")
+    locks, waiter = list(host.interceptor.locks.owner.held), host.lock_owner()
+    assert not host.interceptor.locks.owner.has_hung_up()
+    host.replica.connection.execute("SELECT pg_terminate_backend(%s)", (pid,))
+    assert waiter.wait(locks, 20.0).status is LockStatus.GRANTED
+    waiter.forget()
+    with pytest.raises(OperationalError, match="administrator command"):
+        host.run("SELECT 1")
