@@ -5,6 +5,7 @@ import pytest
 
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.entries import COMMAND, KEY, EntryId, client_payload
+from raftlog.consensus.settings import RaftSettings
 from raftlog.consensus.state import Role
 from raftlog.exceptions import LeaderBusy, NodeUnavailable, NotLeader, Overloaded
 from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, UNKNOWN, ForwardProposals, ForwardResponse, Outcome
@@ -17,6 +18,7 @@ class FakeRaft:
     """The part of Raft that Proposals uses."""
 
     node_id = "b"
+    settings = RaftSettings()
 
     def __init__(self):
         self.role, self.leader_id, self.current_term = Role.FOLLOWER, "", 1
