@@ -168,10 +168,8 @@ class StatementLocks:
         if answer is None or answer.status is LockStatus.GRANTED:
             self._locks.keep_statement()
             self._locks.selected.update((lock, self.names.rows[lock[:2]]) for lock in selected if lock.item)
-            # As in PostgreSQL, a row stays locked if the statement has waited for it, even if it no longer matches.
-            unused = runs.asked.difference(wanted, runs.awaited) if may_skip else set()
             ended = self._locks.advisory.difference(wanted) if statement.requests.is_advisory else ()
-            self._locks.release(unused.union(ended, self._released))
+            self._locks.release(self._unused(statement, runs, wanted).union(ended, self._released))
             return True
         self._undo(statement, runs)
         if may_skip and answer.status is LockStatus.BUSY:
@@ -179,6 +177,15 @@ class StatementLocks:
         if missing:
             self._locks.wait(missing, runs.began)
         return False
+
+    def _unused(self, statement: Statement, runs: _Runs, wanted: Iterable[Lock]) -> set[Lock]:
+        """Return the locks that only its earlier runs needed, and that PostgreSQL would not have kept.
+
+        A row stays locked if the statement has waited for it, even if it no longer matches. Its earlier values do not.
+        """
+        unused = runs.asked.difference(wanted)
+        of_values = {lock for lock in unused if lock.table and lock.item and lock[:2] not in self.names.rows}
+        return of_values | (unused - runs.awaited) if statement.requests.may_not_wait else of_values
 
     def _ask(self, wanted: Iterable[Lock], runs: _Runs) -> list[Lock]:
         missing = self._locks.missing(wanted)

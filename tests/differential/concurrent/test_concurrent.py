@@ -62,6 +62,13 @@ FOUND_ON_POSTGRESQL = [
         "A INSERT INTO account VALUES (4, 0)",
         "B DELETE FROM account WHERE id = 4",
     ],
+    [
+        "A UPDATE tag SET name = 'b' WHERE id = 1",
+        "C BEGIN",
+        "C DELETE FROM tag WHERE id = 1",
+        "A COMMIT",
+        "B INSERT INTO tag VALUES (2, 'a')",
+    ],
 ]
 
 
