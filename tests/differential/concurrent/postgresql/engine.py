@@ -30,6 +30,7 @@ from tests.processes.test_orm_postgresql import cluster_of, make_anew, node_data
 WAITS: Final = "waits"
 TIMED_OUT: Final = "OperationalError 55P03"
 DEADLOCK: Final = "OperationalError 40P01"
+_NEIGHBOURS: Final = {1: 3, 3: 1}  # clients on the same host
 _SHARES_A_ROW: Final = re.compile("FOR (KEY )?SHARE|INTO part")
 _PATIENT: Final = "SET lock_timeout = 0; SET deadlock_timeout = '1h'"
 _DETECTING: Final = "SET lock_timeout = 0; SET deadlock_timeout = 5"
@@ -113,8 +114,16 @@ class Run:
         elif step.kind == "begin":
             self._depths[number] += 1
             self._send(number, f"SAVEPOINT s{depth + 1}" if depth else "BEGIN", is_plain=True)
-        elif (depth or not step.text.startswith("LOCK")) and not self._may_pass_the_waiter(step):
+        elif self._may_pass_the_waiter(step) or self._may_come_before_the_waiter(step):
+            return
+        elif depth or not step.text.startswith("LOCK"):
             self._send(number, step.text, catches_up=step.kind == "fresh")
+
+    def _may_come_before_the_waiter(self, step: Step) -> bool:
+        """A statement that waits on its own host has no rows on the others yet, as if it had been sent later."""
+        if not self._waiter or "LIMIT 2 FOR" not in self._waiter[1] or step.host in _NEIGHBOURS:
+            return False
+        return self._waiter[0] in _NEIGHBOURS and bool(self._depths[_NEIGHBOURS[self._waiter[0]]])
 
     def _may_pass_the_waiter(self, step: Step) -> bool:
         """Before version 17, a request that does not wait fails behind a waiter, even if it comes from the holder."""
