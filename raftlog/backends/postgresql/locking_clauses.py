@@ -196,7 +196,7 @@ def named_by_lock(sql: str) -> tuple[list[str], LockMode] | None:
     """Return the tables of a LOCK statement, as the SQL has them, and its mode."""
     words = Words(postgresql_tokens(sql))
     start = words.find(("IN",)) if words[0] == "LOCK" else -1
-    mode = "_".join(words[at] for at in range(start + 1, words.find(("MODE",), ("", ";"))))
+    mode = "_".join(words[at] for at in range(start + 1, len(words)) if words[at] not in ("MODE", "NOWAIT", ";"))
     if words[0] != "LOCK" or (start >= 0 and mode not in LockMode.__members__):
         return None
     names = [""]

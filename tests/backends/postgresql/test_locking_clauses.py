@@ -78,4 +78,6 @@ def test_a_lock_statement_names_its_tables_and_mode():
         LockMode.SHARE_ROW_EXCLUSIVE,
     )
     assert named_by_lock("LOCK TABLE t") == (["t"], LockMode.ACCESS_EXCLUSIVE)
+    for end in ("", ";", " NOWAIT"):
+        assert named_by_lock(f"LOCK t IN SHARE MODE{end}") == (["t"], LockMode.SHARE)
     assert named_by_lock("LOCK t IN SOME MODE") is named_by_lock("SELECT locks_a_table()") is None
