@@ -9,9 +9,10 @@ Runs in the connection's thread, without a lock. Rule: statement locks.
 from __future__ import annotations
 
 import re
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
+from itertools import takewhile
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
@@ -40,8 +41,8 @@ JOIN pg_attribute parent ON parent.attrelid = k.confrelid AND parent.attnum = pa
 JOIN pg_class root ON root.oid = coalesce(pg_partition_root(k.confrelid), k.confrelid)
 JOIN pg_namespace n ON n.oid = root.relnamespace
 WHERE k.contype = 'f' AND k.conrelid = %s GROUP BY k.oid, n.nspname, root.relname"""
-# The values in the detail of a unique violation. Translations keep this part as it is.
-_DUPLICATE: Final = re.compile(r"\)=\((.*)\)", re.DOTALL)
+# The values in the detail of a unique or foreign key violation. Translations keep this part as it is.
+_KEY_VALUES: Final = re.compile(r"\)=\((.*)\)", re.DOTALL)
 
 
 class _Index(NamedTuple):
@@ -154,6 +155,15 @@ class LockNames:
             if after and (parents := self._constraints(oid).deferred):
                 yield from _of_parents(parents, fields(before) if before else None, fields(after), crowded)
 
+    def of_earlier_checks(
+        self, error: psycopg.Error, changes: Callable[[], Iterable[Change]], crowded: Container[str]
+    ) -> Iterator[Lock]:
+        """Yield the locks of of_deferred() that come before the missing parent that a foreign key violation names."""
+        if values := _KEY_VALUES.search(error.diag.message_detail or ""):
+            missing = record(values[1].split(", "))
+            if any(lock.item.endswith(missing) for lock in self.of_deferred(changes(), ())):
+                yield from takewhile(lambda lock: not lock.item.endswith(missing), self.of_deferred(changes(), crowded))
+
     def _of_old_row(self, found: _Constraints, old: Image, new: Image | None) -> Iterator[Lock]:
         changed = [each for each in found.referenced if _differ(old, new, each.positions)]
         plain = (position for index in found.indexes if not index.query for position in index.positions)
@@ -194,7 +204,7 @@ class LockNames:
     def of_duplicate(self, error: psycopg.Error) -> list[Lock]:
         """Return the lock on the value that a unique violation names, which whoever removes that value holds."""
         details = error.diag
-        values = _DUPLICATE.search(details.message_detail or "")
+        values = _KEY_VALUES.search(details.message_detail or "")
         if not (values and details.schema_name and details.table_name and details.constraint_name):
             return []
         table = self._schema.name(details.schema_name, details.table_name)

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
 
 import psycopg
@@ -236,9 +237,13 @@ class StatementLocks:
 
     def _mirror(self, statement: Statement, runs: _Runs, asked: list[Lock], busy: list[Lock]) -> list[Lock]:
         """Have the next run find the busy locks taken. Returns the locks to wait for, which include those it has."""
+        if tables := [lock for lock in busy if lock.table and not lock.item]:
+            if statement.requests.locks_tables:
+                self._locks.fail("55P03", f'could not obtain lock on relation "{tables[0].table}"')
+            # NOWAIT and SKIP LOCKED apply only to rows, and PostgreSQL locks none before it has their table.
+            self._locks.release([lock for lock in asked if lock.table and lock.item])
+            return [lock for lock in asked if not lock.item]
         for lock in busy:
-            if statement.requests.locks_tables and lock.table and not lock.item:
-                self._locks.fail("55P03", f'could not obtain lock on relation "{lock.table}"')
             runs.mirrored[lock] += 1
             if runs.mirrored[lock] > MAX_MIRRORED or not (advisory.is_advisory(lock) or lock[:2] in self.names.rows):
                 del runs.mirrored[lock]
@@ -312,4 +317,7 @@ class StatementLocks:
             self._locks.collect(self.used.of_targets(statement.text()), wanted)
         if isinstance(error, errors.UniqueViolation):
             self._locks.collect(self.names.of_duplicate(error), wanted)
+        elif isinstance(error, errors.ForeignKeyViolation) and not statement.target:  # a deferred check
+            changes = partial(self._transaction.capture.between, None, self._transaction.position()[1])
+            self._locks.collect(self.names.of_earlier_checks(error, changes, self._locks.crowded), wanted)
         return wanted

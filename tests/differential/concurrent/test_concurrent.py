@@ -41,7 +41,7 @@ FOUND_ON_POSTGRESQL = [
         "B BEGIN",
         "B UPDATE account SET n = 1 WHERE id = 1",
         "D BEGIN",
-        "D LOCK account",
+        "D LOCK account IN SHARE MODE",
         "A UPDATE account SET n = 2 WHERE id = 2",
     ],
     [
@@ -69,6 +69,14 @@ FOUND_ON_POSTGRESQL = [
         "A COMMIT",
         "B INSERT INTO tag VALUES (2, 'a')",
     ],
+    [
+        "A SELECT n FROM account WHERE id = 1 FOR UPDATE",
+        "A LOCK TABLE account IN EXCLUSIVE MODE",
+        "B SELECT n FROM account ORDER BY id FOR UPDATE NOWAIT",
+        "A UPDATE account SET n = 1 WHERE id = 2",
+    ],
+    ["A SELECT FROM parent FOR UPDATE", "B INSERT INTO child VALUES (1, 1), (2, 9)"],
+    ["A SELECT FROM parent FOR UPDATE", "B INSERT INTO child VALUES (1, 9), (2, 1)"],
 ]
 
 
