@@ -95,6 +95,9 @@ class Run:
         self._depths = [0] * len(CLIENTS)  # of each client's transaction and savepoints
         self._failed: set[int] = set()  # clients whose innermost block is aborted
         self._waiter: tuple[int, str] | None = None  # a client and its statement
+        # Clients that have released a savepoint inside another. Whoever waits for its rows then waits for their whole
+        # transaction in PostgreSQL, even if the outer one is rolled back. So nobody waits for long meanwhile.
+        self._merged: set[int] = set()
 
     def take(self, step: Step) -> None:
         """Run a step unless it does not fit."""
@@ -104,8 +107,12 @@ class Run:
         if step.kind in ("commit", "rollback") or number in self._failed:
             if depth:
                 self._depths[number] -= 1
-                commits = step.kind == "commit" and number not in self._failed
+                commits = step.kind == "commit" and number not in self._failed and not (depth > 2 and self._waiter)
                 self._failed.discard(number)
+                if depth <= 2:
+                    self._merged.discard(number)
+                elif commits:
+                    self._merged.add(number)
                 if depth == 1:
                     self._send(number, "COMMIT" if commits else "ROLLBACK", is_plain=not commits)
                 else:
@@ -135,10 +142,10 @@ class Run:
         return bool(self._waiter) and step.text.startswith("LOCK") and step.text.endswith("NOWAIT")
 
     def _send(self, number: int, sql: str, *, is_plain: bool = False, catches_up: bool = False) -> None:
-        waiter = self._waiter
-        limits = "" if is_plain else _IMPATIENT if waiter else _PATIENT
+        waiter, may_wait = self._waiter, not (self._waiter or self._merged)
+        limits = "" if is_plain else _PATIENT if may_wait else _IMPATIENT
         self._stock.clients[number].send(sql, limits)
-        expected = self._stock.outcome(number, may_wait=not waiter)
+        expected = self._stock.outcome(number, may_wait=may_wait)
         if limits == _IMPATIENT and expected != TIMED_OUT:  # a slow machine must not cause a timeout
             limits = _DETECTING
         self._raftlog.clients[number].send(sql, limits, catches_up=catches_up)
