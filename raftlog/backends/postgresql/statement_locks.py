@@ -20,10 +20,11 @@ from psycopg import errors
 from psycopg.pq import TransactionStatus
 
 from raftlog.backends.postgresql import advisory
+from raftlog.backends.postgresql.apply import TransactionApplier
 from raftlog.backends.postgresql.capture import Capture, Mark
 from raftlog.backends.postgresql.lock_names import LockNames
 from raftlog.backends.postgresql.locking import Locks
-from raftlog.backends.postgresql.locking_clauses import Requests
+from raftlog.backends.postgresql.locking_clauses import Requests, query_for_targets
 from raftlog.backends.postgresql.mirror import Mirror
 from raftlog.backends.postgresql.table_schema import Schema
 from raftlog.backends.postgresql.used_locks import UsedLocks
@@ -34,6 +35,7 @@ from raftlog.runtime.lock_modes import Lock, LockMode
 
 MAX_CANCELLED: Final = 3  # times that a statement may block the log, after which it locks its tables
 MAX_MIRRORED: Final = 20  # times that the same lock is mirrored in vain, after which the statement waits for it
+MAX_OVERTAKEN: Final = 3  # times that a failed statement runs again because its table has changed meanwhile
 MIRROR_TIMEOUT: Final = "250ms"  # a statement that waits this long for a mirrored lock is not going to skip it
 
 _OF_OTHER_ROWS: Final = (
@@ -44,9 +46,16 @@ _OF_OTHER_ROWS: Final = (
 )
 
 
+def _follows_row_lock(error: psycopg.Error) -> bool:
+    """Other errors come before the row is locked, as that of a CHECK constraint does."""
+    is_from_trigger = bool(error.diag.context) and not isinstance(error, psycopg.OperationalError)
+    return is_from_trigger or isinstance(error, _OF_OTHER_ROWS)
+
+
 class Host(Protocol):
     """What StatementLocks needs from the connection's Transaction."""
 
+    applier: TransactionApplier
     locks: Locks
     capture: Capture
     schema: Schema
@@ -82,7 +91,7 @@ class _Runs:
         self.asked: set[Lock] = set()  # the locks that it did not have before
         self.mirrored = Counter[Lock]()  # those that others hold, and how often it has asked for each
         self.awaited: set[Lock] = set()  # those that were busy, and that it would not skip
-        self.cancelled = 0
+        self.cancelled = self.overtaken = 0
         self.has_caught_up = False
 
 
@@ -154,6 +163,7 @@ class StatementLocks:
         base, mark = self._transaction.position(self._locks.open_statement())
         self._released.clear()
         try:
+            self.used.before_statement(statement.requests)
             with self._as_elsewhere(runs):
                 statement.run()
             if statement.is_deferred and self._transaction.capture.has_changes:
@@ -296,6 +306,9 @@ class StatementLocks:
             runs.awaited.update(answer.busy)
             self._locks.wait(missing, runs.began)
             return True
+        if runs.overtaken < MAX_OVERTAKEN and self._was_overtaken(error, statement, base):
+            runs.overtaken += 1
+            return True
         if isinstance(error, errors.ForeignKeyViolation) and not runs.has_caught_up:
             runs.has_caught_up = True
             return self._transaction.catch_up()
@@ -307,12 +320,16 @@ class StatementLocks:
             return runs.cancelled <= MAX_CANCELLED
         return False
 
+    def _was_overtaken(self, error: psycopg.Error, statement: Statement, base: int) -> bool:
+        """Return whether an entry may have changed the rows of a failed UPDATE or DELETE before they were looked up."""
+        if not (statement.target and _follows_row_lock(error) and query_for_targets(statement.text())):
+            return False
+        return self._transaction.applier.versions.table(statement.target).changed > base
+
     def _before_failing(self, error: psycopg.Error, statement: Statement) -> dict[Lock, None]:
         """Return the locks that one server would have waited for first. Their holder may remove the error's cause."""
         wanted: dict[Lock, None] = {}
-        # Any other error comes before the row is locked, as that of a CHECK constraint does.
-        is_from_trigger = error.diag.context and not isinstance(error, psycopg.OperationalError)
-        if statement.target and (is_from_trigger or isinstance(error, _OF_OTHER_ROWS)):
+        if statement.target and _follows_row_lock(error):
             wanted[Lock(statement.target, "", LockMode.ROW_EXCLUSIVE)] = None
             self._locks.collect(self.used.of_targets(statement.text()), wanted)
         if isinstance(error, errors.UniqueViolation):

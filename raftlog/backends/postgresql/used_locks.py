@@ -54,10 +54,10 @@ _NAMED: Final = f"""
 SELECT n.nspname, c.relname FROM unnest(%s::text[]) WITH ORDINALITY AS given (name, number)
 JOIN pg_class c ON c.oid = to_regclass(name) JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE {REPLICATED.replace("%", "%%")} ORDER BY number"""
-_LOCKED_SINCE_SAVEPOINT: Final = """
-xmax::text <> '0' AND raftlog.is_locked_since(xmax, (
-    SELECT transactionid FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'transactionid'
-    ORDER BY age(transactionid) LIMIT 1), %s::text::xid)"""
+_NEWEST_XID: Final = """
+SELECT (SELECT transactionid::text FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'transactionid'
+        ORDER BY age(transactionid) LIMIT 1)"""
+_LOCKED_SINCE: Final = "xmax::text <> '0' AND raftlog.is_locked_since(xmax, %s::text::xid, %s::text::xid)"
 # The tables in which a trigger, rule or policy may keep a statement from changing a row. 3 is BEFORE and FOR EACH ROW.
 _MAY_SKIP: Final = r"""
 SELECT oid::bigint FROM pg_class WHERE relrowsecurity OR oid IN (SELECT ev_class FROM pg_rewrite WHERE is_instead)
@@ -96,6 +96,7 @@ class UsedLocks:
         self._cursor = cursor
         self._schema = schema
         self._names = names
+        self._earlier_xid: str | None = None  # the transaction's newest before the current statement
 
     def of_all_code(self) -> Requests:
         """Return what a statement may ask for if it runs any of the project's code, which may call any other."""
@@ -149,8 +150,19 @@ class UsedLocks:
         finally:
             self._cursor.execute("ROLLBACK TO raftlog_targets; RELEASE raftlog_targets")
 
+    def before_statement(self, requests: Requests) -> None:
+        """Call this before each run of a statement, for of_search()."""
+        if requests.rows is not None and not requests.sources:
+            self._earlier_xid = self._newest_xid()
+
+    def _newest_xid(self) -> str | None:
+        xid: str | None = self._cursor.execute(_NEWEST_XID).fetchall()[0][0]
+        return xid
+
     def of_search(self, requests: Requests, of_changes: Iterable[Lock]) -> Iterator[Lock]:
         """Yield the locks on rows that the statement has locked, given those that its changes need."""
+        if (xid := self._newest_xid()) == self._earlier_xid:  # its savepoint gets an ID with its first new row lock
+            return
         mode, changed = requests.rows, [lock for lock in of_changes if lock[:2] in self._names.rows]
         assert mode is not None
         indirect = self._schema.views() | self._schema.ambiguous() | {ANY_TABLE}
@@ -167,8 +179,8 @@ class UsedLocks:
                     yield from (lock._replace(mode=mode) for lock in changed if lock.table == name and lock.mode < mode)
                     continue
             # Locking them again leaves out those that a newer transaction of this host has locked.
-            condition = f"{_LOCKED_SINCE_SAVEPOINT} LIMIT {MAX_PER_TABLE + 1} {CLAUSES[mode]} SKIP LOCKED"
-            if locks := self._names.of_locked_rows(oid, condition, [oldest_multixact], mode):
+            condition = f"{_LOCKED_SINCE} LIMIT {MAX_PER_TABLE + 1} {CLAUSES[mode]} SKIP LOCKED"
+            if locks := self._names.of_locked_rows(oid, condition, [xid, oldest_multixact], mode):
                 is_crowded = len(locks) > MAX_PER_TABLE
                 yield Lock(name, "", LockMode.EXCLUSIVE if is_crowded else LockMode.ROW_SHARE)
                 yield from () if is_crowded else locks.values()

@@ -122,3 +122,11 @@ def test_rows_that_a_write_has_locked_are_locked_even_if_it_leaves_them_unchange
         expected, found = (play(side, (0, "BEGIN", sql), (1, *free), (0, "ROLLBACK")) for side in sides)
         assert found == expected, sql
     assert scanned == set(OTHERS)
+
+
+def test_a_statement_that_locks_nothing_new_leaves_weaker_locks_as_they_are(sides):
+    hold = "DO $$ BEGIN PERFORM FROM job WHERE id = 2 FOR UPDATE; END $$"
+    first = (0, "BEGIN", hold, "SELECT id FROM job WHERE id = 1 FOR SHARE", hold)
+    share = (1, "SELECT id FROM job ORDER BY id FOR SHARE SKIP LOCKED")
+    expected, found = (play(side, first, share, (0, "ROLLBACK")) for side in sides)
+    assert found == expected

@@ -13,6 +13,7 @@ from django.core.management.color import no_style
 from django.db import DataError, IntegrityError, OperationalError, transaction
 from django.test.utils import CaptureQueriesContext
 
+from raftlog.backends.postgresql.used_locks import UsedLocks
 from raftlog.client.exceptions import LocksLost, NotReplicable, TransactionConflict, WriteLockLost
 from raftlog.client.lock_owner import LockStatus
 from tests.backends import postgresql
@@ -187,6 +188,19 @@ def test_a_statement_sees_what_its_host_has_applied_and_may_wait_for_a_parent_ro
         assert one.run("UPDATE worded SET n = n + 1 WHERE word = 'a' RETURNING n") == [(6,)]
         two.run("INSERT INTO parent VALUES (2)")
         one.confirm_reads = lambda max_age: one.catch_up() and float("inf")
+
+
+def test_a_failed_update_runs_again_if_an_entry_changes_its_row_before_that_is_looked_up(hosts, monkeypatch):
+    def after_the_entry(self, sql):
+        one.catch_up()
+        return of_targets(self, sql)
+
+    (one, two), of_targets = hosts, UsedLocks.of_targets
+    monkeypatch.setattr(UsedLocks, "of_targets", after_the_entry)
+    with transaction.atomic(one.name):
+        one.run("SELECT 1")
+        two.run("UPDATE worded SET n = 5 WHERE word = 'a'")
+        assert one.run("UPDATE worded SET word = 'b' WHERE word = 'a' AND n = 1 RETURNING n") == []
 
 
 def test_a_query_that_shares_a_key_sees_the_latest_update_of_its_row(hosts):
