@@ -106,18 +106,7 @@ class Run:
             return
         if step.kind in ("commit", "rollback") or number in self._failed:
             if depth:
-                self._depths[number] -= 1
-                commits = step.kind == "commit" and number not in self._failed and not (depth > 2 and self._waiter)
-                self._failed.discard(number)
-                if depth <= 2:
-                    self._merged.discard(number)
-                elif commits:
-                    self._merged.add(number)
-                if depth == 1:
-                    self._send(number, "COMMIT" if commits else "ROLLBACK", is_plain=not commits)
-                else:
-                    undo = "" if commits else f"ROLLBACK TO s{depth}; "
-                    self._send(number, f"{undo}RELEASE s{depth}", is_plain=True)
+                self._end_block(number, commits=step.kind == "commit" and number not in self._failed)
         elif step.kind == "begin":
             self._depths[number] += 1
             self._send(number, f"SAVEPOINT s{depth + 1}" if depth else "BEGIN", is_plain=True)
@@ -125,6 +114,23 @@ class Run:
             return
         elif depth or not step.text.startswith("LOCK"):
             self._send(number, step.text, catches_up=step.kind == "fresh")
+            if depth > 1 and "hold_account" in step.text:  # its block with EXCEPTION is such a savepoint
+                self._merged.add(number)
+
+    def _end_block(self, number: int, *, commits: bool) -> None:
+        depth = self._depths[number]
+        commits = commits and not (depth > 2 and self._waiter)
+        self._depths[number] -= 1
+        self._failed.discard(number)
+        if depth <= 2:
+            self._merged.discard(number)
+        elif commits:
+            self._merged.add(number)
+        if depth == 1:
+            self._send(number, "COMMIT" if commits else "ROLLBACK", is_plain=not commits)
+        else:
+            undo = "" if commits else f"ROLLBACK TO s{depth}; "
+            self._send(number, f"{undo}RELEASE s{depth}", is_plain=True)
 
     def _may_come_before_the_waiter(self, step: Step) -> bool:
         """A statement that waits on its own host has no rows on the others yet, as if it had been sent later."""
