@@ -97,6 +97,7 @@ class Transaction(BaseTransaction):
         # Words that may be names of settings that the project has changed in this session. The set only grows.
         self._setting_names: set[str] = set()
         self.temporary = TemporaryTables(self._cursor, self._setting_names)
+        self._is_proposed = False  # until commit() returns. An error then no longer means that nothing was changed
         self._attempt = 0  # the attempt number in _run_alone(), otherwise 0
         # Only the state machine's connection has one. ApplyPort.cancel_blockers() sets it.
         self.unblocker: Unblocker | None = None
@@ -235,6 +236,7 @@ class Transaction(BaseTransaction):
                 else:
                     self._reset()
         finally:
+            self._is_proposed = False
             if self.state is not State.IDLE:
                 self._reset()
 
@@ -260,6 +262,7 @@ class Transaction(BaseTransaction):
     def _send(self, write_set: WriteSet) -> ApplyResult:
         owner, lasting = self.locks.owner, self.locks.lasting()
         write_set.locking = owner.locking(self.gatherer.needs, write_set.base, lasting)
+        self._is_proposed = True
         apply_result = send_listening(self._cursor, self.context.settings(), partial(super()._send, write_set))
         owner.ended(lasting)
         return apply_result
@@ -454,10 +457,14 @@ class Transaction(BaseTransaction):
                 raise
 
     def _conflict_of(self, error: psycopg.Error) -> TransactionConflict | None:
+        if self._is_proposed:
+            return None
         if error.sqlstate == "40001":
             return TransactionConflict(f"{error.diag.message_primary}; {_RETRY}")
         if error.sqlstate == "57P01" or (error.sqlstate == "57014" and self.statement_locks.was_cancelled()):
             return TransactionConflict(f"it was cancelled because it blocked a log entry; {_RETRY}")
+        if self.connection.broken and self.state is State.OPEN and not error.sqlstate:  # the 57P01 can get lost
+            return TransactionConflict(f"its session has ended, perhaps because it blocked a log entry; {_RETRY}")
         return None
 
     def _lose_locks(self, loss: LocksLost) -> NoReturn:

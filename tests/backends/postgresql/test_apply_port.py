@@ -3,10 +3,12 @@
 import threading
 from contextlib import closing
 
+import psycopg
 import pytest
 from django.db import OperationalError, transaction
 
 from raftlog.backends.postgresql.apply_port import ApplyPort
+from raftlog.backends.postgresql.unblocker import parameters_of
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.exceptions import ApplyStopped
 from raftlog.fingerprints.differences import remainders
@@ -68,6 +70,37 @@ def test_apply_wins_over_a_local_transaction_that_blocks_it(host, waits):
     may_close.set()
     thread.join(60)
     assert host.run("SELECT n FROM worded") == [(11,), (11,)]  # the connection is made again
+
+
+def terminate(raw):
+    with psycopg.connect(**parameters_of(raw), autocommit=True) as other:
+        other.execute("SELECT pg_terminate_backend(%s, 60000)", [raw.info.backend_pid])
+
+
+def test_a_transaction_whose_session_ends_without_a_message_conflicts(host):
+    with pytest.raises(TransactionConflict, match="session has ended"), transaction.atomic(host.name):  # noqa: PT012 (one block)
+        host.run("UPDATE worded SET n = 5")
+        terminate(raw := host.connection.connection)
+        raw.pgconn.consume_input()
+        raw.pgconn.is_busy()  # outside a query, libpq takes the error for a notice
+        host.run("SELECT 1")
+    assert host.run("SELECT n FROM worded") == [(1,), (1,)]
+
+
+def test_a_session_that_ends_after_the_entry_is_no_reason_to_retry(host, monkeypatch):
+    def commit_and_terminate(*arguments):
+        result = commit(*arguments)
+        terminate(host.connection.connection)
+        return result
+
+    commit = host.commit
+    monkeypatch.setattr(host, "commit", commit_and_terminate)
+    with pytest.raises(OperationalError) as caught, transaction.atomic(host.name):  # noqa: PT012 (one block)
+        host.run("SET timezone = 'Asia/Tokyo'")  # it is sent again after the commit
+        host.run("UPDATE worded SET n = n + 1")
+    assert not isinstance(caught.value, TransactionConflict)
+    host.connection.close()
+    assert host.run("SELECT n FROM worded") == [(2,), (2,)]
 
 
 def test_a_statement_that_blocks_apply_runs_again_and_keeps_its_transaction(host):
