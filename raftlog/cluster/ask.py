@@ -42,6 +42,16 @@ def client_tls(settings: Settings) -> ssl.SSLContext:
     return context
 
 
+def is_listening(settings: Settings) -> bool:
+    """Return whether `raft run` is listening on this host's Unix socket."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
+        try:
+            probe.connect(str(settings.socket_path))
+        except OSError:
+            return False
+    return True
+
+
 def connect(settings: Settings, target: str | None = None, **options: Any) -> NodeClient:
     """Return a client, not yet connected, for this host's node or the member at `target` (ws://host:port)."""
     address = target or f"unix:{settings.socket_path}"

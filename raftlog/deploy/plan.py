@@ -21,7 +21,7 @@ from django.urls import is_valid_path
 from raftlog import program
 from raftlog.admin import links
 from raftlog.conf import Settings, parse_address
-from raftlog.node import probes
+from raftlog.node import probe_paths
 from raftlog.state_machine.files import media
 from raftlog.transport.handshake import CLIENT_PATH, PEER_PATH
 
@@ -92,13 +92,13 @@ def plan(settings: Settings, members: Mapping[str, str], choices: Choices) -> di
         "certificate": choices.certificate,
         "domain": choices.domain or _allowed_host(),
         "check_path": choices.check_path,
-        "readyz": probes.READYZ,
-        "fresh": probes.FRESH,
+        "readyz": probe_paths.READYZ,
+        "fresh": probe_paths.FRESH,
         "node_url": _node_url(settings),
         "node_certificate": str(Path(settings.tls_certificate or "").absolute()),
         "node_key": str(Path(settings.tls_key or "").absolute()),
         "replicates_files": media.is_configured(),
-        "internal_paths": [PEER_PATH, CLIENT_PATH, links.PATH, *probes.PATHS],
+        "internal_paths": [PEER_PATH, CLIENT_PATH, links.PATH, *probe_paths.PATHS],
         "request_timeout": request_timeout,
         "max_body_size": choices.max_body_size,
         "static": _served("STATIC", settings, is_wanted=True),

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.backup.losses import Loss
+from raftlog.cluster.ask import is_listening
 from raftlog.conf import Settings
 from raftlog.management.output import Output
-from raftlog.node.run import is_listening
 from raftlog.program import reword
+
+if TYPE_CHECKING:
+    from raftlog.backup.losses import Loss
 
 
 def add_noinput_argument(parser: CommandParser) -> None:

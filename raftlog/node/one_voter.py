@@ -17,14 +17,13 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from django.db.utils import Error as DjangoDatabaseError
 
-from raftlog.cluster.ask import connect
+from raftlog.cluster.ask import connect, is_listening
 from raftlog.conf import Settings
 from raftlog.consensus.entries import KEY
 from raftlog.consensus.raft import Raft
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable, RaftlogError, StorageFailed
 from raftlog.log_fields import log_fields
 from raftlog.node.node import STOP_TIMEOUT, Node
-from raftlog.node.run import is_listening
 from raftlog.runtime import clock, forks
 from raftlog.runtime.lock_messages import LockReply, LockRequest
 from raftlog.runtime.ports import NOT_PROPOSED, Claim, ClaimAnswer, ClaimStatus, Draw, DrawnKeys, Outcome, Proposer

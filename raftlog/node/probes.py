@@ -19,15 +19,11 @@ from typing import Any, Final, Generic, TypeVar
 from raftlog.client.answer import Answer
 from raftlog.exceptions import NodeUnavailable
 from raftlog.node.metrics import CONTENT_TYPE
+from raftlog.node.probe_paths import FRESH, HEALTHZ, METRICS, PATHS, READYZ
 from raftlog.node.readiness import Obstacle, obstacles_in
 from raftlog.runtime.reads import ReadDone
 from raftlog.transport.consumers import ASGIApplication, Receive, Send
 
-HEALTHZ: Final = "/raft/healthz"
-READYZ: Final = "/raft/readyz"
-METRICS: Final = "/raft/metrics"
-FRESH: Final = "/raft/fresh"
-PATHS: Final = (HEALTHZ, READYZ, METRICS, FRESH)
 TIMEOUT: Final = 2.5  # seconds for a probe
 METRICS_TIMEOUT: Final = 5.0  # seconds; longer because the node queries its peers first
 LOOPBACK: Final = ("127.0.0.1", "::1")

@@ -16,7 +16,7 @@ from django.db import connections
 
 from raftlog import signals
 from raftlog.client.this_process import set_current_node
-from raftlog.cluster.ask import made_certificates, make_own_certificates
+from raftlog.cluster.ask import is_listening, made_certificates, make_own_certificates
 from raftlog.conf import Settings
 from raftlog.exceptions import DirectoryInUse, TransportError
 from raftlog.log_fields import log_fields
@@ -205,16 +205,6 @@ def start_when_free(node: Node, on_waiting: Callable[[str], None]) -> None:
         return True
 
     node.start_or_wait(should_retry)
-
-
-def is_listening(settings: Settings) -> bool:
-    """Return whether `raft run` is listening on this host's Unix socket."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
-        try:
-            probe.connect(str(settings.socket_path))
-        except OSError:
-            return False
-    return True
 
 
 def _stop_when_asked(node: Node, then: Callable[[], None], stopping: threading.Event) -> None:

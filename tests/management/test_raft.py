@@ -68,6 +68,29 @@ def test_a_known_subcommand_is_loaded_without_the_others(wanted, found):
     assert len(find_subcommands(wanted)) == (found or len(find_subcommands()))
 
 
+LOADED = """
+import json, sys, django
+django.setup()
+from raftlog.management.commands.raft import find_subcommands
+for name in sys.argv[1:]:
+    find_subcommands(name)
+    print(json.dumps([name, list(sys.modules)]))
+"""
+NODE = {"raftlog.runtime.server", "channels", "daphne", "twisted", "prometheus_client"}
+READ_OR_WRITE_BACKUPS = {"backup", "check", "init", "leave", "recover", "repair", "restore"}
+
+
+def test_a_subcommand_imports_only_what_it_uses():
+    """Only `run` loads a node. Those that send requests to one do not even load the consensus module."""
+    names = sorted(find_subcommands().keys() - {"run"}, key=READ_OR_WRITE_BACKUPS.__contains__)
+    environment = os.environ | {"DJANGO_SETTINGS_MODULE": "raftlog.testing.node_settings"}
+    output = subprocess.check_output([sys.executable, "-c", LOADED, *names], cwd=ROOT, env=environment, timeout=60)
+    loaded = dict(map(json.loads, output.splitlines()))
+    for name in names:
+        unused = NODE if name in READ_OR_WRITE_BACKUPS else {*NODE, "raftlog.backup", "raftlog.consensus.raft"}
+        assert unused.intersection(loaded[name]) == set(), f"raft {name}"
+
+
 # run
 
 

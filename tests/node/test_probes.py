@@ -7,7 +7,8 @@ import threading
 import pytest
 
 from raftlog.node import probes
-from raftlog.node.probes import FRESH, HEALTHZ, METRICS, READYZ, Probes
+from raftlog.node.probe_paths import FRESH, HEALTHZ, METRICS, READYZ
+from raftlog.node.probes import Probes
 from raftlog.node.readiness import Obstacle
 
 DISK_FULL = "the disk is full: no room for /srv/shop/raft/log-0000000001.segment"

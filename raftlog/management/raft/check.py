@@ -20,6 +20,7 @@ from typing import Any
 from django.core import checks
 from django.core.management.base import CommandError, CommandParser
 from django.db import DatabaseError, connections
+from django.db.migrations.executor import MigrationExecutor
 
 from raftlog.backup.elsewhere import find_member
 from raftlog.checks import TAG
@@ -27,7 +28,6 @@ from raftlog.cluster.ask import fetch_status
 from raftlog.conf import Settings, SettingsError, load_settings
 from raftlog.exceptions import DatabaseNotAdopted, RaftlogError
 from raftlog.management.output import Output, table
-from raftlog.management.raft.run import refuse_unapplied_migrations
 from raftlog.snapshots.unreplicated import refuse_unreplicated
 from raftlog.state_machine.port import port_of
 
@@ -140,3 +140,20 @@ def peer_rows(settings: Settings, ask: Callable[[str], dict[str, Any]]) -> list[
         detail = f"{address}: {status['role']}" if right else f"{address} is node {status['node_id']}: fix MEMBERS"
         rows.append((f"peer {node_id}", OK if right else FAILED, detail))
     return rows
+
+
+def refuse_unapplied_migrations(alias: str) -> None:
+    """Raise CommandError if the database lacks tables that the log will change.
+
+    This only concerns a stock ENGINE. With a raftlog ENGINE, migrations are replicated like any other write.
+    """
+    if port_of(connections[alias]).captures:
+        return
+    executor = MigrationExecutor(connections[alias])
+    plan = executor.migration_plan(executor.loader.graph.leaf_nodes())
+    connections[alias].close()
+    if plan:
+        labels = ", ".join(sorted({migration.app_label for migration, _ in plan}))
+        raise CommandError(
+            f"{len(plan)} migrations are not applied to DATABASES[{alias!r}] ({labels}): manage.py migrate"
+        )

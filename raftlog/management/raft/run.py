@@ -25,8 +25,7 @@ from django.apps import apps
 from django.conf import settings as django_settings
 from django.core.asgi import get_asgi_application
 from django.core.management.base import BaseCommand, CommandError, CommandParser
-from django.db import DatabaseError, connections
-from django.db.migrations.executor import MigrationExecutor
+from django.db import DatabaseError
 from django.utils.module_loading import import_string
 
 import raftlog
@@ -48,10 +47,10 @@ from raftlog.exceptions import (
 )
 from raftlog.log_fields import log_fields
 from raftlog.management.output import Output, in_plain_text, render_condition
+from raftlog.management.raft.check import refuse_unapplied_migrations
 from raftlog.node.run import keep_last_end, run_node
 from raftlog.runtime.component import requests_of
 from raftlog.state_machine.failures import is_damage
-from raftlog.state_machine.port import port_of
 from raftlog.storage.data_directory import METADATA
 
 logger = logging.getLogger("raftlog.node")
@@ -154,20 +153,3 @@ def site_application() -> Any:
 
         application = with_live(application)
     return application
-
-
-def refuse_unapplied_migrations(alias: str) -> None:
-    """Raise CommandError if the database lacks tables that the log will change.
-
-    This only concerns a stock ENGINE. With a raftlog ENGINE, migrations are replicated like any other write.
-    """
-    if port_of(connections[alias]).captures:
-        return
-    executor = MigrationExecutor(connections[alias])
-    plan = executor.migration_plan(executor.loader.graph.leaf_nodes())
-    connections[alias].close()
-    if plan:
-        labels = ", ".join(sorted({migration.app_label for migration, _ in plan}))
-        raise CommandError(
-            f"{len(plan)} migrations are not applied to DATABASES[{alias!r}] ({labels}): manage.py migrate"
-        )
