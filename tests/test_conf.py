@@ -122,7 +122,7 @@ def test_a_socket_path_that_is_too_long_moves_to_a_private_folder(tmp_path, monk
     long = conf.load_settings({"DATA_DIR": "/srv/" + "x" * 100})
     assert long.socket_path.parent.parent == tmp_path
     assert stat.S_IMODE(long.socket_path.parent.stat().st_mode) == 0o700
-    assert long.socket_path == long.socket_path
+    assert long.socket_path == conf.load_settings({"DATA_DIR": "/srv/" + "x" * 100}).socket_path  # for clients
 
 
 def test_a_socket_folder_that_others_may_write_is_refused(tmp_path, monkeypatch):

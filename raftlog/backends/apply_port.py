@@ -8,8 +8,7 @@ This runs in the connection's thread. On SQLite, internal() takes the connection
 
 from __future__ import annotations
 
-from typing import Any
-
+from raftlog.backends.transaction import BaseTransaction
 from raftlog.state_machine.metadata.changes import Group
 from raftlog.state_machine.port import TransactionPort
 from raftlog.state_machine.transactions.applier import BaseApplier
@@ -21,7 +20,7 @@ from raftlog.state_machine.transactions.write_set import UpkeepStatement
 class BaseApplyPort(TransactionPort):
     """Applies entries through one connection's BaseTransaction."""
 
-    def __init__(self, transaction: Any) -> None:
+    def __init__(self, transaction: BaseTransaction) -> None:
         self._transaction = transaction
 
     def take_effects(self) -> tuple[bytes, list[Group]]:

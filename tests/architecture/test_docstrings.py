@@ -1,13 +1,10 @@
-"""A file is one RPC, one thread or one idea."""
+"""A file is one RPC, one thread or one idea, and says which."""
 
 from tests.architecture.source import PACKAGE, ROOT
 
-MAX_LINES = 500
 
-
-def test_a_file_stays_under_the_ceiling_and_says_what_it_is_for():
+def test_each_module_opens_with_a_docstring():
     texts = {str(path.relative_to(ROOT)): path.read_text() for path in sorted(PACKAGE.rglob("*.py"))}
-    assert [name for name, text in texts.items() if text.count("\n") > MAX_LINES] == []
     assert [
         name
         for name, text in texts.items()

@@ -15,7 +15,7 @@ def restart_at(cluster, moved, *, knows=()):
     Each knows its own new address, and those of `knows`; for the others its MEMBERS has what it had.
     """
     for node_id in moved:
-        assert cluster[node_id].stop() is not None
+        assert cluster[node_id].stop() == 0
     for node_id, address in moved.items():
         old = cluster[node_id]
         members = old.options["MEMBERS"] | {each: moved[each] for each in knows} | {node_id: address}

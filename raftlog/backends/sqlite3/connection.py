@@ -8,12 +8,16 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from operator import call
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
 from raftlog.backends.derived import guarded_cursor
 from raftlog.client.exceptions import NotReplicable
+
+if TYPE_CHECKING:
+    from raftlog.backends.sqlite3.interceptor import StatementInterceptor
+    from raftlog.backends.sqlite3.transaction import Transaction
 
 
 class GuardedCursor(sqlite3.Cursor):
@@ -130,8 +134,8 @@ class Connection(sqlite3.Connection):
     """The raw connection. Its shortcut methods also use guarded cursors."""
 
     # DatabaseWrapper sets both right after opening the connection.
-    interceptor: Any  # a StatementInterceptor
-    transaction: Any  # its Transaction
+    interceptor: StatementInterceptor
+    transaction: Transaction
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         # raftlog's own cursors and the application's. Unlike a WeakSet, these sets can be copied from any thread.

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 import weakref
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.backends.sqlite3.capture import changed_rows
 from raftlog.backends.sqlite3.changes import Changes
@@ -24,6 +24,9 @@ from raftlog.client.write_lock import lost
 from raftlog.runtime import clock
 from raftlog.state_machine.sqlite.schema import Table
 from raftlog.state_machine.transactions.certify import Refused
+
+if TYPE_CHECKING:
+    from raftlog.backends.sqlite3.transaction import Transaction
 
 FEW_CHANGES: Final = 8
 # A transaction must be idle for this many times as long as its last redo took, so that redoing never dominates it.
@@ -43,7 +46,7 @@ class Paused(NamedTuple):
 class Pausing:
     """The part of a Transaction that pauses and resumes it. Callers hold the connection's lock."""
 
-    def __init__(self, transaction: Any) -> None:
+    def __init__(self, transaction: Transaction) -> None:
         self._transaction = transaction
         # The limit of the last writing transaction, or None if it has none or its interrupt has been raised.
         self._limit: HoldLimit | None = None
@@ -167,9 +170,9 @@ class Pausing:
                     raise retry_error("the schema changed while the transaction was paused")
                 redo(transaction.cursor, changes, table_schemas, transaction.savepoints.open, schema)
         except BaseException as error:
-            is_conflict = isinstance(error, TransactionConflict)
-            transaction.die(error if is_conflict else retry_error(f"{error}, while the transaction was paused"))
-            if is_conflict or isinstance(error, Refused):
+            conflict = error if isinstance(error, TransactionConflict) else None
+            transaction.die(conflict or retry_error(f"{error}, while the transaction was paused"))
+            if conflict or isinstance(error, Refused):
                 effects.note_conflict()
                 transaction.raise_if_dead()
             raise

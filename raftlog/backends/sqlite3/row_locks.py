@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from raftlog.backends.locking import release_lock
 from raftlog.backends.sqlite3.statements import StatementInfo
@@ -22,11 +22,14 @@ from raftlog.runtime import clock, forks
 from raftlog.runtime.ports import RowName
 from raftlog.state_machine.transactions.row_ids import ids_of
 
+if TYPE_CHECKING:
+    from raftlog.backends.sqlite3.transaction import Transaction
+
 
 class RowLocks:
     """The part of a Transaction that holds its row locks. Callers hold the connection's lock."""
 
-    def __init__(self, transaction: Any) -> None:
+    def __init__(self, transaction: Transaction) -> None:
         self._transaction = transaction
         self.held: HeldWriteLock | None = None
         self._was_asked = False
