@@ -38,7 +38,7 @@ POLL_INTERVAL = 0.02  # seconds between status requests during the first second
 PATIENT_INTERVAL = 0.1  # seconds between later requests, to leave CPU time for the nodes
 STATUS_TIMEOUT = 1.0  # seconds
 
-# Asks the kernel for a SIGKILL when the parent's thread dies, and then executes the node.
+# Asks the kernel for a SIGKILL when the parent's thread dies, and then executes the command.
 LAUNCHER = """
 import ctypes, os, signal, sys
 parent, *command = sys.argv[1:]
@@ -54,6 +54,11 @@ os.execv(command[0], command)
 
 class ProcessTimeout(RaftlogError):
     """A process cluster did not reach the expected state in time. The message includes each node's last status."""
+
+
+def ending_with_caller(*command: str) -> list[str]:
+    """Return a command line that runs `command`, which Linux kills when the thread that started it ends."""
+    return [sys.executable, "-I", "-S", "-c", LAUNCHER, str(os.getpid()), *command]
 
 
 def free_ports(count: int) -> list[int]:
@@ -130,7 +135,7 @@ class NodeProcess:
             subprocess.TimeoutExpired: The command did not finish within `timeout` seconds.
         """
         done = subprocess.run(
-            [*self.command, *arguments],
+            ending_with_caller(*self.command, *arguments),
             env=self.environment,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -148,11 +153,10 @@ class NodeProcess:
         if self.is_running:
             raise RaftlogError(f"{self.node_id} is already running (pid {self.pid}): stop() or kill() it first")
         self.directory.mkdir(parents=True, exist_ok=True)
-        launch = [sys.executable, "-I", "-S", "-c", LAUNCHER, str(os.getpid())]
         with self.log_file.open("ab") as output:
             # The node gets a session of its own, so that Ctrl-C in the terminal reaches only this process.
             self.process = subprocess.Popen(
-                [*launch, *self.command, "raft", "run"],
+                ending_with_caller(*self.command, "raft", "run"),
                 env=self.environment,
                 stdin=subprocess.DEVNULL,
                 stdout=output,
@@ -235,6 +239,8 @@ class NodeProcess:
 class ProcessCluster:
     """A cluster of node processes, each with its own directory and port. Index it by node ID. Not thread-safe."""
 
+    node_class = NodeProcess
+
     def __init__(
         self,
         count: int,
@@ -274,7 +280,7 @@ class ProcessCluster:
         for name in names:
             home = directory / name
             raw = {**shared, "NODE_ID": name, "DATA_DIR": str(home / "raft"), **(node_options or {}).get(name, {})}
-            self.nodes[name] = NodeProcess(raw, home, command, variables)
+            self.nodes[name] = self.node_class(raw, home, command, variables)
         atexit.register(self.kill_all)
 
     def new_node(self, name: str) -> NodeProcess:
@@ -285,7 +291,7 @@ class ProcessCluster:
         raw = {key: value for key, value in any_node.options.items() if key not in ("BIND", "STATE_MACHINE")}
         raw |= {"NODE_ID": name, "DATA_DIR": str(home / "raft"), "ADDRESS": f"ws://127.0.0.1:{port}"}
         raw["MEMBERS"] = {each: node.address for each, node in self.nodes.items() if each != name}
-        self.nodes[name] = NodeProcess(raw, home, any_node.command, any_node.environment)
+        self.nodes[name] = self.node_class(raw, home, any_node.command, any_node.environment)
         return self.nodes[name]
 
     def __enter__(self) -> ProcessCluster:

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from raftlog.testing.processes import LAUNCHER, ProcessCluster, free_ports
+from raftlog.testing.processes import ProcessCluster, ending_with_caller, free_ports
 from tests import services
 from tests.applications.application import Application
 from tests.applications.client import PASSWORD
@@ -135,7 +135,7 @@ class Hosts:
         host = self.cluster[name]
         with (host.directory / f"{role}.log").open("ab") as log:
             self._processes[name, role] = subprocess.Popen(
-                [sys.executable, "-I", "-S", "-c", LAUNCHER, str(os.getpid()), *command],
+                ending_with_caller(*command),
                 cwd=self.project,
                 env=host.environment,
                 stdin=subprocess.DEVNULL,

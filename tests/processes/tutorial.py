@@ -20,7 +20,7 @@ from pathlib import Path
 from raftlog.backends.sqlite3.applier import scan
 from raftlog.backends.sqlite3.virtual_contents import answers
 from raftlog.state_machine.sqlite.schema import Schema
-from raftlog.testing.processes import LAUNCHER, free_ports
+from raftlog.testing.processes import ending_with_caller, free_ports
 from tests.startup import STARTUP
 from tests.waiting import wait_until
 
@@ -164,7 +164,7 @@ class Tutorial:
         variable, python, *arguments = shlex.split(self.commands[node_id])
         name, _, value = variable.partition("=")
         assert python == "python"
-        launch = [sys.executable, "-I", "-S", "-c", LAUNCHER, str(os.getpid()), sys.executable, *arguments]
+        launch = ending_with_caller(sys.executable, *arguments)
         with (self.folder / f"{node_id}.log").open("ab") as output:
             self.nodes[node_id] = subprocess.Popen(
                 launch, cwd=self.project, env=self.environment | {name: value}, stdout=output, stderr=output

@@ -106,6 +106,22 @@ def test_nodes_die_with_a_parent_that_is_killed(tmp_path):
     wait_until(lambda: state_of(pid) in ("", "Z"))
 
 
+def test_a_management_command_dies_with_a_parent_that_is_killed(tmp_path):
+    """subprocess.run() also leaves its child behind if Ctrl-C arrives while it starts that child."""
+    pid_file = tmp_path / "pid"
+    child = f"import os, signal; open({str(pid_file)!r}, 'w').write(str(os.getpid())); signal.alarm(60); signal.pause()"
+    parent = textwrap.dedent(f"""
+        import sys
+        from pathlib import Path
+        from raftlog.testing.processes import ProcessCluster
+        ProcessCluster(1, Path({str(tmp_path)!r}), command=[sys.executable, "-c", {child!r}])["a"].manage("migrate")
+    """)
+    with subprocess.Popen([sys.executable, "-c", parent], cwd=Path(__file__).parents[2]) as process:
+        pid = int(wait_until(lambda: pid_file.exists() and pid_file.read_text()))
+        process.kill()
+    wait_until(lambda: state_of(pid) in ("", "Z"), "the command has ended", 30)
+
+
 def test_free_ports_are_distinct_not_in_use_and_outside_the_ephemeral_range(monkeypatch):
     with socket.socket() as listener:
         taken = free_ports(1)[0]
