@@ -45,7 +45,7 @@ def main() -> int:
         page.write(rows)
     print(json.dumps(results, indent=1, default=dataclasses.asdict) if options.json else page.HEAD + rows)
     return any(
-        result.problems(APPLICATIONS[name], killed=kind == "killed")
+        result.unexpected_problems(APPLICATIONS[name], killed=kind == "killed")
         for name, runs in results.items()
         for kind, result in runs.items()
     )
@@ -62,6 +62,8 @@ def compare(application: Application, directory: Path, rounds: int) -> dict[str,
             for kind in kinds:
                 results[kind] = run(hosts, rounds, kill=kind == "killed")
                 summary = page.cell(application, results[kind], killed=kind == "killed")
+                if "**" in summary and not results[kind].unexpected_problems(application, killed=kind == "killed"):
+                    summary += " (an expected failure: see docs/compatibility.md)"
                 print(f"{application.name}, {kind}: {summary}", file=sys.stderr, flush=True)
     return results
 

@@ -29,6 +29,8 @@ class Application:
     is_idle: Callable[[Path, Any], bool] = field(default=lambda host, database: True)
     # Whether it writes after reading in a deferred transaction, which fails at times on the stock backend too.
     may_be_locked: bool = False
+    # A pattern for the writes that it is documented to lose when a node is killed. That is an expected failure.
+    known_losses: str = ""
     django: str = "django==5.2.20"
     python: str = ""  # the versions that it needs, if not the one that runs this command
     uses_postgresql: bool = False  # instead of SQLite, on the server of tests/services.py

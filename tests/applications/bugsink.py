@@ -71,6 +71,7 @@ APPLICATION = Application(
             SELECT 1 FROM issues_issue i JOIN events_event e ON e.issue_id = i.id GROUP BY i.id
             HAVING i.digested_event_count != count(*) OR max(e.digest_order) != count(*)""",
     },
+    known_losses="[0-9a-f]{32}",  # events, but not releases, because the worker never retries a task
     local_databases=["snappea"],
     worker=["runsnappea"],
     # The worker deletes an event's file when it has finished with it, whether or not it succeeded.

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from raftlog.exceptions import RaftlogError
 from tests.applications.application import Application
@@ -39,6 +40,10 @@ class Result:
             if self.worker_restarts:
                 found.append("a worker exited")
         return found
+
+    def unexpected_problems(self, application: Application, *, killed: bool) -> list[str]:
+        lost = [name for name in self.lost if not (killed and re.fullmatch(application.known_losses, name))]
+        return replace(self, lost=lost).problems(application, killed=killed)
 
 
 def run(hosts: Hosts, rounds: int, *, kill: bool) -> Result:

@@ -37,6 +37,17 @@ def test_what_counts_as_a_problem(name, killed, found, problems):
     assert replace(FINE, **found).problems(APPLICATIONS[name], killed=killed) == problems
 
 
+def test_only_bugsinks_events_may_be_lost_and_only_when_a_node_is_killed():
+    def is_expected(name, lost, killed):
+        return not replace(FINE, lost=[lost]).unexpected_problems(APPLICATIONS[name], killed=killed)
+
+    event = "0f" * 16
+    assert is_expected("bugsink", event, killed=True)
+    assert not is_expected("bugsink", event, killed=False)
+    assert not is_expected("bugsink", "release-k0r001", killed=True)
+    assert not is_expected("ara", event, killed=True)
+
+
 def test_a_newest_first_list_may_begin_only_with_concurrent_writes():
     client = Client(0, [1], Record())
     client.expect_newest_first(["concurrent", "own", "earlier"], "own", {"earlier"})
