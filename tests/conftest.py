@@ -1,22 +1,32 @@
-"""Without a path or `-m`, pytest leaves out tests of processes and of many seeds. Failures are printed at once."""
+"""What all tests share: their tiers, their order, repeatable examples, and failures that are printed at once."""
 
 import gc
 import os
 
+import hypothesis
 import pytest
 
 from raftlog.client import contention
 from raftlog.testing import pytest_plugin
+from tests.seeds import FIRST_SEED
 from tests.startup import STARTUP
 
+pytest_plugins = ["tests.tiers"]
+
 LONGEST = (
-    "tests/processes/test_wagtail.py",
-    "tests/processes/test_setup_paths.py",
+    "tests/backup/test_killed.py",
+    "tests/browser/test_room.py",
+    "tests/client/test_lock_owner.py",
     "tests/processes/test_disaster.py",
     "tests/processes/test_failures.py",
-    "tests/processes/test_geodjango.py",
-    "tests/processes/test_torture.py",
+    "tests/processes/test_files.py",
+    "tests/processes/test_orm.py",
+    "tests/processes/test_recipes.py",
+    "tests/processes/test_setup_paths.py",
     "tests/simulation/test_sql.py",
+    "tests/snapshots/test_pull.py",
+    "tests/torture/test_runs.py",
+    "tests/transport/",
 )
 
 
@@ -25,21 +35,18 @@ def pytest_configure(config):
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(STARTUP)]))
     os.environ["RAFTLOG_PROGRAM"] = "manage.py"  # tests follow messages word for word, and run `python -m django`
+    hypothesis.settings.register_profile("raftlog", derandomize=not FIRST_SEED, database=None, deadline=None)
+    hypothesis.settings.load_profile("raftlog")
     # pytest finds raftlog's plugin only if this checkout is installed, with its present entry points.
     if not config.pluginmanager.hasplugin("raftlog"):
         config.pluginmanager.register(pytest_plugin, "raftlog")
     if "PYTEST_XDIST_WORKER" not in os.environ:
         config.pluginmanager.register(FailuresAtOnce(config), "failures-at-once")
-    if config.args_source is config.ArgsSource.TESTPATHS and not config.option.markexpr:
-        config.option.markexpr = (
-            "not processes and not seeds"  # in the workers of xdist, too: they read the command line again
-        )
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config, items):
     """The longest files come first. The short ones then fill the time that one of the workers has left."""
-    items.sort(key=lambda item: (not item.get_closest_marker("seeds"), not item.get_closest_marker("processes")))
     items.sort(key=lambda item: not item.nodeid.startswith(LONGEST))
 
 

@@ -32,6 +32,7 @@ class Host:
         self.raw = sqlite3.connect(path, isolation_level=None)
         register(self.raw)
         self.raw.execute("PRAGMA journal_mode = WAL")
+        self.raw.execute("PRAGMA synchronous = OFF")
         self.applier = TransactionApplier(self.raw)
         self.applier.make_tables()
         self.apply_results: list[ApplyResult] = []  # of the entries that this host has applied; catch_up() adds to them

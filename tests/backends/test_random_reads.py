@@ -21,6 +21,7 @@ from raftlog.backends.sqlite3 import read_set
 from raftlog.state_machine.sqlite import schema
 from raftlog.state_machine.transactions.versions import WrittenValues
 from tests.backends.tickets import Link, Person, Tag, Team, Ticket, race, two_hosts
+from tests.seeds import seeds
 
 SEEDS = int(os.environ.get("RAFTLOG_READ_SEEDS", "1"))
 RACES = 250  # for each seed
@@ -237,8 +238,9 @@ def outcomes(hosts, seed):
         yield race(hosts, work, write, catches_up=generator.pick([True, False]))
 
 
-@pytest.mark.parametrize("engine", ["sqlite3", pytest.param("postgresql", marks=pytest.mark.seeds)])
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.seeds
+@pytest.mark.parametrize("engine", ["sqlite3", "postgresql"])
+@pytest.mark.parametrize("seed", seeds(SEEDS))
 def test_no_conflict_is_missed(engine, seed, tmp_path, django_db_blocker):
     with django_db_blocker.unblock(), two_hosts(engine, tmp_path) as hosts:
         found = list(outcomes(hosts, seed))
@@ -279,7 +281,7 @@ MISTAKES = {
 }
 
 
-@pytest.mark.seeds
+@pytest.mark.long("planted-bugs")
 @pytest.mark.parametrize("mistake", MISTAKES)
 def test_a_mistake_in_the_analysis_is_found(mistake, monkeypatch, tmp_path, django_db_blocker):
     monkeypatch.setattr(*MISTAKES[mistake])

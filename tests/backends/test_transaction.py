@@ -8,6 +8,7 @@ from django.db import DatabaseError, models, transaction
 from raftlog.state_machine.transactions.certify import ApplyStatus
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import SCHEMA
+from tests.seeds import seeds
 
 
 class Thing(models.Model):
@@ -98,7 +99,8 @@ def test_increments_from_all_hosts_add_up(cluster):
     assert things(cluster.hosts[0]).get(pk=pk).rank == done
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.seeds
+@pytest.mark.parametrize("seed", seeds(6))
 def test_random_transactions_leave_equal_rows_on_all_hosts(cluster, seed):
     """A serial run gives the same rows: a third database applies each entry in the order of the log."""
     rng = random.Random(seed)

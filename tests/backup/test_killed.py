@@ -17,7 +17,7 @@ SCENARIOS = ["adopt", "adopt-again", "restore", "restore-replace", "recover", "r
 ONLY_FILES = ["repair-log", "backup", "certificates"]  # they write to no database, so one engine is enough
 
 
-@pytest.mark.processes
+@pytest.mark.long("scenarios")
 @pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
 def test_subcommands_are_killed_at_each_step_and_run_again(engine, tmp_path):
     database = {"ENGINE": "raftlog.backends.sqlite3"} if engine == "sqlite" else postgresql.settings(0)

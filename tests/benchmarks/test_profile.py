@@ -80,7 +80,7 @@ def test_what_ended_threads_have_used_is_the_processs() -> None:
     assert cpu_seconds(os.getpid()) - before >= 0.08
 
 
-@pytest.mark.processes
+@pytest.mark.long("benchmarks")
 def test_stages_and_threads_of_a_put_are_shown(tmp_path: Path) -> None:
     """The run is too short for figures that mean something."""
     with started(tmp_path, 2) as cluster:

@@ -11,7 +11,7 @@ from benchmarks.processes import Processes, ProcessFailed
 from benchmarks.systems.json_http import Refused
 from benchmarks.systems.rqlite import check
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("benchmarks")
 
 
 class SlowTarget(NamedTuple):

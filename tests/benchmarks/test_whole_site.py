@@ -1,7 +1,6 @@
 """The site benchmark runs, and its figures mean what its help says."""
 
 import json
-import shutil
 
 import pytest
 
@@ -9,6 +8,7 @@ from benchmarks.__main__ import main
 from benchmarks.whole_site.measure import Sample, figures
 from benchmarks.whole_site.report import as_markdown
 from benchmarks.whole_site.worker import Request
+from tests import services
 
 
 def row(system="postgresql", count=1):
@@ -40,9 +40,9 @@ def test_the_markdown_has_ratios_of_the_medians():
     ]
 
 
-@pytest.mark.processes
-@pytest.mark.skipif(not shutil.which("cc"), reason="requires a C compiler")
+@pytest.mark.long("benchmarks")
 def test_the_site_runs_on_three_hosts_and_their_rows_add_up(tmp_path):
+    services.program("gcc")
     arguments = "--systems raftlog-sqlite --workloads counter --clients 1 --warm 0 --seconds 0.2 --json".split()  # noqa: SIM905
     assert main([*arguments, str(tmp_path / "rows.json")]) == 0
     [measured] = json.loads((tmp_path / "rows.json").read_text())

@@ -1,1 +1,1 @@
-"""Checkers that judge what the clients of a simulation, torture or trial have seen."""
+"""Checkers that judge what the clients of a simulation or a torture run have seen."""

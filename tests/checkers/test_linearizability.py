@@ -74,8 +74,9 @@ def register_operations(draw, keys=(None,)):
     return made
 
 
+@pytest.mark.seeds
 @given(register_operations())
-@settings(max_examples=400, deadline=None, derandomize=True)
+@settings(max_examples=400)
 def test_the_checker_agrees_with_brute_force_on_registers(operations):
     model = CompareAndSetRegister(0)
     assert check(operations, model).is_linearizable == brute_force(operations, model)
@@ -87,7 +88,7 @@ class KeyedRegister(CompareAndSetRegister):
 
 
 @given(register_operations(keys=("a", "b")))
-@settings(max_examples=150, deadline=None, derandomize=True)
+@settings(max_examples=150)
 def test_checking_each_key_by_itself_gives_the_verdict_of_the_whole(operations):
     model = KeyedRegister(0)
     assert check(operations, model).is_linearizable == brute_force(operations, model)
@@ -201,6 +202,7 @@ def simulated_history(seed, count, clients, unknown_share, keys):
     return made
 
 
+@pytest.mark.seeds
 @pytest.mark.parametrize(
     ("count", "clients", "share", "keys"), [(5000, 16, 0.02, 8), (3000, 20, 0.0, 1), (1500, 8, 0.05, 1)]
 )

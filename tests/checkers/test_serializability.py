@@ -173,6 +173,7 @@ def histories(draw):
     return transactions
 
 
+@pytest.mark.seeds
 @settings(max_examples=600, deadline=None)
 @given(histories())
 def test_the_checker_agrees_with_brute_force(transactions):

@@ -9,14 +9,13 @@ import pytest
 
 from raftlog.consensus.events import SnapshotNeeded, SnapshotOffered, SnapshotRestored
 from tests.consensus.chaos import Damaged, GoneBack, Moving, Shrinking, check_recovery, run_chaos
+from tests.seeds import FIRST_SEED
 
 
 def seeds(first: int, count: int):
-    """This many seeds. Each run of the fast tests tries a third of them."""
-    return pytest.mark.parametrize(
-        "seed",
-        [pytest.param(first + n, marks=[pytest.mark.seeds] if n >= count / 3 else []) for n in range(count)],
-    )
+    """This many seeds. The first tier tries a third of them."""
+    marks = [[pytest.mark.seeds] if n >= count / 3 else [] for n in range(count)]
+    return pytest.mark.parametrize("seed", [pytest.param(FIRST_SEED + first + n, marks=marks[n]) for n in range(count)])
 
 
 @seeds(0, 24)

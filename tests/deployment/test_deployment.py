@@ -17,11 +17,11 @@ from raftlog.transport.certificates import Certificates, make_certificates
 from tests import services
 from tests.architecture.source import ROOT
 from tests.deployment.customers import Customer, status_of
-from tests.deployment.hosts import PATH, USER, Host, Machine
+from tests.deployment.hosts import USER, Host, Machine
 from tests.torture.network import NamespaceNetwork, NetworkUnavailable
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.long("deployment"), pytest.mark.timeout(1200)]
 
 OLD_KEY, NEW_KEY = "old-" + "0123456789" * 5, "new-" + "9876543210" * 5
 UNITS = ("shop-node", "shop-web")
@@ -113,8 +113,7 @@ class Deployment:
 @pytest.fixture(scope="module")
 def deployment():
     for program in ("haproxy", "nginx", "setpriv"):
-        if shutil.which(program, path=PATH) is None:
-            services.missing(f"{program} is not installed")
+        services.program(program)
     try:
         network = NamespaceNetwork([*"abc", "balancer"])
     except NetworkUnavailable as error:

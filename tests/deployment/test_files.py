@@ -40,8 +40,7 @@ def render(settings, tmp_path):
 
 def check(*command, **options):
     """Run a checker, which must neither fail nor warn. Returns its output."""
-    if (program := shutil.which(command[0], path=f"{os.environ['PATH']}:{PATH}")) is None:
-        services.missing(f"{command[0]} is not installed")
+    program = services.program(command[0])
     done = subprocess.run([program, *command[1:]], capture_output=True, text=True, check=False, **options)
     output = done.stdout + done.stderr
     assert (done.returncode, "warn" in output.lower()) == (0, False), output
@@ -56,21 +55,25 @@ def written(request, render, tmp_path):
     return tmp_path
 
 
+@pytest.mark.long("deployment")
 def test_systemd_accepts_the_units(written):
     output = check("systemd-analyze", "verify", *written.glob("*.service"))
     assert "my-shop" not in output  # it only prints what it ignores
 
 
+@pytest.mark.long("deployment")
 def test_haproxy_accepts_its_configuration(written):
     check("haproxy", "-c", "-f", written / "haproxy.cfg")
 
 
+@pytest.mark.long("deployment")
 def test_nginx_accepts_its_configuration(written):
     if os.getuid():
         services.missing("nginx -t needs root, to change the owner of its directories")
     check("nginx", "-t", "-c", write_nginx_main(written, written / "my-shop-nginx.conf"))
 
 
+@pytest.mark.long("deployment")
 def test_the_alerts_use_existing_metrics_and_fire_for_an_old_backup_and_a_lost_host(render, tmp_path):
     rules = render()["my-shop-alerts.yml"]
     (tmp_path / "alerts.yml").write_text(rules)
@@ -139,7 +142,7 @@ def test_what_would_not_work_or_would_publish_the_database_is_refused(render, se
 def test_a_shell_reads_the_environment_file_back(render):
     value = "a \"b\" 'c' $d `e` \\f #g\nh"
     script = render(environment={"KEY": value})["my-shop.env"] + 'printf %s "$KEY"'
-    assert check("sh", "-c", script) == value
+    assert subprocess.check_output(["sh", "-c", script], text=True) == value
 
 
 @pytest.mark.processes

@@ -1,6 +1,5 @@
-"""Half a minute of generated projects: Django's own backend and two hosts with raftlog do the same."""
+"""Generated projects: Django's own backend and two hosts with raftlog do the same."""
 
-import time
 from contextlib import nullcontext
 
 import pytest
@@ -10,23 +9,20 @@ from tests.differential.faults import FAULTS, put_back
 from tests.differential.run import run_seed, run_steps
 from tests.differential.shrinking import Difference, shrink
 from tests.differential.steps import Step
+from tests.seeds import seeds
 
 pytestmark = pytest.mark.seeds
 
-SECONDS = 8  # for each engine, with the usual thresholds and with low ones
-SEEDS = 200  # of which one must find a fault
+SEEDS = {"sqlite3": 40, "postgresql": 15}  # with the usual thresholds, and again with low ones
 
 
 @pytest.mark.parametrize("option", ["", " --large"])
 @pytest.mark.parametrize("engine", ["sqlite3", "postgresql"])
 def test_generated_projects_do_the_same_with_raftlog(engine, option, django_db_blocker):
-    until = time.monotonic() + SECONDS
-    seed = 0
     with django_db_blocker.unblock(), low_thresholds() if option else nullcontext():
-        while time.monotonic() < until:
+        for seed in seeds(SEEDS[engine]):
             found = run_seed(engine, seed)
             assert found is None, f"python -m tests.differential --engine {engine} --seeds {seed}{option}\n{found}"
-            seed += 1
 
 
 def test_a_failing_program_is_made_smaller():
@@ -50,9 +46,12 @@ def test_a_difference_is_found(engine, django_db_blocker):
     assert found.words == "stock gave True\nraftlog gave False"
 
 
+@pytest.mark.long("planted-bugs")
 @pytest.mark.parametrize(("name", "engine"), [(name, engine) for name in FAULTS for engine in FAULTS[name].seeds])
 def test_a_fault_that_is_put_back_is_found(name, engine, django_db_blocker):
-    """The recorded seed finds the fault. If seeds make other programs by now, another seed finds it."""
+    seed = FAULTS[name].seeds[engine]
     with django_db_blocker.unblock(), put_back(name):
-        seeds = [FAULTS[name].seeds[engine], *range(SEEDS)]
-        assert any(run_seed(engine, seed) for seed in seeds), f"{name} is not found by {SEEDS} seeds"
+        assert run_seed(engine, seed), (
+            f"seed {seed} has moved. Put the one that this command finds into tests/differential/faults.py: "
+            f"python -m tests.differential --fault {name} --engine {engine} --seeds 0-199"
+        )

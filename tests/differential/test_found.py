@@ -109,8 +109,8 @@ FOUND = {
 }
 
 
-@pytest.mark.parametrize("name", FOUND)
-def test_it_ends_as_on_djangos_own_backend(name, django_db_blocker):
-    engine, *steps = FOUND[name]
+@pytest.mark.parametrize(("name", "engine"), [(name, engine) for name, (engine, *_) in FOUND.items()])
+def test_it_ends_as_on_djangos_own_backend(name, engine, django_db_blocker):
+    _, *steps = FOUND[name]
     with django_db_blocker.unblock():
         assert run_steps(engine, steps) is None

@@ -12,7 +12,7 @@ from tests import services
 from tests.suites.runner import ROOT, compare, fetch
 from tests.suites.suite_child.contents import SqliteFile, different
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("suites")
 
 
 @pytest.fixture(scope="module")

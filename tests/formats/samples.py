@@ -39,7 +39,7 @@ TUPLES = {
     "state_machine.transactions.fingerprint.Remainder",
 }
 # Modules whose structs stay in memory, or that need optional libraries or their own environment.
-SKIPPED = ("consensus.events", "backends.spatialite", "settings", "testing")
+SKIPPED = ("consensus.events", "backends.postgis", "backends.spatialite", "settings", "testing")
 
 
 def name_of(kind):

@@ -186,6 +186,7 @@ print("rows:", Sequence.objects.count())
 """
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("in_the_last_moment", [False, True])
 def test_no_thread_loads_or_starts_the_node_during_a_fork(migrated, tmp_path, in_the_last_moment):
     shutil.copytree(migrated, tmp_path, dirs_exist_ok=True)
@@ -194,6 +195,7 @@ def test_no_thread_loads_or_starts_the_node_during_a_fork(migrated, tmp_path, in
     assert done.stdout.strip() == "rows: 2", done.stderr
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("script", "says"),
     [

@@ -7,7 +7,7 @@ import pytest
 from tests import services
 from tests.lone_process import run_alone
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 GEVENT = "from gevent import monkey; monkey.patch_all()\nimport gevent\n"
 SETUP = """

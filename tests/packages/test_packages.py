@@ -45,7 +45,7 @@ def test_a_row_says_what_was_found(found, words):
     assert page.row(package, {"postgresql": FINE | found}) == f"| some-thing | 1.2 | requires PostgreSQL | {words} |"
 
 
-@pytest.mark.processes
+@pytest.mark.long("suites")
 def test_a_package_works_through_three_nodes():
     command = [sys.executable, "-m", "tests.packages", "django-taggit", "--json"]
     environment = {**os.environ, "PGUSER": services.postgresql("public")["USER"]}

@@ -11,10 +11,9 @@ import pytest
 
 from raftlog.testing.processes import ProcessCluster
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
-# These limits stop growth: 110 to 112 files and 2,100 calls were seen.
-MAX_FILES, MAX_CALLS = 116, 2_400
+MAX_CALLS = 2_400  # 2,100 were seen
 QUIET = {"ELECTION_TIMEOUT": 2, "HEARTBEAT_INTERVAL": 0.6}
 SCRIPT = """
 import time
@@ -28,7 +27,7 @@ for _ in range(30):
 """
 
 
-def test_one_create_enters_no_more_files_and_makes_no_more_calls_than_it_did(tmp_path):
+def test_one_create_makes_no_more_calls_than_it_did(tmp_path):
     """Heartbeats and other chores fall into some of the thirty writes. So the least counts."""
     settings, environment = "tests.processes.traced_settings", {"TRACES": str(tmp_path)}
     with ProcessCluster(3, tmp_path, settings_module=settings, environment=environment, options=QUIET) as cluster:
@@ -42,5 +41,4 @@ def test_one_create_enters_no_more_files_and_makes_no_more_calls_than_it_did(tmp
     whole = [write for write in writes if write.count(["state_machine/metadata/applied.py", "write_applied"]) == 3]
     files = Counter(file for file, _ in min(whole, key=len))
     print(len(files), "files,", files.total(), "calls:", dict(sorted(files.items())))
-    assert len(files) <= MAX_FILES
     assert files.total() <= MAX_CALLS

@@ -4,7 +4,8 @@
 - `python -m tests.simulation.mutations --search` looks for the first seeds, and records them.
 - `python -m tests.simulation --seeds 0-199 --mutation NAME` runs the simulation with a bug.
 
-`first_seeds.json` has the nodes, the first seed and the violated invariant of each mutation. CI replays those runs.
+`first_seeds.json` has the nodes, the first seed and the violated invariant of each mutation. `.ci/long
+planted-bugs` replays those runs.
 """
 
 from __future__ import annotations

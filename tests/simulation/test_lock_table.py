@@ -31,12 +31,14 @@ def test_lockers_take_turns_under_faults():
     assert all(counters[what] for what in ("locks checked", "locks lost", "locks ended by an entry"))
 
 
+@pytest.mark.long("planted-bugs")
 def test_the_simulation_finds_a_new_leader_that_does_not_wait_for_holders(monkeypatch):
     monkeypatch.setattr(LockLeader, "_open", lambda self: None)
     with pytest.raises(Violation, match=r"rel(y|ies) on"):
         run(range(100))
 
 
+@pytest.mark.long("planted-bugs")
 def test_the_simulation_finds_a_leader_that_ends_leases_early(monkeypatch):
     monkeypatch.setattr(lock_leader, "LEASE", 0.3)
     monkeypatch.setattr(lock_leader, "KEPT_FOR", 0)

@@ -5,11 +5,11 @@ from functools import cache
 
 import pytest
 
-from tests.simulation.mutations import MAX_SEEDS, MUTATIONS, first_seed, mutated, recorded
+from tests.simulation.mutations import MAX_SEEDS, MUTATIONS, mutated, recorded
 from tests.simulation.simulate import main
 from tests.simulation.simulation import Options, simulate
 
-pytestmark = pytest.mark.seeds
+pytestmark = pytest.mark.long("planted-bugs")
 
 
 def test_every_mutation_has_a_recorded_seed_below_the_limit():
@@ -25,7 +25,7 @@ def violation_without_mutation(options):
 
 @pytest.mark.parametrize("name", MUTATIONS)
 def test_the_simulation_finds(name):
-    """The recorded seed finds the bug. If the code has changed since, another seed below the limit does."""
+    """The recorded seed finds the bug, and is clean without it."""
     entry = recorded()[name]
     mutation = MUTATIONS[name]
     options = Options(
@@ -33,16 +33,16 @@ def test_the_simulation_finds(name):
     )
     with mutated(name):
         found = simulate(options).violation
-    assert found or first_seed(name) is not None
-    if found:
-        assert not violation_without_mutation(options), "without the mutation the seed is clean"
+    assert found, f"the seed has moved. Record a new one: python -m tests.simulation.mutations --search {name}"
+    assert not violation_without_mutation(options)
 
 
 def test_a_mutation_is_switched_off_again():
-    before = simulate(Options(2)).trace_hash
+    options = Options(recorded()["no-dedup"]["seed"])
+    before = simulate(options).trace_hash
     with mutated("no-dedup"):
-        assert simulate(Options(2)).trace_hash != ""
-    assert simulate(Options(2)).trace_hash == before
+        assert simulate(options).trace_hash != before
+    assert simulate(options).trace_hash == before
 
 
 @pytest.mark.parametrize("jobs", ["1", "2"])

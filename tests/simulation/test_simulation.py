@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.seeds import FIRST_SEED
 from tests.simulation.faults import OPERATIONS, PlannedFault
 from tests.simulation.mutations import MUTATIONS, mutated
 from tests.simulation.shrink import shrink
@@ -26,25 +27,17 @@ def run(*arguments):
     return code, out.getvalue()
 
 
-def first_seed():
-    """0, so that tests are repeatable. RAFTLOG_SIMULATION_SEED=12345 or =fresh chooses other seeds."""
-    chosen = os.environ.get("RAFTLOG_SIMULATION_SEED", "0")
-    return int.from_bytes(os.urandom(4), "big") if chosen == "fresh" else int(chosen)
-
-
 @pytest.mark.seeds
 @pytest.mark.parametrize(("nodes", "seeds"), [(3, 20), (5, 50), (7, 10)])
 def test_seeds_find_no_violation(nodes, seeds):
-    first = first_seed()
-    code, text = run("--seeds", f"{first}-{first + seeds - 1}", "--nodes", str(nodes))
+    code, text = run("--seeds", f"{FIRST_SEED}-{FIRST_SEED + seeds - 1}", "--nodes", str(nodes))
     print(text)
     assert code == 0, text
 
 
 @pytest.mark.seeds
 def test_with_leases_too():
-    first = first_seed()
-    code, text = run("--leases", "--seeds", f"{first}-{first + 29}", "--nodes", "3")
+    code, text = run("--leases", "--seeds", f"{FIRST_SEED}-{FIRST_SEED + 29}", "--nodes", "3")
     print(text)
     assert code == 0, text
     assert "fault: hand-over-cut-off" in text
@@ -80,6 +73,7 @@ def test_a_run_does_not_depend_on_the_order_of_sets():
     assert len(answers) == 1
 
 
+@pytest.mark.seeds
 def test_clusters_work_while_they_are_attacked():
     """All invariants hold for an idle cluster, too. So this test counts the work."""
     reports = [simulate(Options(seed)) for seed in range(12)]

@@ -10,9 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.seeds import FIRST_SEED
+from tests.simulation.mutations import recorded
 from tests.simulation.simulate import main
 from tests.simulation.simulation import Options, simulate
-from tests.simulation.test_simulation import first_seed
 
 pytestmark = pytest.mark.seeds
 
@@ -27,8 +28,7 @@ def run(*arguments):
 
 
 def test_seeds_find_no_violation():
-    first = first_seed()
-    code, text = run("--seeds", f"{first}-{first + 14}")
+    code, text = run("--seeds", f"{FIRST_SEED}-{FIRST_SEED + 14}")
     assert code == 0, text
 
 
@@ -64,8 +64,9 @@ def test_databases_work_while_they_are_attacked():
     assert counters["transactions applied"] > 100
 
 
+@pytest.mark.long("planted-bugs")
 def test_a_failing_seed_prints_what_the_transaction_did_and_the_command_that_replays_it():
-    code, text = run("--seeds", "2", "--mutation", "certification-skipped")
+    code, text = run("--seeds", str(recorded()["certification-skipped"]["seed"]), "--mutation", "certification-skipped")
     assert code == 1
     assert re.search("ROLLBACK TO|INSERT|UPDATE|DELETE", text)
     line = next(line for line in text.splitlines() if "replay: " in line)

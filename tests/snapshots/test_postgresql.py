@@ -41,8 +41,7 @@ def stand_at(database, index, cluster_id=CLUSTER):
 
 @pytest.fixture
 def database(django_db_blocker):
-    if shutil.which("pg_dump") is None:
-        services.missing("pg_dump is not installed")
+    services.program("pg_dump")
     with django_db_blocker.unblock():
         made = postgresql.Database()
         try:

@@ -13,6 +13,7 @@ from raftlog.runtime.ports import APPLIED, FAILED
 from raftlog.state_machine.apply import DatabaseStateMachine, Mode
 from raftlog.state_machine.sqlite import guard
 from raftlog.state_machine.transactions.write_set import FORMAT, HAS_STATEMENTS, Statement, WriteSet, encode_write_set
+from tests.seeds import seeds
 from tests.state_machine.log import SESSION, apply_all, dump, empty, opened, value_or_failure
 from tests.state_machine.metadata.test_applied import replicated
 from tests.state_machine.warehouse import commands
@@ -100,7 +101,8 @@ def run(payloads, sizes=(), mode=None):
     return [(outcome.key, outcome.status, outcome.index, outcome.result) for outcome in outcomes], dump()
 
 
-@pytest.mark.parametrize("seeds", [range(start, start + 5) for start in range(0, SEEDS, 5)], ids=str)
+@pytest.mark.seeds
+@pytest.mark.parametrize("seeds", [seeds(5, first) for first in range(0, SEEDS, 5)], ids=str)
 def test_all_ways_to_cut_a_log_give_the_same_outcomes_and_databases(database, seeds):
     """The oracle runs each entry in a transaction of its own, without triggers. The COMMIT is the verdict."""
     for seed in seeds if database == "sqlite" else seeds[:1]:  # PostgreSQL is slower: each statement is a round trip

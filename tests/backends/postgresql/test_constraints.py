@@ -10,8 +10,10 @@ from msgspec.structs import replace
 from raftlog.state_machine.port import Mode, RetryBatch
 from raftlog.state_machine.transactions.certify import APPLIED
 from raftlog.state_machine.transactions.write_set import decode_write_set
+from tests import services
 from tests.backends import postgresql
 
+NEWEST = pytest.mark.long("versions")
 PERIODS = """CREATE EXTENSION btree_gist;
 CREATE TABLE p (id int, during int4range, note text, PRIMARY KEY (id, during WITHOUT OVERLAPS));
 CREATE TABLE c (id int PRIMARY KEY, p int, during int4range, FOREIGN KEY (p, PERIOD during) REFERENCES p);
@@ -136,7 +138,7 @@ def unblocked(django_db_blocker):
 def require(major):
     with postgresql.connect(postgresql.settings(2)) as raw:
         if raw.info.server_version < major * 10_000:
-            pytest.skip(f"needs PostgreSQL {major}")
+            services.missing(f"needs PostgreSQL {major}")
 
 
 def server_accepts(raw, statements):
@@ -159,7 +161,7 @@ def apply_accepts(applier, entries, mode):
     return found
 
 
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("name", [name if CASES[name][0] <= 15 else pytest.param(name, marks=NEWEST) for name in CASES])
 def test_concurrent_changes_are_applied_only_if_the_server_accepts_them_in_that_order(name):
     major, schema, *statements = CASES[name]
     require(major)
@@ -173,6 +175,7 @@ def test_concurrent_changes_are_applied_only_if_the_server_accepts_them_in_that_
             assert apply_accepts(replica.applier, cluster.entries[::order], mode) == expected, (order, mode)
 
 
+@NEWEST
 def test_rows_that_violate_an_unvalidated_not_null_get_the_values_of_the_origin():
     require(18)
     with closing(postgresql.Database()) as database:

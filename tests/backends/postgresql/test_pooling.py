@@ -1,7 +1,6 @@
 """Django's pool, PgBouncer, and a second alias for the replicated database (rule: direct connections)."""
 
 import os
-import shutil
 import socket
 import subprocess
 from contextlib import ExitStack, closing
@@ -47,9 +46,7 @@ def another(stack, database, log=None, **changes):
 @pytest.fixture(scope="module")
 def pgbouncer(tmp_path_factory):
     """The port of a PgBouncer in transaction mode, with a single server connection for each database."""
-    program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
-    if program is None:
-        services.missing("pgbouncer is not installed")
+    program = services.program("pgbouncer")
     server, path = services.postgresql("public"), tmp_path_factory.mktemp("pgbouncer") / "pgbouncer.ini"
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]

@@ -13,8 +13,11 @@ from raftlog.backup import empty
 from raftlog.client.transaction_log import InlineLog
 from raftlog.snapshots import make as snapshots
 from raftlog.state_machine.metadata.tables import ensure_tables
+from tests import services
 from tests.backends import postgresql
 from tests.snapshots.test_postgresql import ALIAS, snapshot_of
+
+pytestmark = pytest.mark.long("versions")  # the newest server has PostGIS
 
 OWN_SYSTEM = """INSERT INTO spatial_ref_sys (srid, auth_name, auth_srid, srtext, proj4text)
 SELECT 990000, 'own', 1, srtext, proj4text FROM spatial_ref_sys WHERE srid = 4326"""
@@ -24,7 +27,7 @@ SELECT 990000, 'own', 1, srtext, proj4text FROM spatial_ref_sys WHERE srid = 432
 def postgis(django_db_blocker):
     with postgresql.connect(postgresql.settings(0)) as raw:
         if not raw.execute("SELECT FROM pg_available_extensions WHERE name = 'postgis'").rowcount:
-            pytest.skip("the server has no PostGIS")
+            services.missing("the server has no PostGIS")
     with django_db_blocker.unblock():
         yield
 

@@ -19,6 +19,7 @@ from raftlog.state_machine.metadata.tables import ensure_tables
 from raftlog.state_machine.sqlite.schema import Schema
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import contents, end_with
+from tests.seeds import seeds
 
 NOTES = """
 CREATE TABLE note (id integer PRIMARY KEY AUTOINCREMENT, title text UNIQUE, body text, x real, y real);
@@ -163,7 +164,8 @@ class Writer:
                 transaction.set_rollback(True, using=host.name)
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.seeds) for seed in range(2, 40))])
+@pytest.mark.seeds
+@pytest.mark.parametrize("seed", seeds(40))
 def test_each_index_equals_one_made_anew_after_random_changes_on_two_hosts(cluster, seed):
     one, other = cluster.hosts
     for statements, _ in INDEXES.values():

@@ -13,8 +13,11 @@ from tests.differential.concurrent.sqlite.engine import opened
 from tests.differential.concurrent.sqlite.hosts import Hosts, state_of
 from tests.differential.concurrent.sqlite.switches import SWITCHES
 from tests.differential.steps import Step
+from tests.seeds import seeds
 
 pytestmark = pytest.mark.seeds
+
+RECORDED_SEEDS = {"fresh-reads": 2, "keys-in-order": 0, "locks": 0, "first-write-check": 1}
 
 
 @pytest.fixture(scope="module")
@@ -23,16 +26,20 @@ def engine(django_db_blocker):
         yield engine
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", seeds(6))
 def test_three_hosts_behave_as_one_database(engine, seed):
     found = run_steps(engine, engine.program(seed))
     assert found is None, f"python -m tests.differential.concurrent --seeds {seed}\n{found}"
 
 
+@pytest.mark.long("planted-bugs")
 @pytest.mark.parametrize("name", SWITCHES)
 def test_a_promise_that_is_turned_off_is_missed(engine, name):
     with SWITCHES[name]():
-        assert any(run_steps(engine, engine.program(seed)) for seed in range(50))
+        assert run_steps(engine, engine.program(RECORDED_SEEDS[name])), (
+            "the recorded seed has moved. Put the one that this command finds into RECORDED_SEEDS: "
+            f"python -m tests.differential.concurrent --without {name} --seeds 0-49"
+        )
 
 
 # Programs that once differed. Client A begins in a transaction, and D is on the same host as B.
@@ -80,6 +87,7 @@ FOUND_ON_POSTGRESQL = [
 ]
 
 
+@pytest.mark.postgresql
 def test_three_postgresql_hosts_behave_as_one_database():
     with postgresql.opened() as engine:
         for lines in FOUND_ON_POSTGRESQL:
@@ -89,7 +97,7 @@ def test_three_postgresql_hosts_behave_as_one_database():
             ]
             found = engine.compare([Step("begin", "BEGIN", host=0), *steps])
             assert found is None, str(found)
-        for seed in range(10):
+        for seed in seeds(10):
             found = engine.compare(engine.program(seed))
             assert found is None, f"python -m tests.differential.concurrent --engine postgresql --seeds {seed}\n{found}"
 

@@ -1,0 +1,66 @@
+"""A pytest plugin that chooses tests by what they need. CONTRIBUTING.md describes the three tiers.
+
+A test belongs to the second tier if it has a marker of SECOND_TIER, or "postgresql" in its path or its parameters. With
+`@pytest.mark.long("STAGE")` it belongs to that stage of `.ci/long`. All others are the first tier, and fail if they ask
+services.py for anything.
+"""
+
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from tests import services
+
+SECOND_TIER = {"postgresql", "processes", "seeds", "system"}
+STAGES = ("benchmarks", "browser", "deployment", "planted-bugs", "scenarios", "suites", "torture", "versions")
+
+
+def pytest_addoption(parser):
+    parser.addoption(
+        "--tier",
+        action="append",
+        choices=("1", "2", *STAGES, "all"),
+        help="1, 2, a stage of .ci/long, or all; may be repeated (default: 1, but all with -m or for a named file)",
+    )
+
+
+def tier_of(item):
+    if marker := item.get_closest_marker("long"):
+        (stage,) = marker.args
+        if stage not in STAGES:
+            raise pytest.UsageError(f"{item.nodeid}: there is no stage {stage!r}; choose from {', '.join(STAGES)}")
+        return stage
+    is_on_postgresql = "postgresql" in item.location[0] + item.name.partition("[")[2]
+    return "2" if is_on_postgresql or any(marker.name in SECOND_TIER for marker in item.iter_markers()) else "1"
+
+
+def chosen_tiers(config):
+    names_files = all(Path(argument.partition("::")[0]).suffix == ".py" for argument in config.args)
+    return config.getoption("tier") or ["all" if names_files or config.option.markexpr else "1"]
+
+
+def pytest_collection_modifyitems(config, items):
+    tiers = chosen_tiers(config)
+    failed = config.cache.get("cache/lastfailed", {}) if config.getoption("lf", False) else {}
+    chosen, others = [], []
+    for item in items:
+        (chosen if tier_of(item) in tiers or "all" in tiers or item.nodeid in failed else others).append(item)
+    config.hook.pytest_deselected(items=others)
+    items[:] = chosen
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    services.are_allowed = tier_of(item) != "1"
+
+
+def pytest_terminal_summary(terminalreporter, config):
+    """Say in a few lines what did not run, and what to install for it."""
+    reasons = Counter(report.longrepr[2] for report in terminalreporter.stats.get("skipped", ()))
+    for reason, count in reasons.most_common():
+        terminalreporter.line(f"{count} skipped: {reason.removeprefix('Skipped: ').splitlines()[0]}")
+    if chosen_tiers(config) == ["1"] and not config.getoption("lf", False):
+        terminalreporter.line("This was the first of three tiers. For the others, see CONTRIBUTING.md.")
+        if packages := services.missing_packages():
+            terminalreporter.line(f"They need: apt-get install {' '.join(packages)}")
